@@ -132,7 +132,7 @@ impl Draft {
         self.start
     }
 
-    /// Where its frames begin.
+    /// The offset in the buffer at which the datagram's frames begin.
     pub const fn frames_start(&self) -> usize {
         self.start + SHORT_HEADER_BYTES
     }
@@ -141,11 +141,11 @@ impl Draft {
 /// A short datagram that proved to be authentic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Opened<'a> {
-    /// Its packet number, at most [`VARINT_MAX`]. Whether it was seen before is not known here.
+    /// The packet number, at most [`VARINT_MAX`]. The caller must check it for duplicates.
     pub packet_number: u64,
     /// Whether its sender wants an acknowledgement at once.
     pub immediate_ack: bool,
-    /// Its frames.
+    /// The datagram's plaintext frames.
     pub frames: &'a [u8],
 }
 

@@ -27,7 +27,7 @@ pub struct Manifest {
     pub boots: Vec<SyncMark>,
     /// The size of every segment.
     pub segment_bytes: u64,
-    /// The log, in order.
+    /// The extents that make up the log, in order.
     pub extents: Vec<Extent>,
 }
 
@@ -36,7 +36,7 @@ pub struct Manifest {
 pub struct Stamp {
     /// The stamp's inode number.
     pub inode: u64,
-    /// Its birth time in nanoseconds, if the file system records one.
+    /// The stamp file's birth time in nanoseconds, if the file system records one.
     pub born: Option<u64>,
     /// The directory's birth time in nanoseconds, if recorded.
     pub directory_born: Option<u64>,
@@ -47,9 +47,9 @@ pub struct Stamp {
 /// Why a node gave up its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Revocation {
-    /// The cluster removed it.
+    /// The cluster removed the node.
     Removed,
-    /// A peer has seen it sync more than the directory holds.
+    /// The disk was rolled back: a peer saw the node sync more of its log than the directory now holds.
     RolledBack,
     /// An operator declared the directory a copy.
     Copied,
@@ -73,7 +73,7 @@ pub struct Extent {
 pub enum Origin {
     /// The stream starts with an empty state.
     Empty,
-    /// A checkpoint.
+    /// The stream starts with the state in a checkpoint file.
     Checkpoint {
         /// The file's number.
         file: u64,
@@ -101,7 +101,7 @@ pub struct Retired {
     pub group: GroupId,
     /// The node must never vote in this view or an earlier one again.
     pub voted: Option<Tombstone>,
-    /// The newest view known. After a power cut, nobody else may know that it has begun.
+    /// The group's newest known view. After a power cut, no other node may know that this view has begun.
     pub next: Option<ViewStart>,
 }
 
@@ -119,7 +119,7 @@ pub struct Witness {
 pub struct PeerFacts {
     /// The epoch at which `mode` was in effect.
     pub epoch: Epoch,
-    /// The newest known mode.
+    /// The newest cluster mode that the node knows.
     pub mode: ClusterMode,
     /// The sync positions of durable peers.
     pub witnesses: Vec<Witness>,
@@ -141,7 +141,7 @@ pub enum Record {
         origin: Origin,
         /// The replica's view.
         view: ViewStart,
-        /// The position and digest of its state.
+        /// The position and digest of the base's state.
         snapshot: SnapshotId,
     },
     /// From now on, the group's replica is replayed from this base.
@@ -172,7 +172,7 @@ pub enum Record {
         stream: u64,
         /// The highest ballot promised.
         promised: Ballot,
-        /// The ballot that the log belongs to.
+        /// The ballot in which the replica last accepted log entries.
         accepted_round: Ballot,
     },
     /// The replica has entered a view.
@@ -186,19 +186,19 @@ pub enum Record {
     Drop {
         /// The replication group.
         group: GroupId,
-        /// Whether a forced recovery overruled it. Its stream is then kept until [`Self::Exported`].
+        /// Whether a forced recovery overruled the replica. Its stream is then kept until [`Self::Exported`].
         overruled: bool,
     },
     /// An overruled replica is saved in quarantine.
     Exported {
-        /// Its stream.
+        /// The overruled replica's stream.
         stream: u64,
     },
-    /// Replaces the previous record of this kind for the same group.
+    /// Records a removed replica. Replaces the previous record of this kind for the same group.
     Retired(Retired),
     /// The partition map.
     Map(Box<PartitionMap>),
-    /// Replaces the previous record of this kind.
+    /// Records what the node has learned from its peers. Replaces the previous record of this kind.
     Peers(PeerFacts),
     /// The cluster was abandoned: forget its map, peers and retired replicas.
     Abandoned,
@@ -216,11 +216,11 @@ pub enum CheckpointFrame {
     },
     /// A piece of the state, encoded as in a snapshot transfer.
     Piece {
-        /// The part that it begins.
+        /// The part of the state at which this piece starts.
         part: Part,
         /// Whether the part continues in the next frame.
         more: bool,
-        /// The piece.
+        /// The encoded state data.
         bytes: Bytes,
     },
 }

@@ -1,6 +1,6 @@
 //! Keeps a copy of all keys under `config/`: `cargo run -p haystack-client --example config_watcher -- HOST:PORT...`
 //!
-//! Change it with `haystackctl put config/colour blue`.
+//! Change a key with `haystackctl put config/colour blue`.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -23,7 +23,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 async fn follow(client: &Client) -> Result<(), ClientError> {
-    // The watch comes first, so that no change falls between the two. Changes that the listing has seen are replayed.
+    // Start the watch before the listing, so that no change is missed. The watch may repeat changes that the listing
+    // includes.
     let mut watch = client.watch_prefix(PREFIX).await?;
     let mut config = BTreeMap::new();
     let mut list = client.list(PREFIX);

@@ -105,9 +105,9 @@ pub struct Client {
     data_completions: VecDeque<data::Completion>,
     /// The number of submitted operations whose completion has not been collected.
     held: usize,
-    /// Sessions being closed.
+    /// The number of sessions being closed.
     closing: usize,
-    /// `Finish` calls in flight.
+    /// The number of `Finish` calls in flight.
     finishing: usize,
     /// Whether a watch was ever submitted. Without one, a change of leader needs no search for long polls.
     has_watched: bool,

@@ -48,7 +48,7 @@ pub enum Error {
     /// The write's session has expired, so the write cannot be applied later. Subsequent writes use a new session.
     #[error("the client session expired; the write was {}", Perhaps(*.maybe_applied))]
     SessionExpired {
-        /// The write.
+        /// Identifies the affected write.
         ticket: Ticket,
         /// Whether an unanswered attempt may have been applied before the session expired.
         maybe_applied: bool,
@@ -60,7 +60,7 @@ pub enum Error {
         history: HistoryId,
         /// The write, if it was sent under a session.
         ticket: Option<Ticket>,
-        /// Whether it may have been applied in the old history.
+        /// Whether the write may have been applied in the old history.
         maybe_applied: bool,
     },
     /// A fence guarantees that the write was not applied and never will be.

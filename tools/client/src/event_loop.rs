@@ -30,7 +30,7 @@ pub(crate) struct EventLoop {
 }
 
 impl EventLoop {
-    /// `id` makes the client's ID from random bytes.
+    /// Creates the client and its event loop. `id` makes the client's ID from random bytes.
     pub(crate) fn new(
         id: fn([u8; 16]) -> NodeId,
         config: Config,
@@ -97,7 +97,7 @@ impl EventLoop {
 }
 
 impl Drop for EventLoop {
-    /// Without this, the daemons would keep the sessions and links for minutes.
+    /// Closes the sessions and links, which the daemons would otherwise keep for minutes.
     fn drop(&mut self) {
         let until = self.now() + CLOSE_TIMEOUT;
         // The session of a transaction can be closed only after its keys are unlocked, so in the second round.

@@ -16,7 +16,7 @@ use crate::lines::Record;
 pub(crate) const MAGIC: &[u8; 16] = b"\x89HAYSTACK-BACKUP";
 /// The format version that this release writes, and the highest that it reads.
 const VERSION: u32 = 1;
-/// The magic and the version. Their checksum follows.
+/// The length of the magic bytes and the format version, excluding the checksum that follows them.
 const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
 /// A block of records is closed at this size.
 const BLOCK_BYTES: usize = 256 << 10;
@@ -54,7 +54,7 @@ impl Totals {
     }
 }
 
-/// A complete backup.
+/// Describes a complete backup file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Summary {
     pub(crate) header: Header,
@@ -96,7 +96,7 @@ pub(crate) struct Writer<W> {
     file_bytes: u64,
     totals: Totals,
     is_consistent: bool,
-    /// Records that wait for their block.
+    /// Encoded records that have not been written as a block yet.
     pending: Vec<u8>,
 }
 
@@ -322,7 +322,7 @@ impl<R: Read> Blocks<R> {
         if bytes.len() == len { Ok(bytes.into()) } else { Err(Defect::Truncated(self.offset)) }
     }
 
-    /// Memory grows with the input, as `len` is not verified yet.
+    /// Reads up to `len` bytes. The buffer grows as data arrives, because `len` is not verified yet.
     fn read_up_to(&mut self, len: usize) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(len.min(2 * BLOCK_BYTES));
         self.offset += (&mut self.input).take(len as u64).read_to_end(&mut bytes)? as u64;
@@ -343,7 +343,7 @@ fn decode_header(mut payload: Bytes) -> Option<Header> {
     payload.try_copy_to_slice(&mut cluster.0).ok()?;
     let history = HistoryId(payload.try_get_u64_le().ok()?);
     let created_ms = payload.try_get_u64_le().ok()?;
-    // A higher number could not be sent to a cluster.
+    // Reject a history number that is too high to be sent to a cluster.
     let is_valid = payload.is_empty() && history.0 <= haystack_wire::codec::VARINT_MAX;
     is_valid.then_some(Header { cluster, history, created_ms })
 }

@@ -258,7 +258,7 @@ pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
 #[derive(Debug, Default)]
 pub(crate) struct DumpWriter {
     has_tab: bool,
-    /// Ordinary bare keys, minus those that resemble another format.
+    /// The number of ordinary bare keys written, minus the number that resemble another format.
     margin: i64,
 }
 
@@ -316,7 +316,7 @@ fn fits_plain(field: &[u8]) -> bool {
 /// What [`Lines::next`] found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// A line, in the buffer.
+    /// A line was read into the buffer.
     Line,
     /// A line of this length was skipped, because it exceeds [`LINE_LIMIT`].
     TooLong(u64),

@@ -90,7 +90,7 @@ pub(crate) fn stored(found: Option<&Versioned>) -> Value {
     })
 }
 
-/// A time to live, as JSON and files have it.
+/// Converts a time to live to milliseconds, the unit used in JSON and files.
 pub(crate) fn millis(ttl: Option<Duration>) -> Option<u64> {
     ttl.map(|ttl| ttl.as_millis() as u64)
 }

@@ -64,7 +64,8 @@ fn catch(signals: Vec<i32>, limit: Option<Duration>) -> io::Result<Arc<AtomicBoo
             flag::register_conditional_shutdown(signal, 128 + signal, Arc::clone(&is_stopping))?;
         }
         flag::register_usize(signal, Arc::clone(&RECEIVED), signal as usize)?;
-        // Set in the handler, so that the command sees it before the end of a pipe whose writer the same signal killed.
+        // Set the flag in the signal handler itself. If the same signal kills a pipe's writer, the command then sees
+        // the flag before the end of its input.
         flag::register(signal, Arc::clone(&stop))?;
     }
     take_over(&signals);

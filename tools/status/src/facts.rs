@@ -8,7 +8,7 @@ use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
 pub struct Facts {
     /// The number of replicas in the group's view.
     pub replicas: usize,
-    /// Replicas that report.
+    /// The number of replicas that sent a report.
     pub reporting: usize,
     /// The target number of replicas: the replication factor, or the directory's own size.
     pub wanted: usize,
@@ -41,7 +41,7 @@ impl Facts {
         }
     }
 
-    /// Replicas that are missing.
+    /// The number of missing replicas.
     pub const fn missing(&self) -> usize {
         self.wanted.saturating_sub(self.reporting)
     }

@@ -95,7 +95,7 @@ pub(crate) fn without(mut status: Status, dead: u8) -> Status {
     status
 }
 
-/// A replica of the group does not report any more, nor answer the leader.
+/// Simulates the failure of one replica: it stops reporting and no longer answers the leader.
 pub(crate) fn silence(group: &mut GroupStatus, dead: u8) {
     for replica in &mut group.replicas {
         if replica.node == node(dead) {

@@ -18,7 +18,8 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// `None` if the answering daemon runs the first release, which has no levels.
+    /// Reads the feature levels from a view. `None` if the answering daemon runs the first release, which has no
+    /// levels.
     pub fn of(view: &View) -> Option<Self> {
         let current = Self::current(&view.base)?;
         let supported =
@@ -53,7 +54,7 @@ fn raisable(view: &View, levels: Levels) -> Option<u32> {
     (all_known && levels.common > levels.current).then_some(levels.common)
 }
 
-/// The level, and how to raise it.
+/// The status line that shows the feature level and how to raise it.
 pub(crate) fn line(view: &View) -> Option<String> {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty())?;
     let advice = match raisable(view, levels) {
@@ -71,7 +72,7 @@ pub(crate) fn line(view: &View) -> Option<String> {
     Some(format!("feature level: {}{advice}{missing}", levels.current))
 }
 
-/// The `feature_level` field.
+/// The `feature_level` field of the JSON status.
 pub(crate) fn json(view: &View) -> Value {
     let levels = Levels::of(view).filter(|_| !view.groups.is_empty());
     levels.map_or(

@@ -10,7 +10,7 @@ use crate::view::{View, group_name, who};
 
 const REMEDY: &str = "delete keys, add nodes, or raise `memory_limit` (a restart is safe only when `haystackctl rolling-check` allows it)";
 
-/// `None` if the node did not report, or if it or the answering daemon runs an older release.
+/// A node's memory usage. `None` if the node did not report, or if it or the answering daemon runs an older release.
 fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
     view.answers.iter().find_map(|(_, status)| MemoryUsage::from_status(status, node?))
 }

@@ -87,11 +87,11 @@ impl Overview {
         self.samples.insert(status.node, Sample { version: status.version.clone(), disk, inbound, traffic });
     }
 
-    /// The document for the page. `own` serves it, and `view` includes that node's status.
+    /// Builds the status page's document. `own` is the node that serves the page, and `view` includes its status.
     pub fn render(&mut self, now: Duration, own: NodeId, view: &View, events: &[EventRecord]) -> Value {
         for row in view.nodes.iter().filter(|row| !view.answered(row.node)) {
             let addr = row.addr.to_string();
-            // Either nothing answers at its address, or another process does.
+            // Either nothing answers at the node's address, or another process does.
             if view.silent.contains(&addr) || view.answers.iter().any(|(asked, _)| *asked == addr) {
                 row.node.and_then(|node| self.samples.remove(&node));
             }

@@ -12,7 +12,7 @@ fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {
     view.answers.iter().find_map(|(_, status)| counter(status, &port_counter(tag, node?)))
 }
 
-/// One line for each kind of port that any node has.
+/// One status line for each kind of Redis port that any node serves.
 pub(crate) fn lines(view: &View) -> impl Iterator<Item = String> {
     let kinds = [("Redis port", RESP_TAG), ("Redis Cluster port", RESP_CLUSTER_TAG)];
     kinds.into_iter().filter_map(|(title, tag)| {

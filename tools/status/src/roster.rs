@@ -1,4 +1,4 @@
-//! One row per node name.
+//! Groups the cluster's processes into one status row per node name.
 //!
 //! The daemons report processes. A restarted node is two of them until its replicas are rebuilt, and so is a name that two
 //! daemons were given by mistake.
@@ -13,7 +13,7 @@ use crate::view::View;
 pub(crate) struct Row<'a> {
     /// The process that represents the name.
     pub(crate) current: &'a NodeStatus,
-    /// Its predecessors, and live daemons with the same name.
+    /// The other processes with this name: predecessors of `current`, and live daemons that duplicate the name.
     pub(crate) others: Vec<&'a NodeStatus>,
 }
 
@@ -56,7 +56,7 @@ impl Row<'_> {
     }
 }
 
-/// The rows, in the order of the view.
+/// Builds one row per node name, in the order of the view's nodes.
 pub(crate) fn rows(view: &View) -> Vec<Row<'_>> {
     let rank = |node: &NodeStatus| {
         (

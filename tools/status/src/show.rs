@@ -141,7 +141,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Includes the replicas that the map still assigns to earlier processes of the node.
+    /// Computes a node's load. Includes the replicas that the map still assigns to earlier processes of the node.
     pub(crate) fn of(row: &Row<'_>, loads: &BTreeMap<NodeId, Self>) -> Self {
         let load = |node: &NodeStatus| node.node.and_then(|id| loads.get(&id)).copied().unwrap_or_default();
         let mut sum = load(row.current);
@@ -232,7 +232,7 @@ fn groups_in_short(view: &View) -> String {
     )
 }
 
-/// One row for all groups that are degraded alike.
+/// Renders a table in which groups with the same problem share a row.
 fn groups_by_condition(view: &View, shown: &[&GroupStatus]) -> String {
     let mut alike: BTreeMap<(bool, usize, usize), Vec<&GroupStatus>> = BTreeMap::new();
     for group in shown {

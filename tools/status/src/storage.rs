@@ -10,11 +10,11 @@ use serde_json::{Value, json};
 use crate::text::count;
 use crate::view::{View, is_restoring, who};
 
-/// The problem while a restore is unfinished.
+/// The problem text shown while a restore is unfinished.
 pub(crate) const RESTORING: &str = "a restore is unfinished, so other clients are refused: wait for it, or resume it with \
      `haystackctl restore` and the same file";
 
-/// Which guarantee the voters give together.
+/// The durability guarantee that results from the storage modes of all voters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Guarantee {
     Durable,
@@ -60,7 +60,7 @@ fn voters(view: &View) -> impl Iterator<Item = NodeId> {
     view.groups.iter().flat_map(|group| &group.replicas).map(|replica| replica.node)
 }
 
-/// The guarantee that holds now.
+/// The status line that shows the cluster's current durability guarantee.
 pub(crate) fn line(view: &View) -> Option<String> {
     Some(match Guarantee::of(view)? {
         Guarantee::Durable => {
@@ -85,7 +85,7 @@ pub(crate) fn line(view: &View) -> Option<String> {
     })
 }
 
-/// The `storage` field.
+/// The `storage` field of the JSON status.
 pub(crate) fn json(view: &View) -> Value {
     let (mode, to_convert) = match Guarantee::of(view) {
         None => return Value::Null,
@@ -97,7 +97,8 @@ pub(crate) fn json(view: &View) -> Value {
     json!({"mode": mode, "to_convert": to_convert})
 }
 
-/// Nodes with files in quarantine, and nodes in memory mode that would end the guarantee of a durable cluster.
+/// Warnings about nodes with files in quarantine, and nodes in memory mode that would end the guarantee of a durable
+/// cluster.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
     let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);

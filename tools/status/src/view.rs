@@ -44,7 +44,7 @@ pub struct View {
 /// The coordinator, as far as it is known.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Coordinator {
-    /// The ballot in which it leads the directory.
+    /// The ballot in which the coordinator leads the directory.
     pub ballot: Ballot,
     /// Whether the node itself confirmed in this survey that it leads the directory.
     pub answers: bool,

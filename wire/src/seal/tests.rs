@@ -33,7 +33,7 @@ fn rings() -> [KeyRing; 2] {
     [KeyRing::empty(), cluster()]
 }
 
-/// Both directions, with the key that daemons use.
+/// The sealers for both directions of an association between daemons.
 fn sealers(keys: &KeyRing, association: &Association) -> (Sealer, Sealer) {
     Sealer::derive(keys, keys.active(Role::Peer).unwrap(), association).unwrap()
 }

@@ -32,7 +32,7 @@ const RECEIVER: usize = 1;
 /// A symmetric bottleneck.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Line {
-    /// Bytes per second.
+    /// The bottleneck's bandwidth in bytes per second.
     pub(crate) rate: u64,
     /// RTT with an empty queue.
     pub(crate) round_trip: Duration,

@@ -145,7 +145,8 @@ impl Client {
     fn on_refused(&mut self, now: Instant, link: LinkId, key: Key, attempt: u32, refusal: Refusal) {
         let Some(op) = self.ops.get_mut(key) else { return };
         op.refusal = Some(refusal.clone());
-        // Repeating the write would only be refused again, and one lost attempt would leave it unknown at its deadline.
+        // If the store is full, switch to fencing the write. A retry would be refused again, and one lost attempt would
+        // leave the outcome unknown at the deadline.
         op.is_fencing |= refusal == Refusal::Full;
         // The refusal of an earlier attempt says nothing about the attempt in flight.
         let is_current = op.is_last(attempt) && matches!(op.state, State::Sent(_));
@@ -164,7 +165,7 @@ impl Client {
                 self.retry_or_pause(now, key);
             }
             Refusal::Overloaded => self.back_off_overloaded(now, key),
-            // Repair may be under way.
+            // Retry later, since the missing replicas may be under repair.
             Refusal::TooFewReplicas { .. } => self.back_off(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
             Refusal::OutOfWindow => {

@@ -55,7 +55,7 @@ pub(super) fn decode_decision(bytes: &[u8]) -> Option<Decision> {
 }
 
 impl Data {
-    /// The slots that one partition must own. The last one decides the route.
+    /// The slot range that a single partition must own to serve the request. The request is routed by the last slot.
     pub(super) fn slots(&self) -> SlotRange {
         let slots = match self {
             Self::Transaction(coordinator) => Some(coordinator.local),
@@ -91,7 +91,7 @@ impl Data {
         }
     }
 
-    /// Whether its transaction may hold locks that others wait for.
+    /// Whether the request's transaction may hold locks that other requests wait for.
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
@@ -110,7 +110,7 @@ impl Data {
         }
     }
 
-    /// The command of the next attempt.
+    /// Encodes the command for the request's next attempt.
     pub(super) fn encode(
         &mut self,
         session: Option<(SessionId, u64)>,
@@ -161,7 +161,7 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     }
 }
 
-/// Takes a response. Like a scan's, a page keeps sharing the memory that it arrived in.
+/// Takes ownership of a response. As in a scan, a page keeps sharing its receive buffer.
 pub(super) fn take_response(response: &mut Response) -> Response {
     match response {
         Response::Items { items, .. } => {

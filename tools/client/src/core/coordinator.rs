@@ -35,12 +35,12 @@ pub(super) struct Coordinator {
     transaction: Transaction,
     /// The transaction's encoded length.
     pub(super) bytes: usize,
-    /// The slots of all keys.
+    /// The slot range that spans all of the transaction's keys.
     slots: SlotRange,
     /// The slots of the keys that no participant has locked, which the home must own.
     pub(super) local: SlotRange,
     pub(super) phase: Phase,
-    /// Set only if the try spans several partitions.
+    /// The locks in other partitions. Set only if the try spans several partitions.
     pub(super) participants: Option<Box<Participants>>,
     /// The ID that the caller was given, set once a later try runs under another table key.
     id: Option<OpId>,
@@ -94,7 +94,7 @@ impl Coordinator {
         self.transaction.home().map(|(key, _)| key.clone()).unwrap_or_default()
     }
 
-    /// The command of the next attempt.
+    /// Encodes the command for the transaction's next attempt.
     pub(super) fn encode(
         &mut self,
         session: Option<(SessionId, u64)>,

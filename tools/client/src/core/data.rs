@@ -75,11 +75,11 @@ impl Request {
 pub enum Answer {
     /// The transaction was evaluated.
     Executed {
-        /// Its position in its home partition's log, which is the version of the values that it set there. One that was
-        /// only read saw everything below this position. One that never reached its home has
-        /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+        /// The transaction's position in its home partition's log, which is the version of the values that it set
+        /// there. A transaction that ran as a read saw all entries below this position. A transaction that never
+        /// reached its home has [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
         at: Version,
-        /// Its result.
+        /// The transaction's result.
         verdict: Verdict,
     },
     /// The answer to a query.
@@ -96,7 +96,7 @@ pub enum Answer {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Completion {
-    /// The request.
+    /// The ID that was returned when the request was submitted.
     pub op: OpId,
     /// The request's result.
     pub outcome: Result<Answer, Error>,
@@ -113,28 +113,28 @@ pub enum Invalid {
     /// A key or a value is too long.
     #[error(transparent)]
     Usage(#[from] Usage),
-    /// It has too many conditions and operations.
+    /// The transaction has too many conditions and operations.
     #[error("the transaction has {count} conditions and operations; the maximum is {limit}")]
     TooManyOperations {
-        /// Conditions and operations of both branches.
+        /// The number of conditions and operations, counting both branches.
         count: usize,
-        /// The maximum.
+        /// The maximum number allowed.
         limit: usize,
     },
-    /// Its keys and values are too large together.
+    /// The transaction's keys and values are too large together.
     #[error("the transaction has {bytes} bytes; the maximum is {limit}")]
     TooLarge {
-        /// Its encoded length.
+        /// The transaction's encoded length in bytes.
         bytes: usize,
-        /// The maximum.
+        /// The maximum length in bytes.
         limit: usize,
     },
     /// A time to live is out of range.
     #[error("the time to live is {ms} ms; it must be at least {min_ms} ms and at most 10 years")]
     Ttl {
-        /// The time to live.
+        /// The requested time to live in milliseconds.
         ms: u64,
-        /// The minimum.
+        /// The minimum time to live in milliseconds.
         min_ms: u64,
     },
 }

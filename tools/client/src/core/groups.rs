@@ -75,7 +75,8 @@ impl Client {
     /// Sends as many of a group's queued writes as its session window allows. Opens a new session if there is none, or
     /// if the current one has been idle long enough to expire.
     pub(super) fn pump(&mut self, now: Instant, id: GroupId) {
-        // An operation that ends as it is numbered calls this again. Recursing would take a stack frame per waiting write.
+        // An operation that fails while getting its sequence number re-enters this function. Return early, since
+        // recursing would take a stack frame per waiting write.
         let Some(group) = self.groups.get_mut(&id).filter(|group| !group.is_pumping) else { return };
         group.is_pumping = true;
         self.number_waiting(now, id);

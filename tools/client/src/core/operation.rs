@@ -17,7 +17,7 @@ use crate::error::{Error, Ticket};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OpId(pub(crate) u64);
 
-/// An operation.
+/// A read or write that a client can submit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Reads a key.
@@ -34,7 +34,7 @@ pub enum Operation {
     Scan {
         /// The partition's slots, from the map.
         slots: SlotRange,
-        /// Keys after this one; from the start if absent.
+        /// Return only keys after this one; `None` starts at the first key.
         after: Option<Bytes>,
         /// The approximate page size in bytes of keys and values. A page has at least one pair if any remain.
         limit: u32,
@@ -66,7 +66,7 @@ impl Operation {
         Self::Write(Write::Cas { key: key.into(), expect, value: value.into() })
     }
 
-    /// The key that decides which group serves it.
+    /// The key that decides which group serves the operation.
     pub(super) const fn key(&self) -> Option<&Bytes> {
         match self {
             Self::Get { key, .. } => Some(key),
@@ -101,7 +101,7 @@ pub enum AdminTarget {
     Node(NodeId),
 }
 
-/// An answer. Positions are indexes of the log of the completion's group.
+/// The answer to an operation. Its positions are log indexes in the group that the operation's completion names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// The write was applied at `at`, now or when it was first tried.
@@ -111,14 +111,14 @@ pub enum Answer {
         /// The effect of the write.
         effect: Effect,
     },
-    /// The read saw the state in which everything below `at` was applied.
+    /// The result of a read, which reflects all log entries below `at`.
     Read {
         /// The position of the read.
         at: LogIndex,
         /// The value, or `None` if the key does not exist.
         found: Option<Versioned>,
     },
-    /// The page was read from the state in which everything below `at` was applied.
+    /// A page of a scan, which reflects all log entries below `at`.
     Page {
         /// The position of the read.
         at: LogIndex,
@@ -150,7 +150,7 @@ pub enum Answer {
 /// A completed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Completion {
-    /// The ID that its submission returned.
+    /// The ID that was returned when the operation was submitted.
     pub op: OpId,
     /// The operation's result.
     pub outcome: Result<Answer, Error>,
@@ -178,16 +178,16 @@ pub(super) enum Work {
         target: AdminTarget,
         request: Control,
     },
-    /// Opens a session of its group.
+    /// Opens a session in the operation's group.
     Open,
-    /// Closes a session of its group.
+    /// Closes a session in the operation's group.
     Close,
     /// An operation of feature level 3.
     Data(Box<Data>),
 }
 
 impl Work {
-    /// The slot that decides which group serves it.
+    /// The slot that decides which group serves the request.
     pub(super) fn slot(&self) -> Option<Slot> {
         match self {
             Self::User(operation) => operation.key().map(|key| slot_of(key)),

@@ -52,15 +52,15 @@ impl Key {
 /// The state of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// In no queue: about to be routed.
+    /// The operation is in no queue, and is about to be routed.
     Idle,
     /// Waiting for a daemon or a map.
     Parked(Wait),
-    /// In its group's queue for a session or a place in its window.
+    /// The operation waits in its group's queue for a session, or for room in the session's window.
     Queued,
     /// Waiting for space in this link's send window.
     Blocked(LinkId),
-    /// Sent, at this time; waits for the answer until the retry time.
+    /// The operation was sent at this time, and awaits a reply until its retry time.
     Sent(Instant),
     /// Backing off before the next attempt.
     BackingOff,
@@ -106,7 +106,7 @@ pub(super) struct Op {
     pub(super) turns: u32,
     /// Attempts that had no answer in time.
     pub(super) silences: u32,
-    /// Whether its latest attempt has timed out, and another operation probes its group.
+    /// Whether the operation's latest attempt has timed out, and another operation probes its group.
     pub(super) awaits_probe: bool,
     /// Refusals that were retried at once, without back-off.
     pub(super) immediate_retries: u32,
@@ -123,7 +123,7 @@ pub(super) struct Op {
     /// The back-off after the next refusal; zero before the first.
     pub(super) backoff: Duration,
     pub(super) refusal: Option<Refusal>,
-    /// Bytes that count towards the limit.
+    /// The size of the operation's keys and values, which counts towards the client's byte limit.
     pub(super) bytes: usize,
 }
 

@@ -28,14 +28,15 @@ use crate::error::{Error, Usage, Wait};
 /// partition.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 3;
-/// How long a `Finish` is tried at least, even past its transaction's deadline. The servers do the rest.
+/// The minimum time for which a `Finish` is retried, even past its transaction's deadline. After that, the servers
+/// finish the transaction.
 const FINISH_GRACE: Duration = Duration::from_secs(2);
 /// Most `Finish` calls in flight. Further ones are left to the servers.
 const FINISHES_MAX: usize = 65_536;
-/// Digits and sign of the longest counter.
+/// The maximum length of a counter's decimal value, including its sign.
 const NUMBER_BYTES: usize = 20;
 
-/// The locks of one try.
+/// The locks that one try of a transaction takes outside its home partition.
 #[derive(Debug)]
 pub(super) struct Participants {
     pub(super) id: TransactionId,
@@ -43,10 +44,10 @@ pub(super) struct Participants {
     patience_ms: u32,
     /// All keys, the home's included, by ascending slot: the order in which they are locked.
     keys: Vec<Planned>,
-    /// The state of the first keys, which are locked.
+    /// The state of the keys locked so far, which are a prefix of `keys`.
     pub(super) remote: Vec<Remote>,
     remote_bytes: usize,
-    /// How many of the first keys may be locked. An unanswered `Prepare` counts.
+    /// How many of the leading entries of `keys` may be locked. An unanswered `Prepare` counts.
     touched: usize,
     /// The slots that were locked, each with the history of its partition.
     histories: Vec<(Slot, HistoryId)>,
@@ -66,7 +67,7 @@ struct Planned {
 /// A `Prepare` or `Finish`.
 #[derive(Debug)]
 pub(super) struct Part {
-    /// The try that waits for it, unless that has ended.
+    /// The transaction try that waits for this call, unless that try has ended.
     parent: Option<Key>,
     pub(super) slots: SlotRange,
     pub(super) call: Call,
@@ -149,7 +150,7 @@ impl Participants {
     }
 }
 
-/// One `Finish` per partition.
+/// Builds one `Finish` call per participating partition.
 fn finishes(
     map: &PartitionMap,
     parent: Option<Key>,

@@ -42,11 +42,11 @@ pub(super) struct Server {
     /// Whether the daemon has sent the selected cluster's map. No request goes to it before then, because session IDs
     /// are log positions, which recur in other clusters.
     pub(super) member: bool,
-    /// Set if it sent the map of another cluster.
+    /// Set if the daemon sent the map of another cluster.
     pub(super) foreign: Option<Foreign>,
-    /// Whether it has answered a map request, with or without a map.
+    /// Whether the daemon has answered a map request, with or without a map.
     pub(super) answered: bool,
-    /// Another process answers at its address.
+    /// Whether another process now answers at this daemon's address.
     pub(super) detached: bool,
     /// Whether the daemon has been removed from the map.
     left: bool,
@@ -82,7 +82,7 @@ impl Server {
 /// How suitable a daemon is for requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Suitability {
-    /// Unusable.
+    /// The daemon cannot be used for requests.
     No,
     /// A last resort: the daemon is silent, or has left the cluster.
     Poor,

@@ -33,7 +33,7 @@ pub(super) struct Wheel {
     /// One bit for each non-zero word of the bitmap of occupied ticks.
     busy: u32,
     timers: Vec<Timer>,
-    /// Nothing is armed at this tick or before it.
+    /// No timer is armed at or before this tick.
     past: u64,
 }
 

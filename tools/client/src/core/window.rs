@@ -29,7 +29,7 @@ impl Window {
         Self { id, used: now, ack_below: 1, next: 1, finished: 0, held: 0 }
     }
 
-    /// Replies below this are not needed any more.
+    /// The sequence number below which the client no longer needs any reply.
     pub(super) const fn ack_below(&self) -> u64 {
         self.ack_below
     }

@@ -16,7 +16,7 @@ use crate::send_errors::SendErrors;
 const DATAGRAM_MAX: usize = 65_536;
 /// The maximum number of datagrams read before the client sends again: a few windows of small replies.
 const READ_BUDGET: usize = 256;
-/// IPv4 and IPv6: opened when the first address of the family is sent to.
+/// The number of sockets: one each for IPv4 and IPv6, opened on first use.
 const FAMILIES: usize = 2;
 
 struct Endpoint {

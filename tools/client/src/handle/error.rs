@@ -36,7 +36,7 @@ pub enum ClientError {
     )]
     #[non_exhaustive]
     NotANumber {
-        /// The counter.
+        /// The counter's key.
         key: Bytes,
     },
     /// An increment would overflow. Nothing was changed.
@@ -46,7 +46,7 @@ pub enum ClientError {
     )]
     #[non_exhaustive]
     Overflow {
-        /// The counter.
+        /// The counter's key.
         key: Bytes,
     },
     /// The values that a transaction reads and writes are too large together. Nothing was changed.
@@ -64,7 +64,7 @@ pub enum ClientError {
     Backlog {
         /// The limit on operations in flight.
         operations: usize,
-        /// The limit on their bytes.
+        /// The limit on bytes of keys and values in flight.
         bytes: usize,
     },
     /// The cluster no longer has some changes that a watch has not seen.

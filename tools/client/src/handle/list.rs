@@ -24,7 +24,7 @@ const DELETE_KEYS_MAX: usize = 16 * DELETE_BATCH;
 const DELETE_BATCH: usize = 1000;
 const DELETE_BYTES_MAX: usize = 1024 * 1024;
 
-/// What [`Client::list_with`] returns.
+/// Selects the entries that [`Client::list_with`] returns.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct ListOptions {
@@ -34,12 +34,12 @@ pub struct ListOptions {
 }
 
 impl ListOptions {
-    /// The keys that start with `prefix`, with their values.
+    /// Lists the keys that start with `prefix`, with their values.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         Self { prefix: own(prefix), after: None, values: true }
     }
 
-    /// Only keys after this one, for example to continue a listing that failed.
+    /// Lists only keys after this one, for example to continue a listing that failed.
     pub fn after(mut self, key: impl AsRef<[u8]>) -> Self {
         self.after = Some(own(key));
         self
@@ -76,7 +76,7 @@ pub struct List {
 }
 
 impl List {
-    /// The next entry. Dropping the future loses none.
+    /// Returns the next entry. Dropping the future does not lose an entry.
     pub async fn next(&mut self) -> Option<Result<Entry, ClientError>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -29,7 +29,7 @@ impl Default for LockOptions {
 }
 
 impl LockOptions {
-    /// The defaults.
+    /// Returns the default options.
     pub fn new() -> Self {
         Self::default()
     }
@@ -106,7 +106,7 @@ impl LockGuard {
             LeaseState::Held { .. } => None,
             _ => Some(Ok(())),
         });
-        // Without its thread, the client cannot renew the lock either.
+        // The wait also ends if the I/O thread stops, since the lock is then no longer renewed.
         drop(lost.await);
     }
 

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::event_loop::{Clock, EventLoop};
 use crate::options::Options;
 
-/// Calls that are queued for the thread. Further callers wait.
+/// The maximum number of calls queued for the I/O thread. Further callers wait.
 const QUEUE_MAX: usize = 256;
 
 /// What all clones of a handle share. Dropping it ends the thread.

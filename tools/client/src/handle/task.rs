@@ -56,7 +56,7 @@ impl Machine for Lease {
     }
 }
 
-/// A state machine that both sides share.
+/// A state machine shared by the application and the I/O thread.
 pub(super) struct Task<M: ?Sized> {
     changed: Event,
     state: Mutex<State<M>>,

@@ -72,7 +72,7 @@ pub(super) struct Running {
     /// When to wake the application, which has a deadline of its own.
     alarm: Option<Instant>,
     map_deadline: Option<Instant>,
-    /// Its entry in [`Thread::timers`].
+    /// The task's entry in [`Thread::timers`].
     timer: Option<Instant>,
 }
 
@@ -150,7 +150,8 @@ impl Thread {
 
     pub(super) fn run(mut self) {
         loop {
-            // A swap, so that whatever was queued before the flag was last set is visible.
+            // Use a swap, not a store, so that everything queued before the flag was last set is visible to this
+            // thread.
             self.signals.is_awake.swap(false, Ordering::AcqRel);
             let now = self.io.now();
             self.deliver(now);
@@ -199,7 +200,7 @@ impl Thread {
         }
     }
 
-    /// Returns whether more may be queued.
+    /// Handles a batch of control messages. Returns whether more may be queued.
     fn take_controls(&mut self, now: Instant) -> bool {
         for _ in 0..BATCH {
             match self.controls.try_recv() {

@@ -183,7 +183,7 @@ impl Op {
     }
 }
 
-/// Rounds up, so that no key expires early.
+/// Converts a time to live to an expiry. Rounds up, so that no key expires early.
 fn after(ttl: Duration) -> Expiry {
     Expiry::After(u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
 }

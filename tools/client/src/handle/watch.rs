@@ -1,4 +1,4 @@
-//! Watches.
+//! Watches: streams of the changes to a key or prefix.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,12 +24,12 @@ pub struct WatchOptions {
 }
 
 impl WatchOptions {
-    /// One key.
+    /// Watches one key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
         Self { pattern: Pattern::Key(own(key)), resume: None }
     }
 
-    /// All keys that start with `prefix`.
+    /// Watches all keys that start with `prefix`.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
         Self { pattern: Pattern::Prefix(own(prefix)), resume: None }
     }
@@ -58,11 +58,11 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// It was set to this value.
+    /// The key was set to this value.
     Put(Bytes),
-    /// It was deleted.
+    /// The key was deleted.
     Deleted,
-    /// Its time to live ended.
+    /// The key's time to live ended.
     Expired,
 }
 
@@ -98,7 +98,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// The next change. Dropping the future loses none.
+    /// Returns the next change. Dropping the future does not lose a change.
     pub async fn next(&mut self) -> Option<Result<Event, ClientError>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -53,7 +53,7 @@ pub(crate) fn backup(asked: &Backup, context: &Context) -> Result<Exit, Failure>
     Ok(Exit::Done)
 }
 
-/// Returns the backup and the name of its source.
+/// Verifies a backup, and returns its summary and the name of its source.
 fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
     let mut source = Source::open(&asked.file)?;
     let (summary, name) = (source.verify(|_| {})?, source.name());
@@ -64,7 +64,7 @@ fn verify(asked: &Backup) -> Result<(Summary, String), Failure> {
     Ok((summary, name.to_owned()))
 }
 
-/// Returns the backup and the name of its destination.
+/// Takes a backup, and returns its summary and the name of its destination.
 fn take(asked: &Backup, context: &Context) -> Result<(Summary, String), Failure> {
     let signals = &Signals::install()?;
     let mut destination = Destination::create(&asked.file, context.json)?;

@@ -125,7 +125,7 @@ fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Fail
     Ok(settings)
 }
 
-/// All settings, or the value of one.
+/// Formats all settings, or only the value of `key`.
 fn text(settings: &Settings, key: Option<&str>) -> String {
     let rate = match settings.snapshot_rate {
         0 => "unlimited".to_owned(),

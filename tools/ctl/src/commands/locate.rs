@@ -70,7 +70,7 @@ mod tests {
     #[test]
     fn a_key_is_located_by_its_slot() {
         let view = view_of([without(status_of(1), 3)]);
-        // The check value of the hash: slot 12739, in the upper half.
+        // This key is the CRC's standard test input. It hashes to slot 12739, in the upper half of the slots.
         let slot = slot_of(b"123456789");
         let group = group_of(&view, slot).unwrap();
         assert_eq!(

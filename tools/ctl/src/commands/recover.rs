@@ -160,7 +160,7 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     // they may still be rejected.
     let admitted =
         |row: &&NodeStatus| row.reported && row.state.is_some_and(|state| state != NodeState::Gone);
-    // Only its former replicas know of a history that a restore began and the map never recorded.
+    // Prefer the group's former replicas: only they know of a history that a restore began and the map never recorded.
     let knows_less = |node: &NodeId| {
         is_restoring(view) == Some(true) && group.replicas.iter().all(|replica| replica.node != *node)
     };
@@ -196,7 +196,8 @@ fn recover_group(view: &View, connection: &mut Connection, lost: &Lost<'_>) -> A
     Attempt { group, node, exit, message }
 }
 
-/// Prefers an existing link, because peers may know the node at an address that cannot be reached from here.
+/// Chooses how to address a node. Prefers an existing link, because peers may know the node at an address that cannot
+/// be reached from here.
 fn target(view: &View, connection: &Connection, node: NodeId) -> AdminTarget {
     let is_linked = connection.connected().iter().any(|(linked, _)| *linked == node);
     view.row(node)

@@ -28,7 +28,7 @@ use history::{History, Record};
 use plan::{CLIENTS, Plan};
 use report::Report;
 
-/// Records on their way from the clients. If the history file is slow, the clients wait.
+/// The maximum number of operation records queued by the clients. If the history file is slow, the clients wait.
 const QUEUED_MAX: usize = 1 << 16;
 /// How soon a signal is noticed.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
@@ -155,7 +155,7 @@ impl Run<'_> {
         let mut left: BTreeSet<_> = unresolved.map(|(ticket, _)| ticket.key).collect();
         let mut reachable = Vec::new();
         for (key, outcome) in written.into_iter().zip(reads) {
-            // A delete would only wait for the same timeout.
+            // Do not delete a key whose final read failed: the delete would only wait for the same timeout.
             match outcome {
                 Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => reachable.push(name(&key)),
                 Err(_) => left.extend([name(&key)]),

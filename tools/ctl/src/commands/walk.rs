@@ -12,13 +12,13 @@ use haystack_wire::message::data::{Listed, Query, Response, TTL_MAX_MS};
 
 use crate::lines::Record;
 
-/// Bytes of keys and values of a page, about: 256 KiB, a few milliseconds of a daemon's time.
+/// The approximate page size in bytes of keys and values. Reading 256 KiB takes a daemon a few milliseconds.
 const PAGE_BYTES: u32 = 256 * 1024;
 
 /// Keys of one partition, in order.
 pub(super) struct Page {
     pub(super) records: Vec<(Record, Version)>,
-    /// Whether more may follow.
+    /// Whether more keys may follow in this partition.
     pub(super) more: bool,
 }
 
@@ -70,7 +70,7 @@ impl Pages for Connection {
 fn ask(connection: &mut Connection, query: Query) -> Result<Answer, Error> {
     let op = connection.submit_data(Request::Query(query))?;
     loop {
-        // Requests of an abandoned point-in-time backup may still end.
+        // Completions from an abandoned point-in-time backup may still arrive, and are skipped.
         if let Some(completion) = connection.data_completion(connection.timeout())?
             && completion.op == op
         {
@@ -93,9 +93,9 @@ pub(super) enum Order {
     Interleaved,
 }
 
-/// What remains to be read.
+/// The state of a scan over all partitions.
 pub(super) struct Walk {
-    /// Slots, and the last key read from them.
+    /// The unfinished slot ranges, each with the last key read from it.
     left: VecDeque<(SlotRange, Option<Bytes>)>,
     order: Order,
 }

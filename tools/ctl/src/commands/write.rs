@@ -202,7 +202,7 @@ fn failure(unsettled: Unsettled, context: &Context) -> Failure {
 /// Sends and resolves writes: a connection, or a test double.
 trait Writer {
     type Write;
-    /// A final answer.
+    /// The result of a completed write.
     type Done;
     /// Sends a write, which applies at most once.
     fn write(&mut self, write: &Self::Write, limit: Duration) -> Result<Self::Done, Error>;

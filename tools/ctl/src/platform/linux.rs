@@ -8,10 +8,11 @@ use rustix::time::ClockId;
 
 use super::Process;
 
-/// Counts the time that the host is suspended, during which a lock expires.
+/// This clock counts the time that the host is suspended, during which a lock expires.
 pub(crate) const CLOCK: ClockId = ClockId::Boottime;
 
-/// `RLIMIT_CORE` is not enough: the kernel ignores it when dumps are piped to a program such as systemd-coredump (core(5)).
+/// Disables core dumps. `RLIMIT_CORE` is not enough: the kernel ignores it when dumps are piped to a program such as
+/// systemd-coredump (core(5)).
 pub(crate) fn disable_core_dumps() -> io::Result<()> {
     Ok(process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?)
 }
@@ -26,7 +27,7 @@ pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)
 }
 
-/// This program, even if an upgrade has replaced its file.
+/// A path to the running executable, valid even if an upgrade has replaced its file.
 pub(crate) fn own_program() -> io::Result<PathBuf> {
     Ok("/proc/self/exe".into())
 }

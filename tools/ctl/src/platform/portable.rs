@@ -16,12 +16,13 @@ pub(crate) fn disable_core_dumps() -> io::Result<()> {
     Ok(setrlimit(Resource::Core, Rlimit { current: Some(0), ..getrlimit(Resource::Core) })?)
 }
 
-/// POSIX has no such call, so a descendant whose parent has exited is not found.
+/// Does nothing: POSIX cannot adopt orphans, so a descendant whose parent has exited is not found.
 pub(crate) const fn adopt_orphans() -> io::Result<()> {
     Ok(())
 }
 
-/// POSIX has no such call, so a command survives if both `haystackctl` and its supervisor are killed.
+/// Does nothing: POSIX has no parent-death signal, so a command survives if both `haystackctl` and its supervisor are
+/// killed.
 pub(crate) const fn die_with_parent() -> io::Result<()> {
     Ok(())
 }
@@ -30,12 +31,12 @@ pub(crate) fn own_program() -> io::Result<PathBuf> {
     std::env::current_exe()
 }
 
-/// The code does not tell the sender, so this assumes the terminal if there is one.
+/// `si_code` does not identify the sender here, so assume that the terminal sent the signal if there is a terminal.
 pub(crate) fn is_from_terminal(signal: Signal, _code: i32) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT) && File::open("/dev/tty").is_ok()
 }
 
-/// Leaves out zombies: they may belong to an init process that never reaps them.
+/// Lists all processes except zombies, which may belong to an init process that never reaps them.
 pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let ps = Command::new("ps")
         .args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="])

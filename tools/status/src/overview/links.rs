@@ -13,7 +13,8 @@ use crate::view::View;
 const NODES_MAX: usize = 32;
 /// Most cuts that are listed as problems.
 const PROBLEMS_MAX: usize = 6;
-/// A node that gets no answer still sends a handshake every second.
+/// A direction counts as working if a datagram arrived within this time. A node that gets no answer still sends a
+/// handshake every second.
 const ARRIVING_MS: u64 = 1500;
 /// Silence after which a direction counts as cut. It exceeds [`ARRIVING_MS`], so that two directions that fail together
 /// never look like a one-way cut.
@@ -25,7 +26,7 @@ enum Link {
         rtt_us: u64,
         loss_ppm: u32,
     },
-    /// No round trips, and nothing has arrived for this many milliseconds.
+    /// The link is down, and nothing has arrived for this many milliseconds.
     Down(u64),
 }
 
@@ -73,9 +74,9 @@ struct Entry<'a> {
     place: usize,
     node: NodeId,
     name: &'a str,
-    /// `None` if the node does not answer.
+    /// The links into the node; `None` if the node does not answer.
     inbound: Option<&'a Inbound>,
-    /// Whether it answered in this refresh. An older report may be of a node that has died since.
+    /// Whether the node answered in this refresh. An older report may be of a node that has died since.
     is_fresh: bool,
 }
 
@@ -120,7 +121,7 @@ impl<'a> Matrix<'a> {
         Self(entries)
     }
 
-    /// The cuts between nodes that both run.
+    /// Describes the cut links between running nodes.
     pub(super) fn problems(&self) -> Vec<String> {
         let pairs = self.0.iter().flat_map(|from| self.0.iter().map(move |to| (from, to)));
         let problem = |(from, to): (&Entry<'_>, &Entry<'_>)| {
@@ -134,7 +135,7 @@ impl<'a> Matrix<'a> {
         pairs.filter_map(problem).take(PROBLEMS_MAX).collect()
     }
 
-    /// Rows are senders, and columns are receivers.
+    /// The link matrix as JSON. Rows are senders, and columns are receivers.
     pub(super) fn json(&self) -> Value {
         let cell = |from: &Entry<'_>, to: &Entry<'_>| match to.link_from(from) {
             None if to.inbound.is_none() && from.place != to.place => json!({"state": "unknown"}),

@@ -34,7 +34,7 @@ impl Traffic {
             };
             status.counters.iter().filter_map(bucket).collect()
         });
-        // A restarted durable node keeps its id, and counts from zero.
+        // A restarted durable node keeps its ID, but its counters restart at zero.
         let rates = previous.filter(|_| !counts[0].is_empty()).and_then(|previous| {
             let rates = |kind: usize| {
                 let bucket = |(bound, count): (&u64, &u64)| {
@@ -54,7 +54,7 @@ impl Traffic {
     }
 }
 
-/// The sum over all nodes. Null until one has reported twice.
+/// The total traffic of all nodes as JSON. Null until a node has reported twice.
 pub(super) fn json<'a>(nodes: impl Iterator<Item = &'a Traffic>) -> Value {
     let all: Vec<&[Histogram<f64>; 2]> = nodes.filter_map(|node| node.rates.as_ref()).collect();
     let kind = |kind: usize| {
@@ -71,7 +71,7 @@ pub(super) fn json<'a>(nodes: impl Iterator<Item = &'a Traffic>) -> Value {
     }
 }
 
-/// Interpolates within a bucket, as Prometheus does.
+/// Estimates a quantile by interpolating within a bucket, as Prometheus does.
 fn quantile(histogram: &Histogram<f64>, share: f64) -> Option<f64> {
     let (mut rank, mut lower) = (histogram.values().sum::<f64>() * share, 0.0);
     for (&bound, &rate) in histogram {

@@ -30,7 +30,7 @@ fn short_datagrams_match_golden_bytes() {
     }
 }
 
-/// HELLO, RETRY, WELCOME, CONFIRM, GOSSIP, one after the other.
+/// One sample datagram of each kind: HELLO, RETRY, WELCOME, CONFIRM and GOSSIP.
 fn datagrams(keys: KeyRing) -> [Vec<u8>; 5] {
     let versions = Some(Versions { min: 1, max: 1 });
     let random = Some([0x0a; 16]);

@@ -18,7 +18,7 @@ use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
 use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
-/// Attempts that are made however long they take. [`Backup::retry_for`] allows more.
+/// The number of backup attempts allowed regardless of elapsed time. [`Backup::retry_for`] allows more.
 const QUICK_ATTEMPTS: u32 = 8;
 /// The pause between attempts doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -28,20 +28,20 @@ const LONG_PAUSE: Duration = Duration::from_secs(4);
 const LEVEL_DELAY: Duration = Duration::from_millis(400);
 /// Most pages and decisions that are in flight or wait for the caller.
 const READS_MAX: usize = 4;
-/// A sixth of the time for which replicas keep an idle state.
+/// How often the frozen states are renewed: a sixth of the time for which replicas keep an idle one.
 const RENEW_PERIOD: Duration = Duration::from_secs(5);
 
 /// What a [`Backup`] hands out.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupOutput {
-    /// An attempt has fixed its instant. Discard the entries of earlier attempts.
+    /// A new attempt has fixed the backup's point in time. Discard the entries of earlier attempts.
     Begin,
-    /// Some keys, with their times to live at that instant. A value that its partition had yet to apply has the version
-    /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+    /// A batch of keys, with their times to live at the backup's point in time. A value that its partition had yet to
+    /// apply has the version [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
     Entries(Vec<Listed>),
-    /// Every key was handed out once. These are the slots of the partitions.
+    /// The backup is complete: every key was returned once. Holds the slot ranges of the partitions.
     Complete(Vec<SlotRange>),
-    /// There will be no further attempt.
+    /// The backup has failed and will not be retried.
     Failed(BackupError),
 }
 
@@ -49,7 +49,7 @@ pub enum BackupOutput {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// The key lacks a right.
+    /// The client's key lacks the read or admin right.
     #[error("it needs a key with the rights `r` and `a`, because it delays writes briefly")]
     Forbidden,
     /// The cluster is below feature level 4.
@@ -136,7 +136,7 @@ pub struct Backup {
     /// The required jobs of this attempt that have no answer, queued ones included.
     unanswered: usize,
     last_tag: Tag,
-    /// The client was busy, and gets no request until then.
+    /// When to submit requests again, after the client rejected one as busy.
     retry_at: Option<Instant>,
     outputs: VecDeque<BackupOutput>,
 }
@@ -253,7 +253,7 @@ impl Backup {
         matches!(self.phase, Phase::Waiting(_))
     }
 
-    /// Gives up, and releases what the partitions hold.
+    /// Cancels the backup, and releases the partitions' frozen states.
     pub fn cancel(&mut self) {
         self.end_attempt(Phase::Over);
     }
@@ -313,7 +313,7 @@ impl Backup {
         Ok(())
     }
 
-    /// All partitions have completed the current phase.
+    /// Moves to the next phase, once all partitions have completed the current one.
     fn advance(&mut self, now: Instant) {
         match self.phase {
             Phase::Probing => self.enter(Phase::Holding, &Step::Hold),

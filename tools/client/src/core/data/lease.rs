@@ -26,13 +26,13 @@ const SLOW_ANSWERS_MAX: u32 = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LeaseState {
-    /// It is trying to take the lock, or waiting for it.
+    /// The lease is trying to take the lock, or waiting for it.
     Acquiring,
-    /// It holds the lock.
+    /// The lease holds the lock.
     Held {
-        /// Greater than that of every earlier holder, unless a forced recovery lost data.
+        /// A token greater than that of every earlier holder, unless a forced recovery lost data.
         fencing_token: u64,
-        /// Nobody else holds the lock before this time. Renewals move it.
+        /// No other client can hold the lock before this time. Renewals extend it.
         valid_until: Instant,
     },
     /// Another owner holds the lock, and this lease does not wait. Final.
@@ -42,17 +42,17 @@ pub enum LeaseState {
     },
     /// The lock was not renewed in time, or its key was changed. It is never held again.
     Lost,
-    /// It is releasing the lock.
+    /// The lease is releasing the lock.
     Releasing,
-    /// It does not hold the lock. Final.
+    /// The lease has been released and does not hold the lock. This state is final.
     Released,
-    /// It could not acquire or release the lock. A key that it leaves behind expires. Final.
+    /// The lease could not acquire or release the lock. A key that it leaves behind expires. Final.
     Failed(TaskError),
 }
 
 /// One acquisition of a named lock. See the [module](super) for how to drive it.
 ///
-/// It retries transient errors without limit; a driver gives up with [`release`](Self::release).
+/// The lease retries transient errors without limit; a driver gives up with [`release`](Self::release).
 #[derive(Debug)]
 pub struct Lease {
     name: Bytes,
@@ -62,7 +62,7 @@ pub struct Lease {
     state: LeaseState,
     /// The version of the key, once it is known to be this owner's.
     version: Option<Version>,
-    /// An acquisition may have been applied.
+    /// Whether an acquisition may have been applied, so that this lease may own the key.
     may_own: bool,
     /// An acquisition of unknown outcome. It is fenced before anything else, so that it cannot apply after the release.
     unknown: Option<Ticket>,
@@ -241,7 +241,7 @@ impl Lease {
         let is_owner = Test::Value(self.owner.clone());
         let (step, tests, action) = match self.version {
             _ if self.state == LeaseState::Releasing => (Step::Release, vec![is_owner], Action::Delete),
-            // The version alone could recur after a forced recovery.
+            // Test the owner as well, since the version alone could recur after a forced recovery.
             Some(version) => (Step::Renew, vec![is_owner, Test::Version(version)], Action::Expire(expiry)),
             None => (Step::Acquire, vec![Test::Absent], Action::Put { value: self.owner.clone(), expiry }),
         };

@@ -15,12 +15,14 @@ use super::task::{RETRY_PAUSE, Tag, TaskError, contains, slots_of, split_above};
 use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
-/// A partition's first page. Each further one is four times larger, so the cost follows what the caller takes.
+/// The size in bytes of a partition's first page. Each further page is four times larger, so the cost is proportional
+/// to what the caller reads.
 const PAGE_MIN: usize = 4 * 1024;
 const PAGE_MAX: usize = 512 * 1024;
-/// The page sizes of all partitions together.
+/// The limit on the sum of all partitions' page sizes, in bytes.
 const PAGES_MAX: usize = 16 * 1024 * 1024;
-/// Beyond this, a page that a large value has inflated is dropped and read again when its turn comes.
+/// Above this many buffered bytes, a page that a large value has inflated is dropped and read again when its turn
+/// comes.
 const BUFFER_MAX: usize = 2 * PAGES_MAX;
 const REQUESTS_MAX: usize = 16;
 
@@ -33,12 +35,12 @@ pub struct Lister {
     prefix: Bytes,
     values: bool,
     cluster: Option<ClusterId>,
-    /// A cursor's index is the tag of its request.
+    /// One cursor per slot range. A cursor's index is the tag of its request.
     cursors: Vec<Cursor>,
     /// Cursors that need a page before the merge can continue.
     empty: VecDeque<usize>,
     in_flight: usize,
-    /// The next key of every other unfinished cursor.
+    /// The next key and the index of each unfinished cursor that is not waiting for a page.
     heads: BinaryHeap<Reverse<(Bytes, usize)>>,
     /// The last key that was handed out.
     last: Option<Bytes>,
@@ -103,7 +105,7 @@ impl Lister {
         }
         let cursor = &mut self.cursors[index];
         let slots = map.partition_of(cursor.slots.first)?.slots();
-        // A key that appeared behind the merge must not break the order.
+        // Skip keys up to the last one returned, so that a newly written key cannot break the order.
         cursor.after = cursor.after.take().max(self.last.clone());
         cursor.limit = cursor.limit.min(PAGES_MAX / map.partitions.len()).clamp(PAGE_MIN, PAGE_MAX);
         let (after, limit) = (cursor.after.clone(), cursor.limit as u32);

@@ -12,7 +12,8 @@ use haystack_wire::message::data::Pattern;
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
 
-/// The first byte. It makes the text start with a letter, so that no command line takes it for a flag.
+/// The first byte of an encoded token. It makes the text start with a letter, so that no command line takes it for a
+/// flag.
 const FORMAT: u8 = 1;
 
 /// Where a watch continues: just after the events that were handed out.
@@ -22,7 +23,7 @@ const FORMAT: u8 = 1;
 pub struct ResumeToken {
     pub(super) cluster: ClusterId,
     pub(super) pattern: u32,
-    /// Adjacent ranges in ascending order; at least one.
+    /// The watch's position in each slot range. The ranges are adjacent and ascending, and there is at least one.
     pub(super) parts: Vec<(SlotRange, Position)>,
 }
 
@@ -30,7 +31,7 @@ pub struct ResumeToken {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) history: HistoryId,
-    /// The events of all earlier entries were handed out.
+    /// The events of all log entries below this index have been returned to the caller.
     pub(super) index: LogIndex,
     /// Progress within the entry at `index`: all events of lower slots were handed out, and this many of this slot.
     pub(super) within: Option<(Slot, u64)>,

@@ -27,7 +27,7 @@ pub struct Watcher {
     pattern: Pattern,
     wait_ms: u32,
     cluster: Option<ClusterId>,
-    /// A cursor's index is the tag of its request.
+    /// One cursor per slot range. A cursor's index is the tag of its request.
     cursors: Vec<Cursor>,
     /// Cursors that need a request.
     idle: VecDeque<usize>,
@@ -45,12 +45,13 @@ pub struct Watcher {
 #[derive(Clone, Debug)]
 struct Cursor {
     slots: SlotRange,
-    /// Just after the events that were handed out. Meaningless until it is answered, unless the watch was resumed.
+    /// The position just after the events returned so far. Valid only after the first reply, unless the watch was
+    /// resumed.
     position: Position,
     is_answered: bool,
-    /// Its latest request failed, and is retried.
+    /// Whether the cursor's latest request failed and is being retried.
     is_failing: bool,
-    /// Ordered by entry, then by slot, which a split preserves.
+    /// Buffered events, ordered by log entry and then by slot. A split preserves this order.
     events: VecDeque<(Slot, Event)>,
     /// The position after `events`.
     next: LogIndex,

@@ -94,7 +94,8 @@ fn only_probes_are_retried_while_the_leader_is_paused() {
     sim.run(250);
     sim.release(0);
     let attempts: u32 = burst.iter().map(|op| sim.complete(*op).attempts).sum();
-    // One probe after the first retry time. After the second it is repeated, and another one starts.
+    // Expect three extra attempts: one probe after the first retry timeout, then its retry and a new probe after the
+    // second.
     assert_eq!(attempts as usize, burst.len() + 3);
 }
 

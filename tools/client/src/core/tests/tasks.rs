@@ -1,4 +1,4 @@
-//! Backups, listers, watchers and leases.
+//! Tests of backups, listers, watchers and leases.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -98,7 +98,7 @@ fn a_listing_of_large_values_in_many_partitions_buffers_few_of_them() {
             let Ok(Outcome::Response(mut page)) = outcome else { panic!("refused") };
             if let Response::Page { entries, .. } = &mut *page {
                 for entry in entries {
-                    // Its reference count shows whether the lister still holds the value.
+                    // The `Arc`'s reference count shows whether the lister still holds the value.
                     let held = Arc::new(value.clone());
                     pages.push(Arc::downgrade(&held));
                     entry.item.value = Bytes::from_owner(Held(held));

@@ -18,7 +18,7 @@ use crate::clock::{Limit, now, pause};
 use crate::context::{Context, say};
 use crate::failure::Failure;
 
-/// The four pages in flight take a few milliseconds of a daemon's time.
+/// The page size, chosen so that the four pages in flight take a few milliseconds of a daemon's time.
 const PAGE_BYTES: u32 = 128 * 1024;
 /// How often signals and the task's timer are checked while no answer arrives.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
@@ -29,7 +29,7 @@ const RETRY_PERIOD: Duration = Duration::from_secs(90);
 
 /// Why no point-in-time backup was written.
 pub(super) enum Stop {
-    /// A backup without a common instant may still work.
+    /// A point-in-time backup is impossible for this reason, but one without a common instant may still work.
     Prevented(String),
     Unwritable(io::Error),
     Failed(Failure),
@@ -125,7 +125,7 @@ impl Driver<'_> {
 
     /// Submits the task's requests, and waits briefly for one outcome.
     fn step(&mut self) -> Result<(), Error> {
-        // Copying the map for every answer would lengthen the hold.
+        // Copy the map only when needed: doing so for every answer would lengthen the pause of writes.
         if self.task.needs_map() {
             self.map = self.connection.map()?;
         }

@@ -57,7 +57,7 @@ impl Destination {
         }
     }
 
-    /// Adds to a failure what became of the destination.
+    /// Extends a failure's message with the state in which the destination was left.
     pub(super) fn abandoned(&self, failure: Failure) -> Failure {
         let state = match self.kind {
             Kind::Stream(_) => "is NOT a complete backup",
@@ -83,7 +83,7 @@ impl Destination {
 
 fn open(path: &Path) -> io::Result<Kind> {
     let path = match fs::metadata(path) {
-        // A symbolic link keeps pointing to the backup.
+        // Resolve symbolic links, so that the backup replaces a link's target and not the link.
         Ok(metadata) if metadata.is_file() => path.canonicalize()?,
         Ok(_) => return Ok(Kind::Stream(Box::new(File::options().write(true).open(path)?))),
         // Reject a dangling symbolic link: its target may be on a disk that is not mounted.

@@ -47,7 +47,7 @@ fn store(parts: u32) -> Store {
 }
 
 impl Store {
-    /// Pages of three pairs.
+    /// Answers a request with a page of up to three pairs.
     fn answer(&self, asked: Asked) -> Result<Told, Error> {
         let Asked::Page(slots, after) = asked else { return Ok(Told::Partitions(self.parts.clone())) };
         let SlotRange { first, last } = slots;

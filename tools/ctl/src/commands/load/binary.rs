@@ -4,7 +4,7 @@ const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
 const FROM_UTF32: &str = "convert it with `iconv -f UTF-32 -t UTF-8`";
 
-/// Offset, signature, name and remedy.
+/// Known binary formats: the offset and bytes of the signature, the format's name, and advice for the user.
 const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\x1f\x8b", "compressed twice with gzip", "pipe it through `gzip -dc`"),
     (0, b"BZh", "compressed with bzip2", "pipe it through `bzip2 -dc`"),

@@ -78,7 +78,7 @@ impl<'a> Sample<'a> {
         self.all(|line| !line.starts_with(b"\t") && (!looks_like_json(line) || lines::parse(line).is_ok()))
     }
 
-    /// Whether the sample is a sequence of JSON values, of which the last may be unfinished; if so, whether it is.
+    /// `None` unless the sample is a sequence of JSON values. Otherwise, whether the last value is cut off.
     fn json_is_unfinished(&self) -> Option<bool> {
         let mut values = serde_json::Deserializer::from_slice(self.bytes).into_iter::<IgnoredAny>();
         values.find_map(Result::err).map_or(Some(false), |error| error.is_eof().then_some(true))
@@ -147,7 +147,7 @@ fn extension(file: &Path) -> String {
 }
 
 fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
-    // Spaces sort first, so this is where the dump of an earlier release would have such a key.
+    // A key of only spaces sorts first, so a dump from an earlier release would have it at the start.
     let spaces = sample.text.iter().take_while(|byte| **byte == b' ').count();
     if spaces > 0
         && sample.text.get(spaces) == Some(&b'\n')
@@ -202,7 +202,7 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
     }
 }
 
-/// `None` if the sample is not one of the JSON formats.
+/// Detects which JSON format the sample has, if any.
 fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, String>> {
     let is_named_json = matches!(extension, "json" | "jsonl" | "ndjson");
     let is_named_dump = matches!(extension, "tsv" | "dump");
@@ -248,7 +248,7 @@ fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, St
     if is_named_json && !is_cut && sample.count(is_foreign) > 0 {
         return Some(Ok(Format::JsonLines));
     }
-    // An indented document below a comment or a log line.
+    // Look for an indented JSON document that follows a comment or a log line.
     let has_key_field = sample.count(|line| line.trim_ascii().starts_with(b"\"key\":")) > 0;
     if !is_named_dump && has_key_field && sample.count(|line| line.trim_ascii() == b"{") > 0 {
         return Some(Err(ambiguous("JSON with stray text", "json")));

@@ -43,7 +43,7 @@ pub(crate) trait Pipe {
 
 /// Receives progress reports.
 pub(crate) trait Watcher {
-    /// A line that is not loaded, and why.
+    /// Reports a line that cannot be loaded, and the reason.
     fn bad(&mut self, number: u64, problem: &str);
     /// Reports the totals, and for how long pending writes have had no success.
     fn progress(&mut self, report: &Report, silence: Duration);

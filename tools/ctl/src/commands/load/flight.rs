@@ -63,7 +63,7 @@ pub(crate) enum Step {
 /// The reason for a follow-up operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// The write never applies.
+    /// The previous write can never apply, so it is sent again.
     Again,
     /// The write's outcome is unknown.
     Settle,

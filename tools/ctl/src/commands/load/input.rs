@@ -10,9 +10,9 @@ use super::{json, table};
 use crate::context::say;
 use crate::lines::{BadLine, Found, Lines, Record, is_blank, looks_like_json, parse, parse_json};
 
-/// Lines that are handed over at a time, at most.
+/// The maximum number of lines per batch.
 const BATCH_LINES: usize = 256;
-/// Bytes of lines that are handed over at a time; one line may exceed it.
+/// The maximum size of a batch in bytes; a single line may exceed it.
 const BATCH_BYTES: usize = 256 * 1024;
 /// Batches read ahead. With the longest lines, of 10 MiB, these are 40 MiB.
 const BATCHES: usize = 4;

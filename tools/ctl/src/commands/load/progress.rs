@@ -10,7 +10,7 @@ use super::report::{BAD_LINES_LISTED, Report};
 use crate::clock::now;
 use crate::context::say;
 
-/// Time between two lines where there is no terminal.
+/// The interval between progress lines when standard error is not a terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
 /// A stall of at least this length is shown.
 const SILENCE: Duration = Duration::from_millis(500);
@@ -25,7 +25,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// The progress of an input of this size, if that is known.
+    /// Creates the progress display for an input of `size` bytes, if the size is known.
     pub(crate) fn new(size: Option<u64>) -> Self {
         let bar = io::stderr().is_terminal().then(|| bar(size));
         Self { bar, start: now(), told: now(), bad: 0 }

@@ -84,7 +84,7 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
         }
         _ => {}
     }
-    // The line reader strips the mark itself.
+    // The line reader strips the byte order mark itself.
     if start.starts_with(BYTE_ORDER_MARK) && !matches!(parser, Parser::Lines { .. }) {
         start.drain(..BYTE_ORDER_MARK.len());
     }
@@ -103,7 +103,7 @@ fn magic(reader: &mut Reader) -> io::Result<Vec<u8>> {
     Ok(start)
 }
 
-/// Names gzip in the decoder's errors.
+/// A gzip decoder whose error messages mention gzip.
 struct Gzip<R>(MultiGzDecoder<R>);
 
 impl<R: Read> Read for Gzip<R> {

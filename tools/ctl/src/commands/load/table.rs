@@ -56,7 +56,7 @@ pub(super) fn resembles(sample: &[u8]) -> bool {
     })
 }
 
-/// Completes the flags from the sample.
+/// Determines the CSV layout, detecting from the sample whatever the flags leave open.
 ///
 /// # Errors
 /// If the delimiter, the header or the columns are ambiguous.

@@ -23,16 +23,17 @@ use crate::clock::uptime;
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a signal to the witness can be matched with one to `haystackctl`.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
-/// Reports that wait to be read.
+/// The maximum number of unread signal reports from the witness process.
 const REPORTS_MAX: usize = 64;
 
 /// A signal that `haystackctl` has received.
 struct Pending {
     signal: i32,
-    /// Arrivals within [`DUPLICATE_WINDOW`].
+    /// How often the signal arrived within [`DUPLICATE_WINDOW`].
     count: usize,
     is_from_terminal: bool,
-    /// The [`uptime`] at which to decide. A sender that signals one process after another has reached the witness by then.
+    /// The [`uptime`] at which to decide whether to forward the signal. A sender that signals one process after another
+    /// has reached the witness by then.
     due: Duration,
 }
 
@@ -40,12 +41,13 @@ pub(super) struct Relay {
     command: Pid,
     group: Pid,
     witness: Option<Witness>,
-    /// At most one for each signal, oldest first.
+    /// The signals that may need forwarding, oldest first, with at most one entry per signal number.
     pending: Vec<Pending>,
 }
 
 impl Relay {
-    /// The caller must still be in the command's process group. Returns by the [`uptime`] `deadline`.
+    /// Starts the relay and its witness. The caller must still be in the command's process group. Returns by the
+    /// [`uptime`] `deadline`.
     pub(super) fn start(command: i32, deadline: Duration) -> Self {
         let witness = Witness::start(deadline).ok();
         Self { command: Pid::from_raw(command), group: getpgrp(), witness, pending: Vec::new() }
@@ -81,7 +83,7 @@ impl Relay {
 struct Witness {
     process: Child,
     socket: UnixStream,
-    /// The numbers, with the [`uptime`] at which they were printed.
+    /// The signal numbers from the witness, with the [`uptime`] at which they were printed.
     reports: Receiver<(i32, Duration)>,
     unmatched: Vec<(i32, Duration)>,
     unanswered: usize,

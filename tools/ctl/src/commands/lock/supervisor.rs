@@ -40,10 +40,10 @@ const SUPERVISE: &str = "__supervise-lock";
 const EXECUTE: &str = "__execute-locked";
 /// Longest wait without a look at the clock: timeouts do not count the time that the host is suspended.
 const WAIT_MAX: Duration = Duration::from_millis(100);
-/// Orders and exits that wait for the supervisor's main thread.
+/// The capacity of the queue of orders and child exits for the supervisor's main thread.
 const QUEUE: usize = 16;
 
-/// From `haystackctl` to the supervisor. Closing the socket stops the command.
+/// A message from `haystackctl` to the supervisor. Closing the socket stops the command.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) enum Order {
     /// Replaces the schedule. The first one starts the command.
@@ -82,9 +82,9 @@ pub(super) enum Outcome {
     Exited(i32),
     /// The command was stopped so that it would not run without the lock.
     Stopped,
-    /// Some of its processes survived SIGKILL.
+    /// Some of the command's processes survived SIGKILL.
     Survived,
-    /// It was not started, for this reason.
+    /// The command was not started, for this reason.
     NotStarted(String),
 }
 
@@ -168,7 +168,7 @@ enum Event {
     Signaled,
 }
 
-/// Fails only before the command starts.
+/// Runs and supervises the command. Fails only before the command starts.
 fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io::Result<Outcome> {
     let stdin = receive_stdin(socket.as_fd())?;
     let ending: Vec<i32> = TERMINATING
@@ -286,7 +286,8 @@ fn reap(command: Pid) -> Option<WaitStatus> {
         .map(|(_, status)| status)
 }
 
-/// Becomes the command. A separate step, since code between `fork` and `exec` would be unsafe.
+/// Replaces this process with the command. This is a separate step, since code between `fork` and `exec` would be
+/// unsafe.
 fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let supervisor = Pid::from_raw(args.next()?.to_str()?.parse::<u32>().ok()?.try_into().ok()?);
     let program = args.next()?;

@@ -13,7 +13,7 @@ use crate::commands::status::View;
 use crate::context::say;
 
 const POLL_PERIOD: Duration = Duration::from_millis(200);
-/// Reading takes as long as a start of the node, which `--timeout` is not meant for.
+/// The time limit for reading a quarantine. That takes as long as starting the node, so `--timeout` does not apply.
 const READ_MAX: Duration = Duration::from_secs(30 * 60);
 
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::super::status::counter;
 use crate::clock::wall;
 use crate::units::about_time;
 
-/// Clocks that differ by no more than this agree.
+/// The largest difference at which two clocks still count as agreeing.
 pub(super) const SKEW_MAX_MS: u64 = 60_000;
 
 /// This host's clock, in milliseconds since 1970.
@@ -19,14 +19,14 @@ pub(super) fn unix_ms() -> u64 {
 
 /// Clock readings in milliseconds since 1970.
 pub(super) struct Clocks<'a> {
-    /// Nodes of earlier releases report none.
+    /// Each node's clock reading and name. Nodes of earlier releases do not report their clocks.
     nodes: Vec<(u64, &'a str)>,
     local: u64,
     tolerance: u64,
 }
 
 impl<'a> Clocks<'a> {
-    /// `statuses` were collected in the time `took`, which ended at `local`.
+    /// Extracts the nodes' clock readings. `statuses` were collected in the time `took`, which ended at `local`.
     pub(super) fn new(statuses: &'a [Status], local: u64, took: Duration) -> Self {
         let reading = |status: &'a Status| Some((counter(status, CLOCK_COUNTER)?, status.name.as_str()));
         let tolerance = SKEW_MAX_MS + took.as_millis() as u64;

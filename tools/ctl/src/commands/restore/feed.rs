@@ -19,7 +19,7 @@ use crate::failure::{Exit, Failure};
 const BATCH_RECORDS: usize = 256;
 /// A batch is closed at this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// Batches that wait for the engine.
+/// The maximum number of batches queued for the load engine.
 const BATCHES: usize = 16;
 
 /// Writes the records of a verified backup, and counts those that were not dropped.
@@ -101,7 +101,7 @@ struct Progress {
 }
 
 impl Watcher for Progress {
-    /// The first refused record is reported at the end.
+    /// Does nothing, because the first refused record is reported at the end.
     fn bad(&mut self, _: u64, _: &str) {}
 
     fn progress(&mut self, report: &Report, _: Duration) {

@@ -25,7 +25,7 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Longest wait between two checks for a signal.
 const WAIT: Duration = Duration::from_millis(100);
 
-/// What became of the records.
+/// Counts the records by outcome.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// Records written, whether or not the key existed.
@@ -34,7 +34,7 @@ pub(super) struct Tally {
     pub(super) overwritten: u64,
     /// Existing keys that were left alone.
     pub(super) kept: u64,
-    /// Possibly written.
+    /// Records that may or may not have been written.
     pub(super) unknown: u64,
     pub(super) expiries: Expiries,
     /// The first record that exceeds a limit. The others are still written.

@@ -33,9 +33,9 @@ pub(super) struct Selection<'a> {
 /// What became of the records that have a time to live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Expiries {
-    /// Written with a time to live.
+    /// Records that were written with a time to live.
     pub(super) expiring: u64,
-    /// Past their original deadline: dropped, or else written again.
+    /// Records past their original expiry time, whether they were dropped or restored.
     pub(super) expired: u64,
 }
 
@@ -103,7 +103,7 @@ impl<'a> Selection<'a> {
 /// Reads the matching records of a verified backup again.
 pub(super) struct Chunks<'a> {
     name: &'a str,
-    /// `None` after the end.
+    /// The backup's reader; `None` once it has reached the end.
     reader: Option<Reader<&'a File>>,
     summary: &'a Summary,
     selection: &'a Selection<'a>,
@@ -120,14 +120,15 @@ impl<'a> Chunks<'a> {
         Ok(Self { name, reader: Some(reader), summary, selection })
     }
 
-    /// The matches in the next [`CHUNK_BYTES`] of the backup, in key order. There may be none.
+    /// The matching records in the next [`CHUNK_BYTES`] of the backup, in key order. There may be none.
     pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let (mut chunk, mut bytes) = (Vec::new(), 0);
         while bytes < CHUNK_BYTES {
             match reader.next().map_err(|defect| unusable(self.name, &defect))? {
                 Item::Records(records) => {
-                    // All records count, because a single match keeps its whole block in memory.
+                    // Count non-matching records towards the chunk size too, because one matching record keeps its
+                    // whole block in memory.
                     let data = records.iter().flat_map(|record| [&record.key, &record.value]);
                     bytes += data.map(Bytes::len).sum::<usize>() + size_of_val(&records[..]);
                     chunk.extend(records.into_iter().filter(|record| self.selection.matches(record)));

@@ -176,7 +176,8 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// After a failure: serves other clients again, unless records may have been written. Returns whether it did.
+    /// After a failure, unblocks the cluster for other clients unless records may have been written. Returns whether it
+    /// did.
     pub(super) fn release(&mut self) -> bool {
         let Ok(view) = self.look() else { return false };
         let is_old = |group: &GroupStatus| {
@@ -210,7 +211,7 @@ impl<'a> Target<'a> {
         // While keys expire, replicas never report equal counts. Each must reach the position that followed the last write.
         let mut written = BTreeMap::new();
         self.wait(self.stall_timeout(), |target, view| {
-            // Expiry could hide the loss from the count.
+            // Check for a forced recovery, since the key count cannot distinguish lost keys from expired ones.
             if was_recovered(&target.histories, &histories(view)) {
                 return Err(refused("a partition was recovered in the meantime, and may have lost records"));
             }
@@ -230,9 +231,9 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Serves other clients again.
+    /// Ends the restore, so that the cluster serves other clients again.
     pub(super) fn end(&mut self) -> Result<(), Failure> {
-        // Unlike `BeginRestore`, this is safe to repeat.
+        // Unlike `BeginRestore`, `EndRestore` is safe to repeat.
         self.wait(self.stall_timeout(), |target, view| {
             match ask::maintain(&mut target.connection, view.admin_target(), Maintenance::EndRestore) {
                 Ok(_) => Ok(None),
@@ -274,7 +275,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The status of every daemon that may serve clients, from that daemon. Otherwise, which one is missing.
+    /// Fetches the status from every daemon that may serve clients. The error names a daemon that did not answer.
     fn ask_all(&mut self, view: &View) -> Result<Vec<Status>, String> {
         if let Some(down) = view.members().find(|row| !row.up && !view.is_superseded(row)) {
             return Err(format!(

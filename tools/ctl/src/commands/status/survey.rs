@@ -72,7 +72,7 @@ pub(crate) fn survey(daemons: &mut impl Daemons, limit: Duration) -> Survey {
             Ok(status) if found.answers.iter().all(|(_, other)| other.node != status.node) => {
                 found.answers.push((address.to_string(), status));
             }
-            // The same daemon under another address.
+            // This daemon has already answered under another address.
             Ok(_) => {}
             Err(error) => found.silent.push((address.to_string(), error)),
         }

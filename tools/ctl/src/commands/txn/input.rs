@@ -64,7 +64,7 @@ struct OpFields {
     #[serde(default, deserialize_with = "not_null")]
     by: Option<i64>,
     ttl: Option<String>,
-    /// As `--json` prints it.
+    /// The time to live in milliseconds, as `--json` prints it.
     ttl_ms: Option<u64>,
 }
 
@@ -109,7 +109,7 @@ pub(super) fn read(input: impl Read) -> Result<Transaction, String> {
     })
 }
 
-/// serde's message, which has the position, and a remedy.
+/// Formats a JSON error: serde's message, which includes the position, followed by a remedy.
 fn explain(error: &serde_json::Error) -> String {
     let message = error.to_string();
     let mut quoted = message.split('`').skip(1).step_by(2);
@@ -158,7 +158,7 @@ fn value(plain: Option<String>, base64: Option<String>) -> Result<Option<Bytes>,
 }
 
 impl ConditionFields {
-    /// One condition for each test.
+    /// Builds one condition for each test given for the key.
     fn conditions(self) -> Result<Vec<Condition>, String> {
         let key = key(self.key, self.key_b64)?;
         let presence = |exists| if exists { Test::Present } else { Test::Absent };

@@ -11,7 +11,7 @@ use super::Left;
 use crate::context::say;
 use crate::units;
 
-/// Time between two lines where there is no terminal.
+/// The interval between progress lines when standard error is not a terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
 /// The resolution of the progress bar.
 const PARTS: u64 = 1000;
@@ -87,7 +87,7 @@ impl Tally {
     }
 }
 
-/// A repair is blocked for a moment whenever a node restarts. The advice for a lasting block would be wrong then.
+/// How long plans must stay blocked before advice is shown. Repairs are briefly blocked whenever a node restarts.
 const BLOCKED_GRACE: Duration = Duration::from_secs(5);
 
 /// The progress display of a wait.

@@ -25,7 +25,7 @@ type Seen = Option<(u64, Version)>;
 
 struct Pending {
     key: usize,
-    /// Its position in the burst.
+    /// The operation's position in the burst.
     step: u32,
     action: Action,
     begun: Duration,
@@ -37,7 +37,7 @@ pub(super) struct Client<'a> {
     plan: &'a Plan,
     start: Instant,
     connection: Connection,
-    /// An error ends the run.
+    /// The channel for the records of completed operations. Sending an error ends the run.
     records: SyncSender<Result<Record, Error>>,
     rng: Rng,
     writes: u64,
@@ -116,7 +116,7 @@ impl<'a> Client<'a> {
         let (action, operation) = if is_read {
             (Action::Get, Operation::get(name))
         } else {
-            // No value is written twice.
+            // Count the writes, so that each one gets a unique value.
             self.writes += 1;
             let (new, last) = (self.writes * 10 + u64::from(self.number), self.last_seen[key]);
             let expect = match (self.rng.below(4), last) {
@@ -157,7 +157,7 @@ impl<'a> Client<'a> {
 
     fn record(&self, &Pending { key, action, begun, .. }: &Pending, outcome: Result<Answer, Error>) {
         let record = Record { client: self.number, key, action, begun, ended: self.start.elapsed(), outcome };
-        // The receiver outlives the clients.
+        // Sending cannot fail, because the receiver outlives the clients.
         let _ = self.records.send(Ok(record));
     }
 }

@@ -16,7 +16,7 @@ pub(super) const KINDS: [&str; 3] = ["get", "put", "cas"];
 /// An operation that has ended. Times count from the start of the run.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
-    /// 0 for the final reads.
+    /// The number of the client that ran the operation, or 0 for the final reads.
     pub(super) client: u32,
     /// An index into the keys of the plan.
     pub(super) key: usize,
@@ -27,13 +27,13 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// Whether it is a write that may or may not have been applied.
+    /// Whether the operation is a write that may or may not have been applied.
     pub(super) fn is_unknown(&self) -> bool {
         self.action != Action::Get && self.outcome.as_ref().is_err_and(|error| !error.is_definite())
     }
 }
 
-/// An index into [`KINDS`].
+/// The action's index in [`KINDS`].
 pub(super) const fn kind(action: Action) -> usize {
     match action {
         Action::Get => 0,
@@ -42,7 +42,7 @@ pub(super) const fn kind(action: Action) -> usize {
     }
 }
 
-/// The operations of one kind.
+/// Statistics for one kind of operation.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     /// The latencies of the answered operations.
@@ -63,7 +63,7 @@ pub(super) struct Window {
 pub(super) struct History {
     period: Duration,
     last_answer: Duration,
-    /// By key. Operations that certainly had no effect and returned nothing are left out.
+    /// The operations on each key. Operations that certainly had no effect and returned nothing are left out.
     operations: Vec<Vec<Operation>>,
     /// Begin, end and key of the operations that failed or were slow.
     outages: Vec<(Duration, Duration, usize)>,
@@ -98,7 +98,7 @@ impl History {
                 self.first_error.get_or_insert_with(|| error.clone());
             }
         }
-        // The reader deliberately asks nodes that may be cut off.
+        // Do not count the read-only client's failures as outages: it deliberately asks nodes that may be cut off.
         if record.client != READER && (took >= SLOW || record.outcome.is_err()) {
             self.outages.push((record.begun, record.ended, record.key));
         }
@@ -145,7 +145,8 @@ impl History {
         format!("{time}: {answered} answered, {troubled} slow or failed{silence}")
     }
 
-    /// The windows in order. No success is possible between two bursts, so such a gap does not end one.
+    /// The outage windows in time order. No operation can succeed between two bursts, so such a gap does not end a
+    /// window.
     pub(super) fn windows(&mut self) -> Vec<Window> {
         self.outages.sort_unstable();
         let mut windows: Vec<Window> = Vec::new();

@@ -16,7 +16,7 @@ pub(super) const READER: u32 = CLIENTS;
 /// Operations that a client runs back to back on one key.
 pub(super) const BURST: u32 = 3;
 const DEFAULT_RATE: u32 = 5000;
-/// The history is checked in memory, at about 100 bytes per operation.
+/// The maximum number of operations per run. The history is checked in memory, at about 100 bytes per operation.
 const OPERATIONS_MAX: f64 = 1e7;
 const PREFIX_MAX: usize = 200;
 
@@ -28,7 +28,7 @@ pub(super) struct Key {
 
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// Includes the random run ID, so that no key exists yet.
+    /// The prefix of the test keys. It includes the random run ID, so none of the keys exists yet.
     pub(super) prefix: String,
     pub(super) seed: u64,
     pub(super) keys: Vec<Key>,
