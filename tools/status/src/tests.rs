@@ -279,7 +279,7 @@ fn an_isolated_nodes_status_is_not_the_basis_of_the_view() {
 }
 
 #[test]
-fn a_members_status_is_preferred_and_only_standbys_means_no_cluster() {
+fn view_prefers_a_members_status_and_has_no_cluster_if_only_standbys_answer() {
     assert_eq!(judged([standby(3), status_of(1)]).health, Health::Degraded);
     let view = view_of([standby(1), standby(2), standby(3)]);
     let report = judge(&view);

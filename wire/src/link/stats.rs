@@ -5,9 +5,9 @@ use crate::datagram::DropReason;
 /// A counter with its metric name and help text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Counter {
-    /// Its name, in lower case with underscores.
+    /// The metric name, in lower case with underscores.
     pub name: &'static str,
-    /// What it counts, in a sentence.
+    /// The help text: one sentence on what the counter counts.
     pub about: &'static str,
     /// The current value.
     pub count: u64,

@@ -330,7 +330,8 @@ impl Client {
             if let Some(participants) = part.parent.and_then(|parent| self.participants(parent)) {
                 participants.finishing += 1;
             }
-            // A recovered partition may still have the locks.
+            // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced
+            // recovery.
             let key = self.ops.insert(operation(part, deadline, Some(Bound::any_history(cluster))));
             self.route(now, key);
         }

@@ -89,7 +89,8 @@ impl Client {
                 self.map.as_ref().is_none_or(|map| map.cluster != ticket.cluster)
             }
             Work::Data(data) if matches!(**data, Data::Part(_)) => false,
-            // A numbered write may have been applied, so it runs to its end in its own cluster.
+            // A write with a sequence number may have been applied, so it must finish in the cluster that it started
+            // in.
             Work::User(_) | Work::Data(_) => op.session.is_none(),
             Work::Admin { target, .. } => matches!(target, AdminTarget::Any) && op.attempts == 0,
             Work::Open | Work::Close => false,
@@ -125,7 +126,8 @@ impl Client {
     pub(super) fn selection_deadline(&self) -> Option<Instant> {
         let Phase::Comparing { silent, linked } = self.selection.phase else { return None };
         let deadline = |addr: &SocketAddr| {
-            // A name such as `localhost` has an address in each family, and often only one is served.
+            // A name such as `localhost` has an address in each family, and often only one is served, so do not wait
+            // for the other.
             let is_twin =
                 |other: SocketAddr| other.port() == addr.port() && other.is_ipv4() != addr.is_ipv4();
             match self.attached().find(|server| server.addr == *addr) {

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_held_number_stops_ack_below_until_it_is_resolved() {
+    fn ack_below_does_not_pass_an_unknown_write_until_it_is_resolved() {
         let mut window = window();
         while window.number(Instant::ZERO).is_some() {}
         (2..=64).for_each(|seq| window.finish(seq));

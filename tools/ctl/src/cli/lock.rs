@@ -7,7 +7,7 @@ use structopt::StructOpt;
 
 use super::{Options, ttl_ms};
 
-/// A shorter lock would be lost in every change of leaders.
+/// The minimum time to live of a lock. With less, the lock would be lost in every leader change.
 const TTL_MIN: Duration = Duration::from_secs(1);
 
 const HELP: &str = "ENVIRONMENT OF THE COMMAND:

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_settings_have_the_documented_shape() {
+    fn settings_json_has_the_documented_shape() {
         assert_eq!(
             shape(&Settings::default()),
             json!({

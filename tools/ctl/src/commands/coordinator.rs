@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn the_coordinator_has_the_documented_shape() {
+    fn coordinator_json_has_the_documented_shape() {
         assert_eq!(
             shape(&view_of([without(status_of(2), 1)])),
             json!({

@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn the_answers_have_the_documented_shape() {
+    fn abandon_old_data_json_has_the_documented_shape() {
         let (address, said) = ("a:1".to_owned(), Response::Refused("lives".into()));
         assert_eq!(
             shape(&[(&address, &said)], Exit::Refused),

@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_has_the_documented_shape() {
+    fn get_json_has_the_documented_shape() {
         let found = versioned(b"v");
         let text = shape(b"k", Some(&found), None);
         assert_eq!(text, json!({ "key": "k", "found": true, "value": "v", "version": "3.17" }));

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_located_key_has_the_documented_shape() {
+    fn key_location_json_has_the_documented_shape() {
         let view = view_of([status_of(1)]);
         let (slot, group) = (Slot(5), group_of(&view, Slot(5)).unwrap());
         let json = shape(&view, group, b"\xff", slot);

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_members_have_the_documented_shape() {
+    fn members_json_has_the_documented_shape() {
         let json = shape(&view_of([without(status_of(1), 3)]));
         assert_eq!((&json["seen_by"], &json["waits_for"]), (&"n1".into(), &"".into()));
         assert_eq!(json["cluster"], "09".repeat(16));

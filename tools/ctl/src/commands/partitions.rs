@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn the_partitions_have_the_documented_shape() {
+    fn partitions_json_has_the_documented_shape() {
         let view = view_of([status_of(1)]);
         let json = shape(&view, &shown(&view, None));
         assert_eq!((&json["epoch"], &json["degree"], &json["seen_by"]), (&1.into(), &3.into(), &"n1".into()));

@@ -110,7 +110,8 @@ impl<'a> Matrix<'a> {
             })
         };
         let mut entries: Vec<Entry<'a>> = rows.iter().enumerate().filter_map(entry).collect();
-        // A dead node is silent for all its peers, which says nothing about them.
+        // Rank first the nodes with a silent link to a running peer. A silent link to a dead node says nothing about
+        // the receiver.
         entries.sort_by_cached_key(|entry| match entry.inbound {
             Some(links) if links.silent().any(|peer| inbound(peer).is_some()) => 0,
             None => 1,

@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn the_net_change_equals_the_operations_one_by_one() {
+    fn a_transactions_net_change_equals_applying_its_operations_one_by_one() {
         let mut rng = Rng::from_u64(1);
         let key = Bytes::from("k");
         for _ in 0..5000 {

@@ -376,7 +376,7 @@ fn lines_of_a_slow_pipe_are_handed_over_before_the_next_one_comes() {
 }
 
 #[test]
-fn a_load_has_the_documented_shape() {
+fn load_report_json_has_the_documented_shape() {
     let (mut report, ..) = load("a\t1\n{\nb\t2\n", 1, Faults::default());
     report.retries = 3;
     (report.elapsed, report.longest_silence) = (Duration::from_millis(1500), Duration::from_millis(412));

@@ -203,7 +203,7 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
     }
     match send_stdin(&gate, stdin.as_fd()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => return Err(error),
-        // If a signal has ended the process, the loop reports that.
+        // A broken pipe means that a signal has ended the command's process, which the loop below reports.
         _ => drop(stdin),
     }
     let mut was_asked_to_end = false;

@@ -84,7 +84,7 @@ mod tests {
     use crate::fixtures::{node, status_of, view_of};
 
     #[test]
-    fn each_limit_is_checked_against_the_share_of_the_node() {
+    fn restore_checks_a_nodes_limits_against_its_share_of_the_backup() {
         let mut sizes = Sizes::new();
         (0..100).for_each(|n| {
             sizes.add(&Record { key: format!("k{n:02}").into(), value: vec![0; 63].into(), ttl_ms: None })

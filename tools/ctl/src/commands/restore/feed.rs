@@ -78,7 +78,8 @@ fn read(
                     written.add(&record.key, &record.value);
                     expiries.expiring += u64::from(record.ttl_ms.is_some());
                 } else if resumed {
-                    // An earlier run may have revived the key. An empty value that expires at once removes it.
+                    // An earlier run of the restore may have written this expired key. An empty value that expires at
+                    // once removes it.
                     record.value.clear();
                 } else {
                     continue;

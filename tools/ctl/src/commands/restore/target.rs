@@ -376,7 +376,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_recovery_is_noticed_and_a_split_is_not() {
+    fn restore_detects_a_forced_recovery_but_ignores_a_split() {
         let part =
             |first, last, history| (SlotRange { first: Slot(first), last: Slot(last) }, HistoryId(history));
         let before = vec![part(0, 9, 1), part(10, 19, 2)];

@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_test_and_operation_is_read_in_each_encoding() {
+    fn every_txn_condition_and_operation_parses_in_each_encoding() {
         let text = r#"{
             "if": [{"key_b64": "/w==", "absent": true}, {"key": "k", "exists": true, "value": "v", "version": "3.17",
                     "at_least": -1, "at_most": 2}],
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_place_and_the_remedy() {
+    fn txn_input_errors_name_the_position_and_the_remedy() {
         for (text, phrases) in [
             (" \n", &["empty"][..]),
             ("{}", &["no conditions and no operations"]),

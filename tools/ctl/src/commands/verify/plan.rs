@@ -72,7 +72,7 @@ impl Plan {
         let keys: Vec<Key> =
             names.into_iter().map(|(partition, name)| Key { name: name.into(), partition }).collect();
         let period = Duration::from_secs(keys.len().max(1) as u64) * CLIENTS * BURST / rate;
-        // Even a short run tests every partition.
+        // Run for at least one period, so that even a short run tests every partition.
         Ok(Self { prefix, seed, keys, period, duration: asked.duration.max(period) })
     }
 

@@ -108,7 +108,7 @@ fn a_refused_write_is_not_retried() {
 }
 
 #[test]
-fn writes_have_the_documented_shapes() {
+fn write_result_json_has_the_documented_shape() {
     let found = Versioned { value: "old".into(), version: AT };
     assert_eq!(
         deleted(b"k", AT, Some(AT)),
