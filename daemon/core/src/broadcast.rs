@@ -37,8 +37,8 @@
 //! A message may leave as soon as it is polled. A durable replica produces Prepare, Promise and Accepted, and counts its
 //! own log, only after [`Broadcast::handle_synced`] has reported that the disk backs them.
 //!
-//! A peer is trusted to follow the protocol (its key proves that it is one of us): a message that contradicts what
-//! the rules make certain is a bug, and ends the process by an assertion instead of spreading.
+//! Authenticated peers are trusted to follow the protocol. A message that contradicts the rules indicates a bug, and
+//! fails an assertion so that the damage cannot spread.
 
 mod adopt;
 mod counters;
@@ -102,7 +102,7 @@ pub struct Broadcast {
     promised: Ballot,
     accepted_round: Ballot,
     lease: GrantedLease,
-    /// Nothing is promised before this time, for the sake of leases that this replica does not know of.
+    /// No promises are made before this time, since a lease unknown to this replica may still be active.
     no_promises_until: Instant,
     /// `None` in memory mode.
     durability: Option<Durability>,
@@ -227,8 +227,8 @@ impl Broadcast {
         self.log.start()
     }
 
-    /// While leading and adopted: a read waits until everything below this is decided, for it may have been
-    /// acknowledged by an earlier leader.
+    /// On a ready leader, the index up to which the log must be decided before serving reads. An earlier leader may
+    /// have acknowledged those entries.
     pub const fn read_floor(&self) -> Option<LogIndex> {
         match &self.part {
             Part::Leader(leader) => Some(leader.read_floor),
@@ -292,12 +292,12 @@ impl Broadcast {
         self.log.chain(index)
     }
 
-    /// Drops by reason, and rare states by name.
+    /// Counters of dropped messages and rare events.
     pub const fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    /// Appends an entry; it goes out with the next flush. After an error it was surely not appended.
+    /// Appends an entry, to be sent at the next flush. An error guarantees that it was not appended.
     ///
     /// # Errors
     /// If this replica may not propose, or too much is in flight.
@@ -326,7 +326,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Takes a message of another replica.
+    /// Handles a message from a peer.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: BroadcastMessage) {
         let Some(peer) = self.peer(from) else {
             self.counters.drop_stranger += 1;
@@ -407,8 +407,8 @@ impl Broadcast {
         earliest([part, self.snapshots.poll_timeout(&self.limits), self.waiting_until()])
     }
 
-    /// Ends a loop iteration: one Accept per follower for everything proposed since the last, one Accepted for everything
-    /// accepted since. An idle turn sends nothing.
+    /// Ends a loop iteration. Batches new proposals into one Accept per follower, and acknowledgements into one
+    /// Accepted. Sends nothing when idle.
     pub fn flush(&mut self, now: Instant) {
         match &self.part {
             Part::Follower(_) => self.flush_follower(),
@@ -420,7 +420,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// The next thing to do, in order.
+    /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
@@ -429,7 +429,7 @@ impl Broadcast {
         self.peers.iter().position(|peer| *peer == node)
     }
 
-    /// Whether `count` of those that vote, this replica included, are more than half.
+    /// Whether `count` voters, including this replica, form a majority.
     const fn is_majority(&self, count: usize) -> bool {
         count * 2 > self.voters + 1
     }
@@ -472,7 +472,7 @@ impl Broadcast {
         }
     }
 
-    /// Rule 4's one step: truncate, install, append, and enter `round`.
+    /// Applies a staged log atomically (rule 4): truncates, installs any snapshot, appends, and enters `round`.
     fn commit(&mut self, staged: Staged, round: Ballot) {
         let Staged { snapshot, base, end, .. } = staged;
         if let Some(snapshot) = snapshot {

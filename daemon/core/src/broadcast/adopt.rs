@@ -15,7 +15,7 @@ use super::types::Observed;
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// How often [`Limits::stall`](super::Limits::stall) is doubled at most.
+/// Maximum number of times that [`Limits::stall`](super::Limits::stall) is doubled.
 const STALLS_MAX: u32 = 4;
 
 /// The log described by a Promise. It changes only on the candidate's Sync or a higher promise, so a late Promise is
@@ -36,11 +36,11 @@ pub(super) struct Piece {
     pub(super) entries: Entries,
 }
 
-/// A replica that asks for promises, or adopts.
+/// State of a replica that is collecting promises or adopting a log.
 #[derive(Debug)]
 pub(super) struct Candidate {
     pub(super) ballot: Ballot,
-    /// By peer: the promises that count.
+    /// Each peer's promise, unless it is missing or disregarded.
     promises: Vec<Option<Promised>>,
     phase: Phase,
     /// A stalled adoption, kept in case its source responds again.
@@ -53,7 +53,7 @@ pub(super) struct Candidate {
 
 #[derive(Debug)]
 enum Phase {
-    /// Waits for a majority of promises; after a lost source only until the given time.
+    /// Waits for a majority of promises. Has a deadline only after an adoption has stalled.
     Gathering { until: Option<Instant> },
     /// Pulls the log of one promiser.
     Adopting(Adoption),
@@ -61,7 +61,7 @@ enum Phase {
 
 #[derive(Debug)]
 struct Adoption {
-    /// The peer whose promised log it is.
+    /// The peer whose log is being adopted.
     source: usize,
     promised: Promised,
     staged: Staged,
@@ -88,7 +88,7 @@ impl Candidate {
 }
 
 impl Broadcast {
-    /// How long the source of an adoption may stay silent now.
+    /// The current timeout for a response from the adoption's source.
     pub(super) fn stall(&self) -> Duration {
         self.limits.stall * (1 << self.stalled)
     }
@@ -154,7 +154,7 @@ impl Broadcast {
         }
     }
 
-    /// A promise counts once, whether before, during or after the adoption.
+    /// Handles a Promise, which may arrive before, during or after the adoption. Each peer counts once.
     pub(super) fn on_promise(&mut self, now: Instant, peer: usize, ballot: Ballot, promised: Promised) {
         if promised.accepted_round >= ballot || promised.decided > promised.len {
             self.counters.drop_implausible += 1;
@@ -205,7 +205,7 @@ impl Broadcast {
         }
     }
 
-    /// Begins to pull the log of `source`, from where the own one may differ.
+    /// Starts pulling the log of `source` from the first index at which the local log may differ.
     fn adopt(&mut self, now: Instant, source: usize, promised: Promised) {
         let own = self.len();
         let same_round = promised.accepted_round == self.accepted_round;

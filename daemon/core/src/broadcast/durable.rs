@@ -39,7 +39,7 @@ pub(super) struct Durability {
     pub(super) synced: Option<Vote>,
     /// The first entry that was not handed to the write-ahead log. Compaction stops here.
     pub(super) unlogged: LogIndex,
-    /// Whether the state was replaced in a way that entries do not explain.
+    /// Whether a snapshot or forced recovery replaced the state, so that log replay cannot rebuild it.
     replaced: bool,
     sync_time: Duration,
     shortage: Shortage,

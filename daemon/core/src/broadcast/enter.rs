@@ -11,7 +11,7 @@ use super::sync::Flow;
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// Whether `me` votes among `replicas`, and the others that do, in order.
+/// Returns whether `me` is a voter, and the other voters, sorted.
 pub(super) fn voting_peers(me: NodeId, replicas: &[NodeId]) -> (bool, Vec<NodeId>) {
     let mut others: Vec<NodeId> = replicas.iter().copied().filter(|replica| *replica != me).collect();
     others.sort_unstable();
@@ -20,15 +20,14 @@ pub(super) fn voting_peers(me: NodeId, replicas: &[NodeId]) -> (bool, Vec<NodeId
 }
 
 impl Broadcast {
-    /// Takes part in a later view from now on, and in this one no more. `start` is where the log of that view begins,
-    /// `chain` its chained hash there.
+    /// Switches to a later view, whose log begins at index `start` with chain hash `chain`.
     ///
     /// If the local log has that hash at `start`, it is decided up to there. Otherwise its undecided suffix may come
     /// from a deposed leader and is dropped. This is safe because a majority of the new view has the whole log.
     ///
-    /// The outputs must have been taken before.
+    /// The caller must drain the outputs first.
     pub fn enter(&mut self, now: Instant, replicas: &[NodeId], start: LogIndex, chain: u64) {
-        assert!(self.outputs.is_empty(), "a view is left with everything done that it wanted");
+        assert!(self.outputs.is_empty(), "outputs must be drained before a view change");
         let whole = self.log.chain(start) == Some(chain) && !mutated!(self, ViewDropsTail);
         let end = match mutated!(self, ViewKeepsTail) {
             true => self.len().min(start).max(self.decided),
@@ -56,7 +55,7 @@ impl Broadcast {
 
     /// Starts a new replica's log at `start`. Its state machine already holds all earlier entries.
     pub fn begin_at(&mut self, start: LogIndex, chain: u64) {
-        assert!(self.is_empty(), "only a new replica begins anywhere");
+        assert!(self.is_empty(), "only an empty log can be given a start index");
         self.log.reset(start, chain);
         self.note_replaced();
         self.decided = start;
@@ -82,7 +81,7 @@ impl Broadcast {
         self.applied = start;
     }
 
-    /// Whether this replica votes and has everything that the views before have decided.
+    /// Whether this replica is a voter and holds all entries decided in earlier views.
     pub fn can_lead(&self) -> bool {
         self.votes && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
     }
@@ -117,7 +116,7 @@ impl Broadcast {
         self.snapshots.forget_pulls(self.voters);
     }
 
-    /// The learners that this leader was told of.
+    /// This leader's learners.
     pub fn learners(&self) -> &[NodeId] {
         &self.peers[self.voters..]
     }

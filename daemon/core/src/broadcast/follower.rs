@@ -1,4 +1,4 @@
-//! What a replica does for the leader it has promised: rules 1, 4, 5, 6 and 7 on the receiving side.
+//! The follower's side of replication (rules 1 and 4 to 7).
 
 use std::collections::BTreeMap;
 
@@ -49,7 +49,7 @@ pub(super) struct SyncPiece {
 pub(super) struct Follower {
     /// The Sync under way, with the leader's decided index.
     staged: Option<(Staged, LogIndex)>,
-    /// Accepts behind a gap.
+    /// Out-of-order Accepts, by first index.
     gap: BTreeMap<LogIndex, AcceptPiece>,
     gap_weight: u64,
     /// Whether a gap must be reported although no Accept is buffered after it.
@@ -201,7 +201,7 @@ impl Broadcast {
         }
     }
 
-    /// Appends what is new of `piece`, or buffers it behind a gap. Within a ballot the log only grows.
+    /// Appends the chunk's new entries, or buffers the chunk if it follows a gap.
     fn extend(&mut self, piece: AcceptPiece) {
         let Part::Follower(follower) = &mut self.part else { return };
         let len = self.log.len();
@@ -246,7 +246,7 @@ impl Broadcast {
         self.log.extend(&entries, |before, entry| digest::chain(before, &entry));
     }
 
-    /// Rule 5's assertion: one ballot has one log.
+    /// Asserts that the local log matches the leader's below `index` (rule 5).
     fn assert_chain(&self, index: LogIndex, chain: u64) {
         if let Some(own) = self.log.chain(index) {
             assert!(own == chain, "two logs of one ballot differ below {index}");
@@ -347,7 +347,7 @@ impl Broadcast {
         }
     }
 
-    /// Takes the staged Sync if it is whole.
+    /// Applies the staged Sync if it is complete.
     pub(super) fn complete_sync(&mut self) {
         let fetched = self.snapshots.fetched();
         let Part::Follower(follower) = &mut self.part else { return };
@@ -378,7 +378,7 @@ impl Broadcast {
             return;
         }
         if self.accepted_round < ballot {
-            // Our Promise or its Sync is missing. Twice in a row, since both may just be on their way.
+            // The Promise or the Sync may be lost, or just in flight. Resend only at the second such heartbeat.
             follower.promise_due |= follower.waits;
             follower.waits = !follower.waits;
         } else if seen.accepted_round == ballot {

@@ -1,4 +1,4 @@
-//! The leader: what it knows of each follower, acknowledgements, and what is decided (rules 6 and 7).
+//! The leader tracks its followers' acknowledgements and advances the decided index (rules 6 and 7).
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(super) fn flight(bytes: u64) -> Duration {
     Duration::from_micros(bytes * 1_000_000 / SLOW_LINE)
 }
 
-/// What a follower acknowledges.
+/// The contents of an Accepted message.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Acknowledged {
     pub(super) len: LogIndex,
@@ -55,26 +55,26 @@ pub(super) struct Leader {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Announced {
     pub(super) decided: LogIndex,
-    /// The weight of the log below it.
+    /// The log's weight below the announced index.
     pub(super) weight: u64,
-    /// Whether it last advanced by several entries.
+    /// Whether the last announcement covered several entries.
     pub(super) is_busy: bool,
 }
 
-/// A follower, as its leader knows it.
+/// The leader's state for one follower.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// Its promise of this ballot.
+    /// The follower's promise for this ballot.
     pub(super) promise: Option<Promised>,
     /// The log length acknowledged in this ballot, if any.
     pub(super) acked: Option<LogIndex>,
     pub(super) flow: Flow,
     pub(super) retry: Retry,
-    /// When anything was last sent to it.
+    /// When the leader last sent the follower a message.
     pub(super) sent: Instant,
-    /// When anything last came from it.
+    /// When the follower's last message arrived.
     pub(super) heard: Instant,
-    /// The decided index it was last sent.
+    /// The decided index last sent to the follower.
     pub(super) decided_sent: LogIndex,
     /// The entry weight that the follower can still buffer.
     pub(super) credit: u64,
@@ -105,7 +105,7 @@ impl Peer {
         }
     }
 
-    /// Whether it has accepted entries that it was not told are decided. A Sync tells it anyway.
+    /// Whether the follower has accepted entries that it does not know are decided. A Sync carries that index itself.
     pub(super) fn is_stale(&self, decided: LogIndex) -> bool {
         matches!(&self.flow, Flow::Open(stream) if !stream.syncs())
             && self.acked.is_some_and(|acked| acked.min(decided) > self.decided_sent)

@@ -44,7 +44,7 @@ impl Broadcast {
         }
     }
 
-    /// Promises nothing to anybody until then: a leader may still hold a lease from before a restart or a forced recovery.
+    /// Defers all promises until `until`, since a leader may hold a lease from before a restart or forced recovery.
     pub fn defer_promises(&mut self, until: Instant) {
         self.no_promises_until = self.no_promises_until.max(until);
     }

@@ -11,10 +11,10 @@ use super::pages::{Pages, Place};
 use super::types::ENTRY_OVERHEAD;
 use crate::digest;
 
-/// An emptied queue keeps room for this many records; a larger one is given back once it is a quarter full.
+/// Record capacity that is always kept. A larger queue shrinks once it is only a quarter full.
 const RECORDS_KEPT: usize = 1024;
 
-/// What `entry` weighs, in bytes (see [`super::Limits`]).
+/// The size of `entry` in bytes, as counted by [`super::Limits`].
 pub(super) fn weight(entry: &Entry<impl AsRef<[u8]>>) -> u64 {
     entry.body.as_ref().len() as u64 + ENTRY_OVERHEAD
 }
@@ -25,9 +25,9 @@ struct Record {
     /// Length of the header before the body.
     head: u8,
     kind: EntryKind,
-    /// Chain of the log up to and with this entry.
+    /// The chain hash up to and including this entry.
     chain: u64,
-    /// Weight of the log up to and with this entry, since the log's beginning as this replica saw it.
+    /// The cumulative weight of the local log up to and including this entry.
     end_weight: u64,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Log {
     end_weight: u64,
     /// Where the view's own entries begin. Stop-signs below are those of the views before.
     base: LogIndex,
-    /// Where the view's last entry is, if this log has one.
+    /// The index of this view's stop-sign, if the log has one.
     stop: Option<LogIndex>,
 }
 
@@ -64,7 +64,7 @@ impl Log {
         }
     }
 
-    /// Starts loading the entry at `index`, and the end of the log.
+    /// Prefetches the entry at `index` and the end of the log into the CPU cache.
     pub(super) fn prefetch(&self, index: LogIndex) {
         self.record(index).into_iter().chain(self.records.back()).for_each(prefetch);
         self.pages.prefetch_end();
@@ -85,7 +85,7 @@ impl Log {
         self.stop = Some(index);
     }
 
-    /// The first index whose entry is here.
+    /// The first index that is not compacted.
     pub(super) const fn start(&self) -> LogIndex {
         self.start
     }
@@ -119,7 +119,7 @@ impl Log {
         self.record(LogIndex(index.0.checked_sub(1)?)).map(|record| record.chain)
     }
 
-    /// Weight of the entries below `index`, up to a constant; `index` is clamped to what is here.
+    /// The cumulative weight at `index`, clamped to the retained range. Only differences are meaningful.
     pub(super) fn weight_below(&self, index: LogIndex) -> u64 {
         let Some(last) = index.saturating_since(self.start).checked_sub(1) else { return self.start_weight };
         let last = usize::try_from(last).ok().and_then(|last| self.records.get(last));
@@ -152,7 +152,7 @@ impl Log {
         }
     }
 
-    /// Appends an entry that lies at `place`.
+    /// Appends the record of an entry whose bytes are stored at `place`.
     fn note(&mut self, entry: &Entry<impl AsRef<[u8]>>, place: Place, chain: u64) {
         assert!(self.stop.is_none(), "nothing follows a stop-sign (rule 9)");
         if entry.kind == EntryKind::StopSign && self.len() >= self.base {
@@ -221,8 +221,8 @@ impl Log {
         }
     }
 
-    /// Where a message ends that starts at `first`, goes no further than `limit`, and carries entries of at most
-    /// `chunk` weight unless it carries a single one.
+    /// The end index, at most `limit`, of a message that starts at `first`. The message weighs at most `chunk`, unless
+    /// it has a single entry.
     pub(super) fn chunk_end(&self, first: LogIndex, limit: LogIndex, chunk: u64) -> LogIndex {
         debug_assert!(self.start <= first && limit <= self.len());
         if first >= limit {
@@ -232,7 +232,7 @@ impl Log {
         if self.weight_below(limit) <= most {
             return limit;
         }
-        // Binary search: the weights below grow with every entry.
+        // Binary search over the cumulative weights.
         let (mut low, mut high) = (first.0 + 1, limit.0);
         while low < high {
             let middle = low + (high - low).div_ceil(2);
@@ -241,7 +241,7 @@ impl Log {
         LogIndex(low)
     }
 
-    /// The entries of `from..to`, all of them here.
+    /// The entries `from..to`, which must all be in the log.
     pub(super) fn slice(&self, from: LogIndex, to: LogIndex) -> Entries {
         assert!(self.start <= from && from <= to && to <= self.len(), "only what is here can be sent");
         let offset = |index: LogIndex| usize::try_from(index - self.start).expect("an index within memory");
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_hold_the_limit_or_a_single_entry_and_cover_everything() {
+    fn chunks_cover_log_and_exceed_limit_only_for_single_entry() {
         let log = log_of(&[10, 500, 0, 0, 30, 900, 1, 2, 3]);
         for chunk in 0..2000 {
             let mut at = LogIndex::ZERO;
@@ -283,7 +283,7 @@ mod tests {
                 let end = log.chunk_end(at, log.len(), chunk);
                 assert!(end > at);
                 assert!(end - at == 1 || log.weight_between(at, end) <= chunk);
-                assert!(end == log.len() || log.weight_between(at, end + 1) > chunk, "and none is left out");
+                assert!(end == log.len() || log.weight_between(at, end + 1) > chunk, "chunk is not full");
                 at = end;
             }
         }
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_sign_of_an_earlier_view_ends_nothing() {
+    fn stop_sign_of_earlier_view_does_not_stop_current_view() {
         let stop = || Entry { kind: EntryKind::StopSign, body: Bytes::new() };
         let mut log = log_of(&[1]);
         log.append(stop());
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_of_a_burst_is_given_back() {
+    fn log_releases_memory_after_burst() {
         let mut log = Log::new(LogIndex::ZERO);
         (0..100_000).for_each(|_| log.append(entry(0)));
         log.compact_while(|_, _| true);
@@ -359,7 +359,7 @@ mod tests {
     fn log_matches_vec_model_with_bounded_memory_overhead() {
         let mut rng = Rng::from_u64(1);
         let mut log = Log { pages: Pages::about_to_wrap(), ..Log::new(LogIndex::ZERO) };
-        // From the log's start on.
+        // The model holds only the entries that are not compacted.
         let (mut list, mut chain) = (Vec::<Entry>::new(), digest::EMPTY);
         let draw = |rng: &mut Rng| {
             let most = [1, 20, 200, 200, 6000, 20_000][rng.below(6) as usize];
@@ -401,7 +401,7 @@ mod tests {
             assert_eq!(held, list.iter().map(weight).sum::<u64>());
             assert!(
                 log.pages.footprint() as u64 <= held + (64 << 10),
-                "only the pages at its ends have more"
+                "only the first and last page may hold extra bytes"
             );
         }
     }

@@ -1,7 +1,7 @@
-//! The bytes of a log's entries, in memory that is the log's own.
+//! Paged memory for a log's entries.
 //!
-//! Short messages arrive in buffers that they share with those of all other groups. An entry that stayed there would keep such a
-//! buffer, and the tail of a quiet group beside a busy one hundreds of times its weight.
+//! Short entries are copied out of the receive buffers, which all groups share. Otherwise a quiet group's log could pin
+//! hundreds of times its own size.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -11,9 +11,9 @@ use haystack_wire::arena;
 use haystack_wire::cache::prefetch_bytes;
 use haystack_wire::codec::Encode;
 
-/// Bytes of the first page: a daemon may have hundreds of groups that hardly write. Each is twice as long as the one before.
+/// Size of the first page in bytes; later pages double. It is small because a daemon may have hundreds of idle groups.
 const PAGE_MIN: usize = 256;
-/// Bytes of a page at most, but for one that is filled at once.
+/// Maximum size in bytes of a page that packs several appends.
 const PAGE: usize = 16 << 10;
 
 /// A byte range within a page.
@@ -41,7 +41,7 @@ impl Place {
 enum Page {
     /// Holds many short appends.
     Packed(Vec<u8>),
-    /// Filled at once, and handed out without a copy.
+    /// Holds one large append, which can be shared without copying.
     Whole(Bytes),
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    /// Starts loading a small entry's worth of memory on both sides of the end.
+    /// Prefetches the memory around the append position into the CPU cache.
     pub(super) fn prefetch_end(&self) {
         const BYTES: usize = 160;
         if let Some(page) = self.pages.back() {
@@ -84,7 +84,7 @@ impl Pages {
         self.write(bytes.len(), |page| page.extend_from_slice(bytes))
     }
 
-    /// Has `fill` append `len` bytes to a page with room for them.
+    /// Calls `fill` to append `len` bytes to a page with enough space.
     fn write(&mut self, len: usize, fill: impl FnOnce(&mut Vec<u8>)) -> Place {
         let number = self.last();
         if let Some(Page::Packed(page)) = self.pages.back_mut()
@@ -154,7 +154,7 @@ impl Pages {
         }
     }
 
-    /// Drops everything behind `place`.
+    /// Drops all bytes after `place`.
     pub(super) fn end_at(&mut self, place: Place) {
         let at = self.before(place);
         self.pages.truncate(at + 1);
@@ -173,7 +173,7 @@ impl Pages {
         Self { first: u32::MAX - 20, ..Self::default() }
     }
 
-    /// Bytes that the pages have room for.
+    /// The total capacity of the pages, in bytes.
     pub(super) fn footprint(&self) -> usize {
         let room = |page: &Page| match page {
             Page::Packed(bytes) => bytes.capacity(),

@@ -39,7 +39,7 @@ impl Retry {
         self.at = outstanding.then(|| now + self.pause);
     }
 
-    /// Whether it is time to send again; if so, the next pause is longer.
+    /// Returns whether a retransmission is due, and backs off if so.
     pub(super) fn fire(&mut self, now: Instant, limits: &Limits) -> bool {
         if self.at.is_none_or(|at| at > now) {
             return false;
@@ -65,10 +65,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pause_doubles_up_to_its_bound_and_recovers() {
+    fn retry_interval_doubles_to_maximum_and_recovers() {
         let limits = Limits::default();
         let mut retry = Retry::new(&limits);
-        assert!(!retry.fire(Instant::ZERO, &limits), "nothing is on its way");
+        assert!(!retry.fire(Instant::ZERO, &limits), "an unarmed timer must not fire");
         retry.arm(Instant::ZERO);
         let mut fired = Vec::new();
         for millis in 0..4000 {
@@ -80,7 +80,7 @@ mod tests {
         assert_eq!(fired, [100, 300, 700, 1500, 2500, 3500]);
         let now = Instant::ZERO + Duration::from_secs(4);
         retry.answered(now, &limits, true);
-        assert_eq!(retry.at(), Some(now + limits.retry_max), "answers after repetitions keep the long pause");
+        assert_eq!(retry.at(), Some(now + limits.retry_max), "a late reply keeps the interval raised");
         retry.answered(now, &limits, true);
         assert_eq!(retry.at(), Some(now + limits.retry_min));
         retry.answered(now, &limits, false);

@@ -1,4 +1,4 @@
-//! Compaction, and snapshots where a log does not reach far enough back: freezing, offering, fetching, installing.
+//! Log compaction, and snapshots for replicas that need compacted entries.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
@@ -10,19 +10,19 @@ use super::types::{Limits, Output};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// This replica's frozen state, and the one it fetches.
+/// The state of outgoing and incoming snapshots.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
-    /// Asked for with `Freeze`, at this applied index.
+    /// The applied index of the pending `Freeze` request.
     freezing: Option<LogIndex>,
     frozen: Option<Frozen>,
     /// The index from which the log is kept for learners that fetch a shared snapshot.
     shared: Option<LogIndex>,
     /// Pulls that wait for a snapshot: at most one per peer.
     pulls: Vec<(usize, Ballot, LogIndex)>,
-    /// What is being fetched, and from whom.
+    /// The source and ID of the snapshot being fetched.
     wanted: Option<(NodeId, SnapshotId)>,
-    /// What has been fetched and not installed.
+    /// A fetched snapshot that is not installed yet.
     fetched: Option<SnapshotId>,
 }
 
@@ -84,8 +84,7 @@ impl Broadcast {
         self.snapshots.shared = from;
     }
 
-    /// The state machine has applied everything below `index`. The log is compacted here: what is applied may go,
-    /// but for a tail (see [`super::Limits`]).
+    /// Records that the entries below `index` are applied, and compacts them except for a tail (see [`super::Limits`]).
     ///
     /// # Panics
     /// If `index` is not decided.
@@ -126,7 +125,7 @@ impl Broadcast {
         let hold = hold.unwrap_or(self.applied);
         let most = most.max(self.limits.tail_min);
         let end = self.log.weight_below(self.applied);
-        // The stop-sign stays, so that whoever gets a snapshot below it learns that the view has ended.
+        // Keep the stop-sign, so that a snapshot's receiver learns that the view has ended.
         let unlogged = self.durability.as_ref().map_or(self.applied, |durability| durability.unlogged);
         let most_index = self.freezable().min(unlogged);
         let (start, least) = (self.log.start(), self.limits.tail_min);
@@ -136,7 +135,7 @@ impl Broadcast {
         self.counters.compacted += self.log.start() - start;
     }
 
-    /// A snapshot above `from` that the log continues; if there is none, one is asked for.
+    /// Returns a frozen snapshot above `from` that the log continues, or requests one if there is none.
     pub(super) fn offer_snapshot(&mut self, now: Instant, from: LogIndex) -> Option<SnapshotId> {
         if let Some(id) = self.snapshots.usable(&self.log).filter(|id| id.index > from) {
             self.snapshots.touch(now);
@@ -152,7 +151,7 @@ impl Broadcast {
         self.log.stop().map_or(self.applied, |stop| stop.min(self.applied))
     }
 
-    /// Asks for a frozen state, one at a time: a transfer that is under way is not cut short by the next.
+    /// Requests a snapshot. Only one exists at a time, so a new request never aborts a running transfer.
     fn request_freeze(&mut self) {
         if self.snapshots.freezing.is_some() || self.frozen_in_use() {
             return;
@@ -187,9 +186,8 @@ impl Broadcast {
         }
     }
 
-    /// The answer to [`Output::Freeze`]: the applied state at `snapshot.index` is frozen and can be read in chunks. It may
-    /// be an earlier one that was frozen before, if the log reaches back to it.
-    /// It may come late, and is then answered by [`Output::Thaw`].
+    /// Completes [`Output::Freeze`]: the state at `snapshot.index` can now be read in chunks. An older snapshot is
+    /// acceptable if the log continues it. One that arrives too late is released with [`Output::Thaw`].
     ///
     /// # Panics
     /// If the snapshot is not of this replica's log.
@@ -238,8 +236,7 @@ impl Broadcast {
         self.outputs.push_back(Output::Fetch { from, snapshot });
     }
 
-    /// All of `snapshot` is available, and verified. It is installed with the Sync or the adoption it belongs to, in
-    /// no other way (rule 4).
+    /// Reports that `snapshot` is fetched and verified. It is installed only as part of its Sync or adoption (rule 4).
     pub fn snapshot_fetched(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.wanted.is_none_or(|(_, wanted)| wanted != snapshot) {
             self.counters.drop_repeated += 1;
@@ -267,7 +264,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Part of [`Self::commit`]: the log and the state machine go on from `snapshot`.
+    /// Resets the log and the state machine to `snapshot`, as part of [`Self::commit`].
     pub(super) fn install(&mut self, snapshot: SnapshotId) {
         self.thaw();
         self.snapshots.freezing = None;

@@ -18,20 +18,20 @@ pub(super) enum Fit {
     Gap,
     /// The staging limit would be exceeded.
     Full,
-    /// It does not continue the local log.
+    /// The chunk's chain hash does not match the local log.
     Foreign,
 }
 
-/// A log from `base` to `end`, perhaps on a snapshot, of which `base..next` is here.
+/// The log suffix `base..end`, optionally following a snapshot. The entries `base..next` have arrived.
 #[derive(Clone, Debug)]
 pub(super) struct Staged {
     /// Replaces the entries below `base`.
     pub(super) snapshot: Option<SnapshotId>,
-    /// Where the log is cut and continued.
+    /// The index at which the suffix replaces the local log.
     pub(super) base: LogIndex,
-    /// Length of the log once it is whole.
+    /// The log length once the suffix is applied.
     pub(super) end: LogIndex,
-    /// The entries `base..next` as they came, and the chain up to and with each.
+    /// The received chunks, covering `base..next`.
     pieces: Vec<Entries>,
     chains: Vec<u64>,
     chain: u64,
@@ -39,7 +39,7 @@ pub(super) struct Staged {
 }
 
 impl Staged {
-    /// Continues the own log at `base`, where it has `chain`.
+    /// Starts staging entries that continue the local log at `base`, where its hash is `chain`.
     pub(super) const fn on_log(base: LogIndex, chain: u64, end: LogIndex) -> Self {
         Self { snapshot: None, base, end, pieces: Vec::new(), chains: Vec::new(), chain, weight: 0 }
     }
@@ -57,20 +57,20 @@ impl Staged {
         }
     }
 
-    /// The first position that is not here.
+    /// The index of the first missing entry.
     pub(super) fn next(&self) -> LogIndex {
         self.base + self.chains.len() as u64
     }
 
-    /// Whether all entries are here, and the snapshot, if there is one, is the `fetched` one.
+    /// Whether all entries have arrived and any required snapshot is `fetched`.
     pub(super) fn is_whole(&self, fetched: Option<SnapshotId>) -> bool {
         self.next() == self.end && (self.snapshot.is_none() || self.snapshot == fetched)
     }
 
-    /// Takes entries from `first` on, above a log with `chain`.
+    /// Stages a chunk that starts at `first`. `chain` is the hash of the source's log below that index.
     ///
     /// # Panics
-    /// If what is here already differs: one source in one ballot has one log.
+    /// If the chunk contradicts staged entries. A source has only one log per ballot.
     pub(super) fn take(&mut self, first: LogIndex, chain: u64, entries: &Entries, most: u64) -> Fit {
         let next = self.next();
         if first > next {
@@ -112,7 +112,7 @@ impl Staged {
         if is_full { Fit::Full } else { Fit::Extended }
     }
 
-    /// Appends to `log` the entries that are here, but for the first `skip`.
+    /// Appends the staged entries to `log`, except the first `skip`.
     pub(super) fn append_to(&self, log: &mut Log, mut skip: usize) {
         let mut chains = self.chains.iter().skip(skip);
         for piece in &self.pieces {
@@ -149,7 +149,7 @@ mod tests {
         assert_eq!(take(3, &[3], 1000), (Fit::Gap, 2));
         assert_eq!(take(2, &[2, 3], 1000), (Fit::Extended, 4));
         assert_eq!(take(2, &[2, 3], 1000), (Fit::Repeated, 4));
-        assert_eq!(take(1, &[1, 2, 3, 4], 1000), (Fit::Extended, 5), "also from below the base");
+        assert_eq!(take(1, &[1, 2, 3, 4], 1000), (Fit::Extended, 5), "a chunk may start below base");
         assert_eq!(take(5, &[5, 6], 66), (Fit::Full, 5));
         assert_eq!(take(5, &[5, 6], 1000), (Fit::Extended, 6), "nothing beyond the end is taken");
         assert_eq!(take(6, &[], 1000), (Fit::Repeated, 6));

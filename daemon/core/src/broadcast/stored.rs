@@ -18,9 +18,9 @@ pub struct StoredLog {
 }
 
 impl StoredLog {
-    /// An empty log above a state that has everything below `start`.
+    /// An empty log whose state machine already holds the entries below `start`.
     pub fn new(start: LogIndex, chain: u64) -> Self {
-        // Which stop-sign ends the log is known only once the last view is.
+        // The view's start is unknown until replay ends, so no stop-sign may stop the log yet.
         let mut log = Log::new(LogIndex(u64::MAX));
         log.reset(start, chain);
         Self {
@@ -62,7 +62,7 @@ impl StoredLog {
         true
     }
 
-    /// Marks the entries below `index` as decided, as far as they are here.
+    /// Advances the decided index to `index`, capped at the log length.
     pub fn decide(&mut self, index: LogIndex) {
         self.decided = self.decided.max(index.min(self.log.len()));
     }

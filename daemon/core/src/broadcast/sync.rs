@@ -1,4 +1,4 @@
-//! What a leader sends to each follower: the Sync that makes its log equal, then Accepts, within a window.
+//! Replication to each follower: a Sync aligns its log with the leader's, then Accepts follow under flow control.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
@@ -11,26 +11,26 @@ use super::types::{Limits, Output};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// How a follower is served.
+/// A follower's replication phase.
 #[derive(Debug)]
 pub(super) enum Flow {
-    /// It has not promised this ballot: it is sent Prepare.
+    /// The follower has not promised this ballot, and gets Prepares.
     Unpromised,
     /// The follower needs a snapshot that is not frozen yet or has expired. It gets Prepares, and a new Sync when it
     /// responds.
     Waiting,
-    /// It is sent the log.
+    /// The follower receives log entries.
     Open(Stream),
 }
 
 /// The replication progress of one follower.
 #[derive(Debug)]
 pub(super) struct Stream {
-    /// The Sync under way.
+    /// The Sync in progress.
     plan: Option<Plan>,
     /// The follower has accepted or staged all entries below this index.
     pub(super) confirmed: LogIndex,
-    /// Everything below was sent.
+    /// The index of the next entry to send.
     pub(super) next: LogIndex,
     /// Whether to send a probe even without new entries.
     poke: bool,
@@ -105,8 +105,8 @@ fn sync_start(promised: &Promised, leader: &Leader, len: LogIndex, without_min: 
 }
 
 impl Broadcast {
-    /// Decides how to make a follower's log equal: from its own end in this ballot, from rule 3's start, or from a
-    /// snapshot where this log does not reach so far back.
+    /// Plans a follower's catch-up. It starts at the follower's length in this ballot or at the index given by rule 3,
+    /// and uses a snapshot if those entries are compacted.
     pub(super) fn plan(&mut self, now: Instant, peer: usize) {
         let len = self.len();
         let without_min = mutated!(self, SyncStartWithoutMin);
@@ -139,7 +139,7 @@ impl Broadcast {
         follower.retry.answered(now, &self.limits, true);
     }
 
-    /// A follower has staged everything of its Sync below `from`.
+    /// Handles a follower's report that it has staged its Sync up to `from`.
     pub(super) fn follower_staged(&mut self, now: Instant, peer: usize, from: LogIndex) {
         let Part::Leader(leader) = &mut self.part else { return };
         let follower = &mut leader.peers[peer];
@@ -176,7 +176,7 @@ impl Broadcast {
         }
     }
 
-    /// A follower's acknowledgement, taken into account for what to send next.
+    /// Updates a follower's send position after an acknowledgement.
     pub(super) fn follower_accepted(
         &mut self,
         now: Instant,
@@ -196,7 +196,7 @@ impl Broadcast {
             if acked >= plan.end {
                 stream.plan = None;
             } else if acked >= start {
-                // An older, shorter Sync was taken after all: what is left can go as Accepts.
+                // The follower completed an earlier, shorter Sync, so Accepts can carry the rest.
                 stream.plan = None;
                 stream.confirmed = acked;
                 stream.next = acked;
@@ -225,7 +225,7 @@ impl Broadcast {
         }
     }
 
-    /// Sends everything that the windows allow, equal messages once.
+    /// Sends as much as each follower's window allows. Followers at the same position share a message.
     pub(super) fn flush_leader(&mut self, now: Instant) {
         self.note_flush(now);
         if self.is_majority(1) {
@@ -268,7 +268,7 @@ impl Broadcast {
         }
     }
 
-    /// Whether a batch is full, or a follower is not simply being sent new entries.
+    /// Whether to announce the decided index now: a batch is full, or a follower is outside steady-state replication.
     fn must_release_decided(&self) -> bool {
         let Part::Leader(leader) = &self.part else { return false };
         let is_streaming = |peer: &Peer| match &peer.flow {
@@ -279,7 +279,7 @@ impl Broadcast {
         held >= self.limits.announce_batch || self.stopped() || !leader.peers.iter().all(is_streaming)
     }
 
-    /// The wait for a decision begins when the first entry that is not decided goes out.
+    /// Starts the progress timeout when the first undecided entry is sent.
     fn note_flush(&mut self, now: Instant) {
         let len = self.len();
         let Part::Leader(leader) = &mut self.part else { return };
@@ -316,7 +316,7 @@ impl Broadcast {
         };
         let sent = self.log.weight_between(stream.confirmed, first);
         let window = self.limits.window.min(follower.credit);
-        // With nothing in flight, one message always may go, however large its entry.
+        // With nothing in flight, allow one message of any size, or a large entry could never be sent.
         let room = if sent == 0 { u64::MAX } else { window.saturating_sub(sent) };
         let mut last = self.log.chunk_end(first, limit.max(first), self.limits.chunk.min(room));
         if stream.held || self.log.weight_between(first, last) > room {

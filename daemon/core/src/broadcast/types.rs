@@ -9,11 +9,11 @@ use thiserror::Error;
 
 use crate::mutation::Mutations;
 
-/// What an entry weighs beside its body, in bytes: no less than its framing and its record in memory
-/// together. All byte limits below count weights, so one measure bounds both.
+/// Bytes added to an entry's body length to give its weight. It covers both the wire framing and the in-memory record,
+/// so one limit bounds both.
 pub const ENTRY_OVERHEAD: u64 = 64;
 
-/// Bytes of a class 1 message that are not entries: ballots, indexes, chains, a snapshot id, rounded up.
+/// Upper bound on the bytes of a replication message other than its entries.
 pub const HEADER_BYTES: u64 = 512;
 
 /// Bounds of one group's broadcast. "Weight" is an entry's body length plus [`ENTRY_OVERHEAD`], in bytes.
@@ -23,33 +23,33 @@ pub struct Limits {
     pub chunk: u64,
     /// Weight that may be in flight to one follower, unacknowledged (the class 1 window of a link).
     pub window: u64,
-    /// Weight of Accepts that a follower holds behind a gap.
+    /// Maximum weight of out-of-order Accepts that a follower buffers.
     pub gap: u64,
-    /// Weight of proposed and not yet decided entries before `propose` says Overloaded.
+    /// Maximum weight of undecided proposals. Beyond it, `propose` returns `Overloaded`.
     pub inflight: u64,
-    /// Weight of applied entries that every replica keeps, for followers that missed a little; up to a sixteenth more.
+    /// Weight of applied entries that every replica keeps for slightly lagging followers. May be exceeded by 1/16.
     pub tail_min: u64,
-    /// Weight of applied entries that a leader keeps for a follower that lags and is heard from.
+    /// Weight of applied entries that a leader keeps for a lagging but responsive follower.
     pub tail_lagging: u64,
-    /// Weight of applied entries that are kept while a snapshot is in flight to someone. A transfer that takes
-    /// longer than writing so much begins anew (counted as `outrun`): a slow follower never holds up the others.
+    /// Weight of applied entries kept during a snapshot transfer. If more is written meanwhile, the transfer restarts
+    /// (counted as `outrun`), so a slow follower never blocks the group.
     pub tail_transfer: u64,
-    /// Weight of entries staged for one Sync or one adoption. Above `tail_transfer` + `inflight`.
+    /// Maximum weight staged for one Sync or adoption. Must exceed `tail_transfer` + `inflight`.
     pub stage: u64,
-    /// First pause before something unanswered is sent again; doubles up to `retry_max`.
+    /// Initial retransmission interval. Doubles up to `retry_max`.
     pub retry_min: Duration,
-    /// Longest pause before something unanswered is sent again.
+    /// Maximum retransmission interval.
     pub retry_max: Duration,
     /// How long the source of an adoption may stay silent: an election timeout (rule 2).
     pub stall: Duration,
-    /// How long followers may wait to hear that something was decided when nothing else goes to them.
+    /// Maximum delay before idle followers are sent a new decided index.
     pub announce: Duration,
-    /// The same in a group whose last announcement covered several entries.
+    /// Replaces `announce` if the last announcement covered several entries.
     pub announce_busy: Duration,
-    /// Weight of new entries from which Accepts carry a new decided index. Followers then apply entries in batches, and
-    /// share the cache misses among them.
+    /// Weight of new entries after which Accepts carry a new decided index. Followers thus apply entries in batches,
+    /// which amortizes cache misses.
     pub announce_batch: u64,
-    /// How long a silent follower keeps a tail or a frozen snapshot alive.
+    /// How long log entries or a frozen snapshot are kept for an unresponsive follower.
     pub patience: Duration,
 }
 
@@ -80,14 +80,13 @@ impl Default for Limits {
 pub struct Config {
     /// This replica.
     pub me: NodeId,
-    /// Who votes in the view. If this replica is not among them, it is a learner: it is sent the log, and neither
-    /// counts nor leads.
+    /// The view's voters. A replica that is not listed is a learner: it receives the log, but neither votes nor leads.
     pub replicas: Vec<NodeId>,
     /// Where the view's log begins: everything below was decided in the views before.
     pub start: LogIndex,
-    /// The bounds.
+    /// Size limits and timeouts.
     pub limits: Limits,
-    /// Rules broken on purpose: empty but in tests.
+    /// Deliberate bugs. Empty outside tests.
     pub mutations: Mutations,
 }
 
@@ -99,38 +98,37 @@ impl Config {
     }
 }
 
-/// What a replica is, at this moment.
+/// A replica's current role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It leads, or tries to.
+    /// The replica is a candidate or the leader.
     Leader {
-        /// Its ballot.
+        /// The replica's own ballot.
         ballot: Ballot,
-        /// Whether it has a majority's promises and has adopted the log: it may propose.
+        /// Whether the replica has a majority's promises and has adopted the log, and so may propose.
         ready: bool,
     },
-    /// It follows.
+    /// The replica is a follower.
     Follower {
-        /// The highest ballot promised; the default one if none ever was, its own one after it stopped leading.
+        /// The highest ballot promised, or the default if none. After a step-down, this is the replica's own ballot.
         leader: Ballot,
     },
 }
 
-/// A peer's state as a heartbeat or its ack told it, all of it true at one moment. A hint for repairs, never an
-/// acknowledgement.
+/// A consistent sample of a peer's state, from a heartbeat. Used to detect loss, never as an acknowledgement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observed {
-    /// What the peer has promised.
+    /// The highest ballot that the peer has promised.
     pub promised: Ballot,
-    /// The ballot in which it last accepted.
+    /// The ballot in which the peer last accepted entries.
     pub accepted_round: Ballot,
-    /// Its log length.
+    /// The peer's log length.
     pub len: LogIndex,
-    /// Its decided index.
+    /// The peer's decided index.
     pub decided: LogIndex,
 }
 
-/// Why an entry was surely not appended.
+/// Why a proposal was rejected. The entry was not appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum ProposeError {
     /// This replica does not lead, or has not adopted the log yet.
@@ -139,7 +137,7 @@ pub enum ProposeError {
     /// The log ends in a stop-sign: the view is over.
     #[error("the view has ended")]
     Stopped,
-    /// Too much is proposed and not decided.
+    /// The limit on undecided proposals is reached.
     #[error("too many proposals are in flight")]
     Overloaded,
 }
@@ -147,8 +145,8 @@ pub enum ProposeError {
 /// Actions that the caller must perform in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Send the same message to each. Losing, repeating, delaying or reordering it is safe; if a link refuses it,
-    /// drop it and call [`super::Broadcast::dropped`] once the link takes messages again.
+    /// Send a message to each receiver. Loss, duplication, delay and reordering are safe. If a link refuses the
+    /// message, drop it and call [`super::Broadcast::dropped`] once the link is writable.
     Send {
         /// The receivers.
         to: Vec<NodeId>,
@@ -157,19 +155,19 @@ pub enum Output {
     },
     /// Everything below `upto` is decided: apply it and call `applied_to`.
     Decided {
-        /// Exclusive.
+        /// The exclusive end of the decided prefix.
         upto: LogIndex,
     },
     /// Freeze the applied state, at [`super::Broadcast::freezable`], and call `snapshot_frozen`. One at a time; hold it until
     /// [`Output::Thaw`].
     Freeze,
-    /// The frozen snapshot is no longer offered to anyone: let it go.
+    /// Release the frozen snapshot, which is no longer offered.
     Thaw {
         /// The snapshot that `snapshot_frozen` named.
         snapshot: SnapshotId,
     },
-    /// Fetch this snapshot's chunks, and call `snapshot_fetched` or `snapshot_lost`. It replaces an earlier Fetch;
-    /// chunks already available of the same snapshot stay good, whoever they came from.
+    /// Fetch this snapshot, then call `snapshot_fetched` or `snapshot_lost`. Replaces any earlier Fetch. Chunks of the
+    /// same snapshot remain valid even if the source changes.
     Fetch {
         /// The snapshot source.
         from: NodeId,

@@ -1,4 +1,4 @@
-//! Directed schedules for the rules from acknowledging on, 6 to 10, by number.
+//! Directed tests of replication rules 6 to 10.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::mutation::Mutations;
 const NEVER: Ballot = Ballot { n: 0, priority: 0, node: haystack_wire::ids::NodeId([0; 16]) };
 
 #[test]
-fn rule_6_one_cumulative_acknowledgement_per_turn() {
+fn rule_6_follower_sends_one_cumulative_ack_per_flush() {
     let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
     let mut solo = Solo::follower(3, &log[..1]);
     for index in 1..4 {
@@ -23,11 +23,11 @@ fn rule_6_one_cumulative_acknowledgement_per_turn() {
     }
     let said = solo.say();
     assert!(matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(4)));
-    assert!(solo.say().is_empty(), "an idle turn says nothing");
+    assert!(solo.say().is_empty(), "an idle flush sends nothing");
 }
 
 #[test]
-fn rule_6_a_heartbeat_never_acknowledges() {
+fn rule_6_heartbeat_does_not_count_as_ack() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let mine = ballot(1, 0);
     solo.propose(&[1, 2]);
@@ -41,7 +41,8 @@ fn rule_6_a_heartbeat_never_acknowledges() {
     assert_eq!(solo.core.decided(), at(2));
 }
 
-/// Five replicas. 0 leads, and 1's acknowledgement of three entries is late. 2 leads, and the entries are replaced on
+/// Replica 0 leads a group of five, and replica 1's acknowledgement of three entries is delayed. Replica 2 takes over
+/// and replaces those entries. The acknowledgement arrives once replica 0 leads again, with an equally long log.
 /// 1. 0 leads again, with as many entries. The old acknowledgement arrives.
 fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
     let mut sim = BroadcastSim::new(1, 5, tiny(), mutations);
@@ -54,7 +55,7 @@ fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
     sim.run_for(settle);
     let old = sim.held.pop().expect("an acknowledgement of three entries");
     assert_eq!((old.0, old.1), (1, 0));
-    // 2, 3 and 4 decide something else, and tell 0 and 1.
+    // Replicas 2, 3 and 4 decide different entries, which then reach 0 and 1.
     sim.network.connect(5, |from, to| from.min(to) >= 2);
     sim.lead(2);
     sim.run_for(settle);
@@ -63,7 +64,7 @@ fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
     sim.network.heal();
     sim.run_for(Duration::from_secs(2));
     assert_eq!(sim.core(1).len(), at(1));
-    // 0 leads again with a majority, but only 3 takes its new entries.
+    // Replica 0 is re-elected, but its new entries reach only replica 3.
     sim.held.clear();
     sim.hold = None;
     sim.lead(0);
@@ -73,7 +74,7 @@ fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
     sim.run_for(settle);
     sim.deliver(old.0, old.1, old.2);
     sim.run_for(settle);
-    // Those who never saw the new entries go on without them.
+    // The three replicas that lack the new entries form a majority of their own.
     sim.network.connect(5, |from, to| ![0, 3].contains(&from) && ![0, 3].contains(&to));
     sim.lead(1);
     sim.run_for(settle);
@@ -97,7 +98,7 @@ fn rule_6_without_the_ballot_check_a_decided_entry_is_lost() {
 }
 
 #[test]
-fn rule_7_decided_is_what_a_majority_has_in_this_ballot() {
+fn rule_7_entry_is_decided_once_majority_acks_in_current_ballot() {
     let mut solo = Solo::leader(5, 1, Limits::default());
     solo.propose(&[1, 2, 3]);
     let mut after = |from, len| {
@@ -108,7 +109,7 @@ fn rule_7_decided_is_what_a_majority_has_in_this_ballot() {
     assert_eq!(after(1, 3), 0, "one replica counts once");
     assert_eq!(after(2, 1), 1);
     assert_eq!(after(3, 2), 2);
-    assert_eq!(after(2, 0), 2, "acknowledgements are cumulative: an older one takes nothing back");
+    assert_eq!(after(2, 0), 2, "a stale acknowledgement does not lower the decided index");
     assert_eq!(after(4, 3), 3);
 }
 
@@ -124,7 +125,7 @@ fn rule_7_entries_of_earlier_rounds_are_decided_by_this_ballots_acknowledgements
 }
 
 #[test]
-fn rule_8_a_ballot_is_led_once_and_by_its_owner() {
+fn rule_8_replica_cannot_lead_with_reused_or_foreign_ballot() {
     let mut solo = Solo::leader(3, 4, Limits::default());
     solo.core.step_down(solo.now);
     for n in [4, 3] {
@@ -146,7 +147,7 @@ fn rule_9_nothing_follows_a_stop_sign() {
     assert_eq!(solo.core.propose(entry(2)), Err(ProposeError::Stopped));
     assert_eq!(solo.core.propose(stop()), Err(ProposeError::Stopped));
     assert!(solo.core.stopped());
-    // A leader that adopts a log that ends in one stops too.
+    // A new leader that adopts a log ending in a stop-sign is stopped too.
     let mut heir = Solo::new(3);
     heir.hear(1, prepare(ballot(1, 1)));
     let Message::Sync { ballot: one, from, snapshot, first, chain, decided, .. } =
@@ -178,7 +179,7 @@ fn rule_9_stop_sign_decision_is_resent_until_followers_know_it() {
     };
     for _ in 0..3 {
         let said = solo.observe(2, mine, mine, 1);
-        assert!(tells(&said), "a follower that has it and does not know it is decided is told");
+        assert!(tells(&said), "the leader resends the stop-sign's decision");
         solo.hear(2, accepted(mine, 1));
         assert!(solo.wait(Duration::from_secs(1)).is_empty());
     }
@@ -197,10 +198,10 @@ fn rule_10_messages_are_bounded_unless_they_carry_one_entry() {
     let mut counts = Vec::new();
     for (to, message) in said {
         let Message::Accept { entries, .. } = message else { panic!("an Accept") };
-        assert_eq!(to, [1, 2], "one message for both");
+        assert_eq!(to, [1, 2], "both followers share the message");
         let bytes: usize = entries.iter().map(|entry| entry.body.len()).sum();
         assert!(entries.len() == 1 || bytes <= 256 << 10);
         counts.push(entries.len());
     }
-    assert_eq!(counts, [1, 1, 3, 2, 1, 1], "and holds as much as fits");
+    assert_eq!(counts, [1, 1, 3, 2, 1, 1], "each message holds as many entries as fit");
 }

@@ -1,4 +1,4 @@
-//! Batching, windows, repairs, compaction and snapshots: what must be fast, and what must stay bounded.
+//! Tests of batching, flow control, loss repair, compaction and snapshots.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use super::harness::{ballot, entry, id, tiny};
 use super::solo::{MINE, Solo, accept, accepted, at, big, carried, prepare, promise, sent_to, sync};
 
 #[test]
-fn a_group_of_one_decides_with_the_flush() {
+fn single_replica_decides_on_flush() {
     let mut solo = Solo::new(1);
     assert!(solo.lead(1).is_empty());
     assert_eq!(solo.core.role(), Role::Leader { ballot: MINE, ready: true });
@@ -28,7 +28,7 @@ fn flush_sends_one_shared_accept_with_only_new_entries() {
     assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3], 0, 0))]);
     let said = solo.propose(&[4]);
     assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3, 4], 3, 0))], "pipelined");
-    assert!(solo.say().is_empty(), "an idle turn sends nothing");
+    assert!(solo.say().is_empty(), "an idle flush sends nothing");
 }
 
 #[test]
@@ -49,11 +49,11 @@ fn accepts_carry_a_new_decided_index_once_per_batch() {
 }
 
 #[test]
-fn replies_wait_for_nothing_but_a_majority() {
+fn leader_decides_immediately_on_majority_ack() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1]);
     solo.core.handle_message(solo.now, id(2), accepted(MINE, 1));
-    assert_eq!(solo.core.decided(), at(1), "before any flush, timer or further message");
+    assert_eq!(solo.core.decided(), at(1), "deciding needs no flush or timer");
     assert!(matches!(solo.core.poll_output(), Some(Output::Decided { upto }) if upto == at(1)));
 }
 
@@ -66,12 +66,12 @@ fn idle_leader_announces_decided_index() {
     let said = solo.wait(Limits::default().announce);
     let told = Message::Decided { ballot: MINE, decided: at(1) };
     assert_eq!(said, [(vec![1, 2], told.clone())]);
-    assert!(solo.wait(Duration::from_secs(60)).is_empty(), "once");
+    assert!(solo.wait(Duration::from_secs(60)).is_empty(), "the index is announced only once");
     let mut follower = Solo::follower(3, &[1]);
     let told = |n| Message::Decided { ballot: ballot(n, 1), decided: at(1) };
     follower.hear(1, told(2));
-    assert_eq!(follower.core.decided(), at(0), "it says nothing of another ballot's log");
-    assert!(follower.hear(1, told(1)).is_empty(), "there is no answer");
+    assert_eq!(follower.core.decided(), at(0), "Decided from another ballot is ignored");
+    assert!(follower.hear(1, told(1)).is_empty(), "Decided gets no reply");
     assert_eq!(follower.core.decided(), at(1));
 }
 
@@ -83,11 +83,11 @@ fn full_window_blocks_only_the_slow_follower() {
         solo.core.propose(big(936)).unwrap();
         slow += sent_to(2, &solo.say()).iter().sum::<usize>();
         slow += sent_to(2, &solo.hear(1, accepted(MINE, round))).iter().sum::<usize>();
-        assert_eq!(solo.core.decided(), at(round), "the fast one goes on");
+        assert_eq!(solo.core.decided(), at(round), "the fast follower completes the majority");
     }
     assert_eq!(slow, 10);
     let said = solo.hear(2, accepted(MINE, 4));
-    assert_eq!(sent_to(2, &said), [2, 2], "what was acknowledged makes room");
+    assert_eq!(sent_to(2, &said), [2, 2], "an acknowledgement reopens the window");
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn a_followers_credit_narrows_its_window() {
     assert_eq!(sent_to(1, &said).iter().sum::<usize>(), 10);
     assert!(sent_to(2, &said).iter().sum::<usize>() <= 10);
     (0..10).for_each(|_| assert!(solo.core.propose(big(936)).is_ok()));
-    assert_eq!(sent_to(2, &solo.say()), [], "until it acknowledges");
+    assert_eq!(sent_to(2, &solo.say()), [], "a follower without credit gets no entries");
 }
 
 #[test]
@@ -110,13 +110,13 @@ fn proposal_over_inflight_limit_is_refused_without_appending() {
     assert_eq!(solo.core.len(), at(3));
     solo.say();
     solo.hear(1, accepted(MINE, 3));
-    assert!(solo.core.propose(big(100_000)).is_ok(), "a single one always fits");
+    assert!(solo.core.propose(big(100_000)).is_ok(), "a lone proposal may exceed the limit");
     assert_eq!(solo.core.propose(big(0)), Err(ProposeError::Overloaded));
     assert_eq!(Solo::new(3).core.propose(big(0)), Err(ProposeError::NotLeader));
 }
 
 #[test]
-fn a_long_round_trip_repeats_no_entry() {
+fn high_latency_causes_no_entry_retransmission() {
     // Nothing is lost, but replies take 450 ms.
     let mut solo = Solo::leader(3, 1, Limits { announce: Duration::from_secs(60), ..Limits::default() });
     let mut total = 0;
@@ -130,28 +130,24 @@ fn a_long_round_trip_repeats_no_entry() {
         sent.extend(sent_to(2, &solo.wait(Duration::from_millis(10))));
     }
     assert_eq!(sent.iter().sum::<usize>(), total);
-    assert!(sent.len() < total + 20, "and few probes: {}", sent.len() - total);
+    assert!(sent.len() < total + 20, "too many probes: {}", sent.len() - total);
 }
 
 #[test]
-fn a_lost_tail_is_found_by_a_probe_and_sent_once() {
+fn probe_detects_lost_entries_and_leader_resends_them_once() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1, 2, 3]);
     let said = solo.wait(Limits::default().retry_min);
-    assert_eq!(
-        said,
-        [(vec![1, 2], accept(MINE, &[1, 2, 3], 3, 0))],
-        "an empty message that will be answered"
-    );
+    assert_eq!(said, [(vec![1, 2], accept(MINE, &[1, 2, 3], 3, 0))], "the probe is an empty Accept");
     let missing = Message::Accepted { ballot: MINE, len: at(1), missing: Some(at(1)), credit: u64::MAX };
     let said = solo.hear(1, missing.clone());
     assert_eq!(said, [(vec![1], accept(MINE, &[1, 2, 3], 1, 0))]);
     assert_eq!(carried(&said[0].1), 2);
-    assert!(solo.hear(1, missing).is_empty(), "the same word twice asks once");
+    assert!(solo.hear(1, missing).is_empty(), "a duplicate gap report causes no retransmission");
 }
 
 #[test]
-fn a_follower_repeats_only_what_its_leader_may_have_lost() {
+fn follower_resends_ack_only_after_drop_on_link_to_leader() {
     let mut solo = Solo::follower(3, &[1, 2]);
     solo.core.dropped(solo.now, id(2));
     assert!(solo.say().is_empty());
@@ -175,9 +171,9 @@ fn a_heartbeat_repairs_a_lost_tail_a_lost_sync_and_a_lost_promise() {
     let said = solo.observe(1, MINE, Ballot::default(), 0);
     assert!(said.contains(&(vec![1], sync(MINE, &[], 0, 0, 0))));
     solo.hear(1, accepted(MINE, 0));
-    // The tail was lost.
+    // The last Accept was lost.
     solo.propose(&[1]);
-    assert!(solo.observe(1, MINE, MINE, 0).is_empty(), "not while it may just be on its way");
+    assert!(solo.observe(1, MINE, MINE, 0).is_empty(), "the Accept may still be in flight");
     solo.now += pause;
     let said = solo.observe(1, MINE, MINE, 0);
     assert!(said.iter().any(|(to, message)| to.contains(&1) && matches!(message, Message::Accept { .. })));
@@ -187,7 +183,7 @@ fn a_heartbeat_repairs_a_lost_tail_a_lost_sync_and_a_lost_promise() {
 fn follower_detects_loss_from_leader_heartbeat() {
     let mut solo = Solo::follower(3, &[1, 2]);
     let one = ballot(1, 1);
-    assert!(solo.observe(1, one, one, 4).is_empty(), "the tail may be on its way");
+    assert!(solo.observe(1, one, one, 4).is_empty(), "the entries may still be in flight");
     let said = solo.observe(1, one, one, 4);
     assert!(matches!(said[..], [(_, Message::Accepted { missing: Some(missing), .. })] if missing == at(2)));
     solo.hear(2, prepare(ballot(2, 2)));
@@ -207,7 +203,7 @@ fn writable_link_triggers_immediate_repair() {
 }
 
 #[test]
-fn a_dead_follower_costs_a_small_message_per_second() {
+fn dead_follower_gets_about_one_probe_per_second() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let mut messages = 0;
     let mut entries = 0;
@@ -226,7 +222,7 @@ fn a_dead_follower_costs_a_small_message_per_second() {
 }
 
 #[test]
-fn the_log_keeps_a_tail_and_no_more() {
+fn compaction_keeps_bounded_tail_for_lagging_follower() {
     let limits = Limits { tail_min: 1000, tail_lagging: 5000, ..Limits::default() };
     let mut solo = Solo::leader(3, 1, limits);
     let kept = |solo: &Solo| solo.core.applied() - solo.core.compacted();
@@ -246,22 +242,22 @@ fn the_log_keeps_a_tail_and_no_more() {
         assert_eq!(solo.core.applied(), at(done));
     };
     run(&mut solo, true, 100);
-    assert_eq!(kept(&solo) * weight, 1000, "a little for everybody");
+    assert_eq!(kept(&solo) * weight, 1000, "tail_min is kept when no follower lags");
     run(&mut solo, false, 30);
-    assert!(kept(&solo) >= 30, "more for one that lags");
+    assert!(kept(&solo) >= 30, "a lagging follower's entries are kept");
     run(&mut solo, false, 100);
-    assert_eq!(kept(&solo) * weight, 5000, "within bounds");
+    assert_eq!(kept(&solo) * weight, 5000, "the tail is capped at tail_lagging");
     solo.wait(limits.patience * 2);
     run(&mut solo, false, 20);
-    assert_eq!(kept(&solo) * weight, 1000, "and not for one that is silent");
+    assert_eq!(kept(&solo) * weight, 1000, "no extra tail is kept for a silent follower");
 }
 
 #[test]
-fn a_follower_behind_the_log_gets_a_snapshot_and_then_the_tail() {
+fn follower_behind_compaction_gets_snapshot_then_remaining_entries() {
     let limits = Limits { tail_min: 0, tail_lagging: 0, ..Limits::default() };
     let mut solo = Solo::leader(3, 1, limits);
     let frozen = |solo: &Solo| solo.other.iter().filter(|other| **other == Output::Freeze).count();
-    // 2 misses everything; a new promise would be the same.
+    // Replica 2 promises only after all entries are compacted.
     let mut fresh = Solo::with(3, limits);
     fresh.lead(1);
     fresh.hear(1, promise(MINE, Ballot::default(), 0, 0));
@@ -276,7 +272,7 @@ fn a_follower_behind_the_log_gets_a_snapshot_and_then_the_tail() {
     let said = fresh.say();
     let [(to, Message::Sync { from, end, snapshot, entries, .. })] = &said[..] else { panic!("{said:?}") };
     assert_eq!((&to[..], *from, *end, *snapshot, entries.len()), (&[2][..], at(3), at(3), Some(id), 0));
-    // The tail is held while the transfer goes on, and follows the snapshot.
+    // Entries written during the transfer are retained, and sent after the snapshot.
     fresh.propose(&[4, 5]);
     fresh.hear(1, accepted(MINE, 5));
     assert_eq!((fresh.core.applied(), fresh.core.compacted()), (at(5), at(3)));
@@ -284,13 +280,13 @@ fn a_follower_behind_the_log_gets_a_snapshot_and_then_the_tail() {
         fresh.wait(Duration::from_secs(1));
         fresh.hear(2, Message::Pull { ballot: MINE, from: at(3) });
     }
-    assert!(fresh.other.iter().all(|other| !matches!(other, Output::Thaw { .. })), "while it is asked after");
+    assert!(fresh.other.iter().all(|other| !matches!(other, Output::Thaw { .. })), "snapshot still in use");
     let said = fresh.hear(2, accepted(MINE, 3));
     assert_eq!(said, [(vec![2], accept(MINE, &[1, 2, 3, 4, 5], 3, 5))]);
     fresh.hear(2, accepted(MINE, 5));
     fresh.wait(limits.patience);
-    assert!(fresh.other.contains(&Output::Thaw { snapshot: id }), "and no longer");
-    assert_eq!(frozen(&fresh), 1, "no loop of snapshots");
+    assert!(fresh.other.contains(&Output::Thaw { snapshot: id }), "an unused snapshot is released");
+    assert_eq!(frozen(&fresh), 1, "only one snapshot is taken");
     assert_eq!(frozen(&solo), 0);
     solo.say();
 }
@@ -333,7 +329,7 @@ fn a_snapshot_that_the_state_machine_dropped_is_replaced_by_another() {
     solo.other.clear();
     solo.core.snapshot_dropped(solo.now, SnapshotId { digest: 6, ..id });
     solo.say();
-    assert!(solo.other.is_empty(), "another one");
+    assert!(solo.other.is_empty(), "dropping an unrelated snapshot has no effect");
     solo.core.snapshot_dropped(solo.now, id);
     solo.say();
     assert_eq!(solo.other, [Output::Thaw { snapshot: id }]);
@@ -346,7 +342,7 @@ fn a_snapshot_that_the_state_machine_dropped_is_replaced_by_another() {
 }
 
 #[test]
-fn a_transfer_under_way_is_not_cut_short_by_the_next_laggard() {
+fn second_lagging_follower_shares_snapshot_in_transfer() {
     let limits = Limits { tail_min: 0, tail_lagging: 0, ..Limits::default() };
     let mut solo = Solo::with(5, limits);
     solo.lead(1);
@@ -368,7 +364,7 @@ fn a_transfer_under_way_is_not_cut_short_by_the_next_laggard() {
     let said = solo.hear(4, promise(MINE, Ballot::default(), 0, 0));
     assert!(
         matches!(&said[..], [(_, Message::Sync { snapshot: Some(same), .. })] if *same == id),
-        "it is shared"
+        "both followers get the same snapshot"
     );
     assert!(solo.other.is_empty());
 }
@@ -383,10 +379,10 @@ fn snapshot_past_stop_sign_is_not_offered() {
     solo.core.propose(Entry { kind: EntryKind::StopSign, body: Bytes::new() }).unwrap();
     solo.say();
     solo.hear(1, accepted(MINE, 2));
-    assert_eq!(solo.core.compacted(), at(1), "the stop-sign stays");
+    assert_eq!(solo.core.compacted(), at(1), "the stop-sign is not compacted");
     solo.hear(2, promise(MINE, Ballot::default(), 0, 0));
     assert!(solo.other.contains(&Output::Freeze));
-    assert_eq!(solo.core.freezable(), at(1), "its receiver would not know that the view has ended");
+    assert_eq!(solo.core.freezable(), at(1), "a snapshot must end before the stop-sign");
     assert!(solo.core.stopped());
 }
 
@@ -406,7 +402,7 @@ fn unknown_senders_and_invalid_messages_are_counted_and_ignored() {
 }
 
 #[test]
-fn a_nack_alone_makes_nobody_a_candidate_and_only_a_higher_one_deposes() {
+fn only_higher_nack_deposes_leader_and_no_campaign_follows() {
     let mut solo = Solo::leader(3, 5, Limits::default());
     solo.hear(1, Message::Nack { promised: ballot(4, 1) });
     solo.hear(1, Message::Nack { promised: ballot(5, 0) });
@@ -417,12 +413,12 @@ fn a_nack_alone_makes_nobody_a_candidate_and_only_a_higher_one_deposes() {
 }
 
 #[test]
-fn tiny_limits_are_consistent() {
+fn test_and_default_limits_are_consistent() {
     let limits = tiny();
     assert!(limits.stage > limits.tail_transfer + limits.inflight);
     let limits = Limits::default();
     assert!(limits.stage > limits.tail_transfer + limits.inflight + limits.chunk);
-    assert!(limits.gap >= limits.window, "everything on its way can wait behind a gap");
+    assert!(limits.gap >= limits.window, "the gap buffer must hold a full window");
 }
 
 #[test]
@@ -430,15 +426,15 @@ fn leader_is_stalled_after_election_timeout_without_decision() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     let stall = Limits::default().stall;
     solo.wait(stall * 10);
-    assert!(solo.core.progressing(solo.now), "nothing waits");
+    assert!(solo.core.progressing(solo.now), "an idle leader is not stalled");
     solo.core.propose(entry(1)).unwrap();
-    assert!(solo.core.progressing(solo.now), "nothing that was sent waits");
+    assert!(solo.core.progressing(solo.now), "an unsent proposal does not start the timeout");
     solo.say();
     solo.wait(stall / 2);
     assert!(solo.core.progressing(solo.now));
     solo.propose(&[2]);
     solo.wait(stall / 2 + Duration::from_millis(1));
-    assert!(!solo.core.progressing(solo.now), "what is sent later gives no respite");
+    assert!(!solo.core.progressing(solo.now), "later proposals do not restart the timeout");
     solo.hear(1, accepted(MINE, 1));
     assert!(solo.core.progressing(solo.now));
     solo.wait(stall + Duration::from_millis(1));

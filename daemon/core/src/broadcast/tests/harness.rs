@@ -96,7 +96,7 @@ pub(super) fn ballot(n: u64, node: usize) -> Ballot {
     Ballot { n, priority: 0, node: id(node) }
 }
 
-/// Values from here on make stop-signs.
+/// Values at or above this become stop-signs.
 pub(super) const STOP: u64 = 1 << 60;
 
 /// An entry of 8 to 39 bytes that carries `value`.
@@ -156,14 +156,14 @@ impl BroadcastSim {
         (0..self.nodes.len()).filter(|node| self.nodes[*node].is_some()).collect()
     }
 
-    /// The process is gone for ever.
+    /// Crashes a replica permanently.
     pub(super) fn crash(&mut self, node: usize) {
         if let Some(replica) = self.nodes[node].take() {
             add(&mut self.dead, replica.core.counters());
         }
     }
 
-    /// Forbidden: a process without memory under an old identity.
+    /// Restarts a replica with its old ID but no state, which the protocol forbids.
     pub(super) fn restart_without_memory(&mut self, node: usize) {
         self.nodes[node] = Some(self.replica(node));
     }
@@ -181,7 +181,7 @@ impl BroadcastSim {
         self.network.deliver_at((self.now + hop * hops).as_nanos(), from, to, event);
     }
 
-    /// Calls a method of a replica, ends the turn (now or soon), and does what it puts out.
+    /// Calls a method of a replica, flushes now or after a delay, and handles the outputs.
     pub(super) fn with<T>(
         &mut self,
         node: usize,
@@ -235,7 +235,7 @@ impl BroadcastSim {
         }
     }
 
-    /// UTOB2-5: what is applied was proposed, once, and is the same everywhere, in the same order.
+    /// Checks UTOB2-5: every applied value was proposed, is applied once, and has the same index on all replicas.
     fn agree(&mut self, node: usize, from: usize) {
         let state = &self.nodes[node].as_ref().expect("a live node").state;
         for (index, value) in state.iter().enumerate().skip(from) {
@@ -294,7 +294,7 @@ impl BroadcastSim {
         self.network.send(self.now.as_nanos(), from, to, Event::Message(message));
     }
 
-    /// Rule 10.
+    /// Checks the message size limit (rule 10).
     fn check_size(&self, message: &BroadcastMessage) {
         let (BroadcastMessage::Accept { entries, .. }
         | BroadcastMessage::Sync { entries, .. }
@@ -336,7 +336,7 @@ impl BroadcastSim {
         self.with(node, |core, _| core.propose(entry(value))).is_some_and(|result| result.is_ok())
     }
 
-    /// A ballot above all before.
+    /// A ballot higher than all earlier ones.
     pub(super) fn next_ballot(&mut self, node: usize) -> Ballot {
         self.top += 1;
         ballot(self.top, node)
@@ -347,7 +347,7 @@ impl BroadcastSim {
         self.with(node, |core, now| core.lead(now, ballot));
     }
 
-    /// What a heartbeat of `from` tells `to`.
+    /// Reports the state of `from` to `to`, as a heartbeat would.
     pub(super) fn heartbeat(&mut self, from: usize, to: usize) {
         let Some(replica) = &self.nodes[from] else { return };
         let core = &replica.core;
@@ -420,7 +420,7 @@ impl BroadcastSim {
         live.into_iter().find(|node| self.core(*node).role() == Role::Leader { ballot: top, ready: true })
     }
 
-    /// Gives `to` a message of `from`, now.
+    /// Delivers a message immediately.
     pub(super) fn deliver(&mut self, from: usize, to: usize, message: BroadcastMessage) {
         self.handle(Envelope { from, to, message: Event::Message(message) });
     }

@@ -53,7 +53,7 @@ fn release_ends_lease_only_for_matching_ballot() {
     let mut solo = lease_grantor();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     solo.core.give_back(solo.now, ballot(0, 1));
-    assert!(solo.say().is_empty(), "late word of an earlier ballot");
+    assert!(solo.say().is_empty(), "a release for an earlier ballot is ignored");
     solo.core.give_back(solo.now, ballot(1, 1));
     assert_eq!(solo.say().len(), 1);
     assert_eq!(solo.core.promised(), ballot(5, 2));

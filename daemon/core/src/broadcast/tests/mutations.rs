@@ -30,13 +30,13 @@ fn violation(run: impl FnOnce()) -> Option<String> {
     Some(text.or_else(|| panic.downcast_ref::<&str>().map(ToString::to_string)).unwrap_or_default())
 }
 
-/// How many seeds may pass before the mistake is noticed.
+/// Maximum number of seeds in which a mutation must be detected.
 const SEEDS: u64 = 1000;
 
 fn caught(what: &str, mutations: Mutations, adjust: impl Fn(&mut Chaos)) {
     let found = (0..SEEDS).find_map(|seed| {
         let text = violation(|| drop(run(seed, mutations, &adjust)))?;
-        // Broken progress does not count: these are mistakes of safety.
+        // Only safety violations count as detection, not a lack of progress.
         (!text.starts_with("no progress")).then_some((seed, text))
     });
     match found {
@@ -60,6 +60,6 @@ fn every_mutation_is_detected() {
 }
 
 #[test]
-fn a_process_without_memory_under_its_old_identity_is_noticed() {
+fn restart_with_old_id_and_lost_state_is_detected() {
     caught("amnesia", Mutations::none(), |chaos| chaos.amnesia = true);
 }

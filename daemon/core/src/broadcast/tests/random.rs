@@ -1,4 +1,4 @@
-//! Many seeds of random faults over three and five replicas: safety all the time, then a heal and progress.
+//! Random faults on three and five replicas. Checks safety throughout, and progress once the network heals.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::super::Role;
 use super::harness::{BroadcastSim, Counted, HEALTHY, STOP, tiny};
 use crate::mutation::Mutations;
 
-/// What a run does beside breaking links; the fields are chances per action.
+/// Faults and actions other than link faults. The numbers are probabilities per step.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chaos {
     pub(super) count: usize,
@@ -20,16 +20,16 @@ pub(super) struct Chaos {
     pub(super) lead: f64,
     pub(super) cut: f64,
     pub(super) crash: f64,
-    /// A stop-sign, late in the run.
+    /// Probability of proposing a stop-sign late in the run.
     pub(super) stop: f64,
-    /// A crashed process comes back under its old identity, with nothing: forbidden.
+    /// Whether crashed replicas restart with their old ID but no state, violating the protocol.
     pub(super) amnesia: bool,
-    /// A replica leads in a ballot it has used: forbidden.
+    /// Whether replicas reuse ballots, violating rule 8.
     pub(super) reuse: bool,
 }
 
 impl Chaos {
-    /// A swarm: each seed has its own mixture.
+    /// Draws a different mix of faults for each seed (swarm testing).
     pub(super) fn draw(rng: &mut Rng) -> Self {
         let mut pick = |choices: &[f64]| choices[rng.below(choices.len() as u64) as usize];
         let faults = Faults {
@@ -55,7 +55,7 @@ impl Chaos {
     }
 }
 
-/// What a run showed.
+/// The results of one run.
 #[derive(Debug, PartialEq)]
 pub(super) struct Shown {
     pub(super) trace: u64,
@@ -82,7 +82,7 @@ pub(super) fn run(seed: u64, mutations: Mutations, adjust: impl FnOnce(&mut Chao
         let pause = rng.below(chaos.faults.jitter.as_micros() as u64 * 2);
         sim.run_for(Duration::from_micros(pause));
     }
-    // Half of the seeds must get by on timers alone.
+    // Half of the seeds recover without heartbeats, using only retransmission timers.
     heal(&mut sim, &mut rng, &mut value, seed.is_multiple_of(2));
     Shown { trace: sim.trace, decided: sim.canonical.len(), counted: sim.counted() }
 }
@@ -145,7 +145,7 @@ fn act(sim: &mut BroadcastSim, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
     }
 }
 
-/// All cuts heal; the crashed stay gone. Every live replica must get everything, old and new.
+/// Heals all links and checks that every surviving replica gets all old and new entries.
 fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool) {
     (sim.network.faults, sim.lazy_flush, sim.fetch_loss) = (HEALTHY, 0.0, 0.0);
     sim.network.heal();
@@ -169,7 +169,7 @@ fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool
                 wanted.push(*value);
             }
         }
-        // Behind a decided stop-sign there are no more entries, and who needs a snapshot gets it with the next view.
+        // A decided stop-sign ends the log. Replicas that need a snapshot get it in the next view.
         if sim.canonical.last().is_some_and(|last| *last >= STOP)
             && let Some(leader) = sim.leader()
             && sim.core(leader).applied() == sim.core(leader).len()
@@ -185,7 +185,7 @@ fn heal(sim: &mut BroadcastSim, rng: &mut Rng, value: &mut u64, heartbeats: bool
     panic!("no progress after the heal: {}", state.join("\n"));
 }
 
-/// Runs the seeds, and holds that together they reach every rare state.
+/// Runs the seeds and asserts that together they reach every rare state.
 fn utob_holds(seeds: std::ops::Range<u64>) {
     let mut sum = Counted::new();
     let mut decided = 0;
@@ -202,7 +202,7 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
         }
     }
     println!("{count} seeds, {decided} entries decided, {sum:#?}");
-    assert!(decided as u64 > 20 * count, "the faults leave room for decisions");
+    assert!(decided as u64 > 20 * count, "too few entries were decided");
     // Counters that correct peers cannot reach with these limits. Directed tests cover them.
     let excluded = [
         "drop_stranger",
@@ -222,13 +222,13 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
 }
 
 #[test]
-fn utob_holds_under_random_faults_and_progress_resumes_after_the_heal() {
+fn broadcast_is_safe_under_random_faults_and_progresses_after_healing() {
     utob_holds(0..300);
 }
 
 #[test]
 #[ignore = "takes minutes; the same for a night"]
-fn utob_holds_for_many_more_seeds() {
+fn broadcast_is_safe_and_recovers_for_ten_thousand_seeds() {
     utob_holds(1_000_000..1_010_000);
 }
 

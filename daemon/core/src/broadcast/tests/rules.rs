@@ -12,15 +12,15 @@ use super::solo::{
 const NEVER: Ballot = Ballot { n: 0, priority: 0, node: haystack_wire::ids::NodeId([0; 16]) };
 
 #[test]
-fn rule_1_promises_grow_and_the_same_ballot_is_answered_alike() {
+fn rule_1_lower_prepare_is_nacked_and_duplicate_gets_same_promise() {
     let mut solo = Solo::follower(3, &[10, 11]);
     let (high, low) = (ballot(5, 2), ballot(4, 1));
     let first = solo.hear(2, prepare(high));
     assert_eq!(first, [(vec![2], promise(high, ballot(1, 1), 2, 0))]);
-    assert_eq!(solo.hear(2, prepare(high)), first, "again, alike");
+    assert_eq!(solo.hear(2, prepare(high)), first, "a duplicate Prepare gets the same Promise");
     assert_eq!(solo.hear(1, prepare(low)), [(vec![1], Message::Nack { promised: high })]);
     assert_eq!(solo.core.promised(), high);
-    assert!(solo.hear(1, prepare(ballot(9, 2))).is_empty(), "nobody asks in another's name");
+    assert!(solo.hear(1, prepare(ballot(9, 2))).is_empty(), "the sender must own the ballot");
     assert_eq!(solo.core.promised(), high);
 }
 
@@ -36,7 +36,7 @@ fn rule_1_a_candidate_promises_itself_first() {
 }
 
 #[test]
-fn rule_1_a_late_prepare_resets_nothing() {
+fn rule_1_late_prepare_or_promise_resets_no_state() {
     let mut solo = Solo::follower(3, &[10, 11]);
     assert_eq!(solo.hear(1, prepare(ballot(1, 1))).len(), 1);
     let said = solo.hear(1, prepare(ballot(1, 1)));
@@ -44,12 +44,12 @@ fn rule_1_a_late_prepare_resets_nothing() {
     let mut leader = Solo::leader(3, 1, Limits::default());
     leader.propose(&[1, 2]);
     leader.hear(1, accepted(ballot(1, 0), 2));
-    assert!(leader.hear(1, promise(ballot(1, 0), NEVER, 0, 0)).is_empty(), "a late Promise neither");
+    assert!(leader.hear(1, promise(ballot(1, 0), NEVER, 0, 0)).is_empty(), "a late Promise is ignored");
     assert_eq!(leader.core.decided(), at(2));
 }
 
 #[test]
-fn rule_2_the_greatest_round_is_adopted_before_the_greatest_length() {
+fn rule_2_adoption_prefers_higher_round_over_longer_log() {
     let mut solo = Solo::new(5);
     solo.lead(9);
     solo.hear(1, promise(ballot(9, 0), ballot(2, 1), 7, 0));
@@ -58,7 +58,7 @@ fn rule_2_the_greatest_round_is_adopted_before_the_greatest_length() {
 }
 
 #[test]
-fn rule_2_an_adoption_is_staged() {
+fn rule_2_local_log_is_unchanged_until_adoption_completes() {
     let mut solo = Solo::follower(3, &[1, 2, 3]);
     solo.lead(9);
     let log = [1, 20, 30, 40];
@@ -71,12 +71,12 @@ fn rule_2_an_adoption_is_staged() {
         chain: chain_of(&log[..from]),
         entries: log[from..to].iter().map(|value| entry(*value)).collect(),
     };
-    assert!(solo.hear(1, reply(0, 4)).is_empty(), "entries come from one promiser");
-    assert!(solo.hear(2, reply(2, 4)).is_empty(), "and without a hole");
+    assert!(solo.hear(1, reply(0, 4)).is_empty(), "chunks from another peer are ignored");
+    assert!(solo.hear(2, reply(2, 4)).is_empty(), "a chunk after a gap is ignored");
     let said = solo.hear(2, reply(0, 2));
     assert_eq!(said, [(vec![2], Message::Pull { ballot: ballot(9, 0), from: at(2) })]);
     assert_eq!(solo.core.accepted_round(), ballot(1, 1));
-    assert_eq!(solo.core.chain(at(3)), Some(chain_of(&[1, 2, 3])), "the own log is as it was promised");
+    assert_eq!(solo.core.chain(at(3)), Some(chain_of(&[1, 2, 3])), "the local log is still unchanged");
     solo.hear(2, reply(0, 2));
     solo.hear(2, reply(2, 4));
     assert_eq!(solo.core.role(), Role::Leader { ballot: ballot(9, 0), ready: true });
@@ -85,7 +85,7 @@ fn rule_2_an_adoption_is_staged() {
 }
 
 #[test]
-fn rule_2_no_more_is_pulled_while_only_the_snapshot_is_missing() {
+fn rule_2_candidate_stops_pulling_when_only_snapshot_is_missing() {
     let mut solo = Solo::new(3);
     solo.lead(9);
     solo.hear(2, promise(ballot(9, 0), ballot(3, 2), 4, 3));
@@ -103,7 +103,7 @@ fn rule_2_no_more_is_pulled_while_only_the_snapshot_is_missing() {
 }
 
 #[test]
-fn rule_2_a_stalled_source_no_longer_counts() {
+fn rule_2_promise_of_stalled_adoption_source_is_disregarded() {
     let mut solo = Solo::new(5);
     solo.lead(9);
     solo.hear(1, promise(ballot(9, 0), ballot(3, 1), 4, 0));
@@ -113,18 +113,18 @@ fn rule_2_a_stalled_source_no_longer_counts() {
     assert_eq!(solo.core.counters().promises_disregarded, 1);
     assert!(
         !said.iter().any(|(to, message)| to.contains(&2) && matches!(message, Message::Pull { .. })),
-        "the next best log is not taken: with the lost promise gone there is no majority"
+        "without the stalled source there is no majority, so no other log may be adopted"
     );
-    // Another promise in the same ballot makes one again.
+    // Another peer's promise restores the majority.
     let said = solo.hear(3, promise(ballot(9, 0), ballot(2, 2), 5, 0));
     assert_eq!(said, [(vec![3], Message::Pull { ballot: ballot(9, 0), from: at(0) })]);
-    // If that source stalls too, and nobody else promises, it is over.
+    // The candidate steps down if that source also stalls and no other peer promises.
     solo.wait(stall * 4);
     assert_eq!(solo.core.role(), Role::Follower { leader: ballot(9, 0) });
 }
 
 #[test]
-fn rule_2_a_promise_of_the_disregarded_source_counts_when_it_comes_again() {
+fn rule_2_stalled_source_counts_again_after_repeating_its_promise() {
     let mut solo = Solo::new(3);
     solo.lead(9);
     solo.hear(1, promise(ballot(9, 0), ballot(3, 1), 4, 0));
@@ -132,7 +132,7 @@ fn rule_2_a_promise_of_the_disregarded_source_counts_when_it_comes_again() {
     assert!(said.iter().any(|(to, message)| to.contains(&1) && matches!(message, Message::Prepare { .. })));
     let said = solo.hear(1, promise(ballot(9, 0), ballot(3, 1), 4, 0));
     assert_eq!(said, [(vec![1], Message::Pull { ballot: ballot(9, 0), from: at(0) })]);
-    // What it sends may be large and the path slow: it is given more time than before.
+    // The timeout doubles, since the source may be sending a large entry over a slow link.
     solo.wait(Limits::default().stall * 3 / 2);
     assert_eq!(solo.core.counters().promises_disregarded, 1);
     solo.wait(Limits::default().stall / 2);
@@ -140,7 +140,7 @@ fn rule_2_a_promise_of_the_disregarded_source_counts_when_it_comes_again() {
 }
 
 #[test]
-fn rule_2_a_pull_is_answered_only_by_the_promised_log() {
+fn rule_2_pull_is_served_only_between_promise_and_sync_of_its_ballot() {
     let log = [1, 2, 3];
     let mut solo = Solo::follower(3, &log);
     let pull = |ballot| Message::Pull { ballot, from: at(1) };
@@ -169,14 +169,14 @@ fn rule_3_a_sync_starts_where_the_logs_may_differ() {
             _ => panic!("{said:?}"),
         }
     };
-    assert_eq!(start(ballot(1, 1), 2, 1), 2, "the same round, shorter: from its end");
-    assert_eq!(start(ballot(1, 1), 9, 1), 4, "the same round, longer: from the end of the adopted log");
-    assert_eq!(start(ballot(0, 3), 4, 1), 1, "another round: from what is decided");
-    assert_eq!(start(ballot(2, 1), 9, 1), 1, "a later round that was not adopted: the same");
+    assert_eq!(start(ballot(1, 1), 2, 1), 2, "same round, shorter log: starts at the follower's end");
+    assert_eq!(start(ballot(1, 1), 9, 1), 4, "same round, longer log: starts at the adopted log's end");
+    assert_eq!(start(ballot(0, 3), 4, 1), 1, "earlier round: starts at the decided index");
+    assert_eq!(start(ballot(2, 1), 9, 1), 1, "later, unadopted round: starts at the decided index");
 }
 
 #[test]
-fn rule_3_a_leader_that_sees_more_decided_than_it_has_steps_down() {
+fn rule_3_leader_steps_down_if_follower_decided_beyond_its_log() {
     let mut solo = Solo::leader(5, 3, Limits::default());
     let mut fresh = Solo::new(5);
     fresh.lead(3);
@@ -189,20 +189,20 @@ fn rule_3_a_leader_that_sees_more_decided_than_it_has_steps_down() {
     assert_eq!(
         solo.core.role(),
         Role::Leader { ballot: ballot(3, 0), ready: true },
-        "a late one changes nothing"
+        "a synced follower's late Promise is ignored"
     );
 }
 
 #[test]
-fn rule_4_a_sync_is_taken_whole_or_not_at_all() {
+fn rule_4_sync_is_applied_atomically() {
     let mut solo = Solo::follower(3, &[1, 2, 3]);
     let (log, two) = ([1, 20, 30, 40, 50], ballot(2, 2));
-    assert!(solo.hear(2, sync(two, &log, 0, 0, 5)).is_empty(), "it was not promised");
+    assert!(solo.hear(2, sync(two, &log, 0, 0, 5)).is_empty(), "a Sync of an unpromised ballot is ignored");
     solo.hear(2, prepare(two));
     let said = solo.hear(2, sync(two, &log, 0, 0, 2));
-    assert_eq!(said, [(vec![2], Message::Pull { ballot: two, from: at(2) })], "how much is staged");
+    assert_eq!(said, [(vec![2], Message::Pull { ballot: two, from: at(2) })], "Pull reports staged length");
     let said = solo.hear(2, sync(two, &log, 0, 4, 5));
-    assert_eq!(said, [(vec![2], Message::Pull { ballot: two, from: at(2) })], "a hole is not staged");
+    assert_eq!(said, [(vec![2], Message::Pull { ballot: two, from: at(2) })], "a gap is not staged");
     assert_eq!(solo.core.accepted_round(), ballot(1, 1));
     assert_eq!(solo.core.chain(at(3)), Some(chain_of(&[1, 2, 3])));
     solo.hear(2, sync(two, &log, 0, 1, 3));
@@ -234,11 +234,11 @@ fn rule_4_late_reply_to_earlier_sync_does_not_stall_current_sync() {
         .collect();
     assert_eq!(first(&probe), 4);
     let said = solo.hear(2, Message::Pull { ballot: ballot(9, 0), from: at(0) });
-    assert_eq!(first(&said), 0, "the answer to the probe is believed");
+    assert_eq!(first(&said), 0, "the Sync resumes at the index in the probe reply");
 }
 
 #[test]
-fn rule_4_within_a_round_a_sync_only_extends() {
+fn rule_4_sync_in_current_round_never_truncates() {
     let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
     let mut solo = Solo::follower(3, &log);
     for (base, first, last) in [(0, 0, 2), (1, 1, 1), (0, 0, 4), (2, 3, 4)] {
@@ -250,7 +250,7 @@ fn rule_4_within_a_round_a_sync_only_extends() {
     assert_eq!(solo.core.chain(at(4)), Some(chain_of(&log)));
     assert!(
         solo.other.iter().all(|output| !matches!(output, Output::Fetch { .. })),
-        "a snapshot of what is there"
+        "a snapshot that the log already covers is not fetched"
     );
     solo.hear(1, sync(one, &[1, 2, 3, 4, 5], 2, 2, 5));
     assert_eq!(solo.core.len(), at(5));
@@ -272,34 +272,34 @@ fn rule_4_new_promise_drops_staged_entries_but_keeps_snapshot() {
     assert_eq!(
         (solo.core.len(), solo.core.accepted_round()),
         (at(1), ballot(1, 1)),
-        "no other way than a Sync"
+        "only a Sync installs a fetched snapshot"
     );
     let (_, message) = sync_on_snapshot(ballot(3, 1), &log, 4);
     let said = solo.hear(1, message);
     assert!(matches!(said[..], [(_, Message::Accepted { len, .. })] if len == at(6)));
     assert!(solo.other.contains(&Output::Install { snapshot: id }));
-    assert!(solo.other.iter().all(|output| !matches!(output, Output::Fetch { .. })), "it was at hand");
+    assert!(solo.other.iter().all(|output| !matches!(output, Output::Fetch { .. })), "no second fetch");
     assert_eq!((solo.core.applied(), solo.core.decided(), solo.core.compacted()), (at(4), at(4), at(4)));
     solo.core.snapshot_fetched(solo.now, id);
-    assert_eq!(solo.core.counters().drop_repeated, 1, "faults 15: the same snapshot twice");
+    assert_eq!(solo.core.counters().drop_repeated, 1, "a duplicate snapshot is dropped");
 }
 
 #[test]
-fn rule_4_a_sync_below_what_is_decided_is_refused() {
+fn rule_4_sync_below_decided_index_is_rejected() {
     let (log, two) = ([1, 2, 3, 4], ballot(2, 2));
     let mut solo = Solo::follower(3, &log[..3]);
     solo.hear(1, accept(ballot(1, 1), &log[..3], 3, 3));
     assert_eq!(solo.core.decided(), at(3));
     solo.hear(2, prepare(two));
     assert!(solo.hear(2, sync(two, &log, 1, 1, 4)).is_empty());
-    assert!(solo.hear(2, sync_on_snapshot(two, &log, 3).1).is_empty(), "a snapshot that is no newer");
+    assert!(solo.hear(2, sync_on_snapshot(two, &log, 3).1).is_empty(), "a stale snapshot is ignored");
     assert_eq!(solo.core.counters().drop_sync_below_decided, 2);
     solo.hear(2, sync(two, &log, 3, 3, 4));
     assert_eq!(solo.core.accepted_round(), two);
 }
 
 #[test]
-fn rule_4_a_snapshot_that_was_lost_is_asked_for_again() {
+fn rule_4_failed_snapshot_fetch_is_retried() {
     let mut solo = Solo::follower(3, &[1]);
     solo.hear(2, prepare(ballot(2, 2)));
     let (id, message) = sync_on_snapshot(ballot(2, 2), &[1, 2, 3], 2);
@@ -317,7 +317,7 @@ fn rule_4_a_snapshot_that_was_lost_is_asked_for_again() {
 }
 
 #[test]
-fn rule_5_a_gap_is_buffered_asked_for_and_filled() {
+fn rule_5_follower_buffers_out_of_order_accepts_and_requests_missing_entries() {
     let (log, one) = ([1, 2, 3, 4, 5, 6], ballot(1, 1));
     let mut solo = Solo::follower(3, &log[..1]);
     let asks = |said: Said| match said[..] {
@@ -327,10 +327,10 @@ fn rule_5_a_gap_is_buffered_asked_for_and_filled() {
     assert_eq!(
         asks(solo.hear(1, accept(one, &log[..4], 3, 4))),
         (1, Some(1)),
-        "never across the gap (rule 6)"
+        "an acknowledgement never covers a gap (rule 6)"
     );
     assert_eq!(asks(solo.hear(1, accept(one, &log, 5, 4))), (1, Some(1)));
-    assert_eq!(solo.core.decided(), at(1), "and decided only as far as the log goes (rule 7)");
+    assert_eq!(solo.core.decided(), at(1), "the decided index is capped at the log length (rule 7)");
     assert_eq!(asks(solo.hear(1, accept(one, &log[..3], 1, 4))), (4, Some(4)));
     assert_eq!(asks(solo.hear(1, accept(one, &log[..5], 2, 4))), (6, None));
     assert_eq!(solo.core.chain(at(6)), Some(chain_of(&log)));
@@ -348,17 +348,17 @@ fn rule_5_full_gap_buffer_keeps_lowest_indexes() {
         let [(_, Message::Accepted { credit, .. })] = said[..] else { panic!("{said:?}") };
         credits.push(credit);
     }
-    assert!(solo.core.counters().drop_gap_full == 0, "the far ones make room for the near ones");
+    assert!(solo.core.counters().drop_gap_full == 0, "lower indexes evict higher ones");
     assert!(credits.iter().any(|credit| *credit < tiny().gap / 4));
     solo.hear(1, accept(ballot(1, 1), &log[..2], 1, 0));
-    assert!(solo.core.len() > at(4), "the near ones are there");
+    assert!(solo.core.len() > at(4), "the lowest indexes stayed buffered");
     let len = solo.core.len().0 as usize;
     solo.hear(1, accept(ballot(1, 1), &log, len, 0));
     assert_eq!(solo.core.chain(at(40)), Some(chain_of(&log)));
 }
 
 #[test]
-fn rule_5_an_overlap_never_truncates() {
+fn rule_5_overlapping_accept_never_truncates() {
     let (log, one) = ([1, 2, 3, 4], ballot(1, 1));
     let mut solo = Solo::follower(3, &log);
     for (first, last) in [(0, 2), (1, 4), (3, 4), (0, 0)] {
@@ -370,13 +370,13 @@ fn rule_5_an_overlap_never_truncates() {
 
 #[test]
 #[should_panic(expected = "two logs of one ballot differ below 3")]
-fn rule_5_an_overlap_that_differs_is_a_bug_and_ends_the_process() {
+fn rule_5_conflicting_accept_in_same_ballot_panics() {
     let mut solo = Solo::follower(3, &[1, 2, 3, 4]);
     solo.hear(1, accept(ballot(1, 1), &[1, 2, 9], 2, 0));
 }
 
 #[test]
-fn rule_5_an_accept_before_the_sync_is_whole_is_not_taken() {
+fn rule_5_accept_before_sync_completes_is_dropped() {
     let (log, two) = ([1, 20, 30], ballot(2, 2));
     let mut solo = Solo::follower(3, &[1, 2, 3]);
     solo.hear(2, prepare(two));

@@ -10,7 +10,7 @@ use super::harness::{ballot, entry, id};
 use super::solo::{MINE, Solo, accepted, at, big, prepare, promise, sent_to};
 
 #[test]
-fn a_large_entry_of_a_sync_that_is_slow_is_sent_once() {
+fn slow_sync_is_probed_before_entries_are_resent() {
     // On a slow link, one entry takes longer than the probe timeout.
     let mut solo = Solo::new(3);
     solo.follows(ballot(1, 1), &[]);
@@ -22,11 +22,11 @@ fn a_large_entry_of_a_sync_that_is_slow_is_sent_once() {
     let first = solo.hear(1, promise(mine, ballot(1, 1), 0, 0));
     assert_eq!(sent_to(1, &first), [4]);
     let asked = solo.wait(limits.retry_min * 3);
-    assert_eq!(sent_to(1, &asked), [0, 0], "it asks, and sends nothing twice");
+    assert_eq!(sent_to(1, &asked), [0, 0], "the leader probes without resending entries");
     let said = solo.hear(1, Message::Pull { ballot: mine, from: at(2) });
-    assert_eq!(sent_to(1, &said), [0], "said before the question came, or with it: it asks again");
+    assert_eq!(sent_to(1, &said), [0], "the reply may predate the probe, so the leader probes again");
     let said = solo.hear(1, Message::Pull { ballot: mine, from: at(2) });
-    assert_eq!(sent_to(1, &said), [2], "the answer: the rest was lost");
+    assert_eq!(sent_to(1, &said), [2], "a reply without progress triggers the retransmission");
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn link_backlog_extends_progress_timeout() {
     assert!(!solo.core.progressing(solo.now));
     solo.core.set_backlog(Duration::MAX);
     solo.wait(stall * 16);
-    assert!(!solo.core.progressing(solo.now), "not for ever");
+    assert!(!solo.core.progressing(solo.now), "the extension is capped");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn full_links_extend_progress_timeout() {
         solo.core.dropped(solo.now, id(1));
         waited += stall;
     }
-    assert_eq!(waited, Duration::from_secs(60), "not for ever");
+    assert_eq!(waited, Duration::from_secs(60), "the extension is capped");
 }
 
 #[test]
@@ -81,12 +81,12 @@ fn repeated_pull_is_ignored_while_reply_is_in_flight() {
     let pull = || Message::Pull { ballot: ballot(9, 2), from: at(0) };
     assert_eq!(sent_to(2, &solo.hear(2, pull())), [1]);
     solo.wait(Duration::from_secs(2));
-    assert!(solo.hear(2, pull()).is_empty(), "a mebibyte takes longer at 4 Mbit/s");
+    assert!(solo.hear(2, pull()).is_empty(), "the 1 MiB reply may still be in flight at 4 Mbit/s");
     solo.wait(Duration::from_millis(200));
-    assert_eq!(sent_to(2, &solo.hear(2, pull())), [1], "it was lost");
+    assert_eq!(sent_to(2, &solo.hear(2, pull())), [1], "the reply is resent after its flight time");
     solo.core.dropped(solo.now, id(2));
     solo.say();
-    assert_eq!(sent_to(2, &solo.hear(2, pull())), [1], "the link says that it was lost");
+    assert_eq!(sent_to(2, &solo.hear(2, pull())), [1], "the reply is resent after a link drop");
 }
 
 #[test]
@@ -97,11 +97,11 @@ fn single_reply_to_chunk_and_probe_triggers_another_probe() {
     solo.lead(3);
     let mine = ballot(3, 0);
     assert_eq!(sent_to(1, &solo.hear(1, promise(mine, ballot(1, 1), 0, 0))), [1, 1, 1, 1]);
-    // The link refused the last two, and is writable again.
+    // The link dropped the last two chunks, and is writable again.
     solo.core.dropped(solo.now, id(1));
     assert_eq!(sent_to(1, &solo.say()), [0]);
     let pull = Message::Pull { ballot: mine, from: at(2) };
-    assert_eq!(sent_to(1, &solo.hear(1, pull.clone())), [0], "without a pause");
+    assert_eq!(sent_to(1, &solo.hear(1, pull.clone())), [0], "the leader probes again immediately");
     assert_eq!(sent_to(1, &solo.hear(1, pull)), [1, 1]);
 }
 
@@ -115,7 +115,7 @@ fn decided_index_is_resent_to_follower_that_lacked_the_entry() {
     let decided = Message::Decided { ballot: MINE, decided: at(2) };
     let announce = Limits::default().announce;
     assert_eq!(solo.wait(announce), [(vec![1, 2], decided.clone())]);
-    // It overtook the second entry in flight to replica 2.
+    // The Decided message overtook the second entry on the way to replica 2.
     solo.hear(2, accepted(MINE, 2));
     assert_eq!(solo.wait(announce), [(vec![2], decided)]);
     assert!(solo.wait(Duration::from_secs(60)).is_empty());
@@ -142,16 +142,16 @@ fn learner_progress_does_not_count_as_leader_progress() {
 }
 
 #[test]
-fn the_late_answer_of_a_slow_source_is_taken() {
+fn late_reply_from_stalled_source_completes_adoption() {
     let mut solo = Solo::new(3);
     solo.lead(9);
     let mine = ballot(9, 0);
-    assert_eq!(sent_to(1, &solo.hear(1, promise(mine, ballot(2, 2), 1, 0))), [0], "it pulls");
+    assert_eq!(sent_to(1, &solo.hear(1, promise(mine, ballot(2, 2), 1, 0))), [0], "a Pull is sent");
     solo.wait(Limits::default().stall);
     assert!(matches!(solo.core.role(), Role::Leader { ready: false, .. }));
     let entries = [entry(1)].into_iter().collect();
     let chain = crate::digest::EMPTY;
     solo.hear(1, Message::PullReply { ballot: mine, from: at(0), snapshot: None, chain, entries });
     assert_eq!(solo.core.len(), at(1));
-    assert!(matches!(solo.core.role(), Role::Leader { ready: true, .. }), "without another round");
+    assert!(matches!(solo.core.role(), Role::Leader { ready: true, .. }), "no new campaign is needed");
 }

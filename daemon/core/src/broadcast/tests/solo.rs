@@ -1,4 +1,4 @@
-//! One replica, and everything it says, for tests that play all the others.
+//! A harness for one replica, whose peers the test scripts.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::digest;
 pub(super) struct Solo {
     pub(super) core: Broadcast,
     pub(super) now: Instant,
-    /// Outputs that are no messages.
+    /// Outputs other than messages.
     pub(super) other: Vec<Output>,
     /// Whether `Decided` is applied at once.
     pub(super) applies: bool,
@@ -29,12 +29,12 @@ pub(super) fn at(index: u64) -> LogIndex {
     LogIndex(index)
 }
 
-/// Chain of a log of these values.
+/// The chain hash of a log with these values.
 pub(super) fn chain_of(log: &[u64]) -> u64 {
     log.iter().fold(digest::EMPTY, |before, value| digest::chain(before, &entry(*value)))
 }
 
-/// An Accept of `log[first..]` with what is decided.
+/// An Accept of `log[first..]` with the given decided index.
 pub(super) fn accept(ballot: Ballot, log: &[u64], first: usize, decided: u64) -> BroadcastMessage {
     BroadcastMessage::Accept {
         ballot,
@@ -59,7 +59,7 @@ pub(super) fn sync(ballot: Ballot, log: &[u64], base: usize, first: usize, last:
     }
 }
 
-/// A Sync of `log[index..]` on a snapshot of what is below.
+/// A Sync of `log[index..]` that follows a snapshot of `log[..index]`.
 pub(super) fn sync_on_snapshot(ballot: Ballot, log: &[u64], index: usize) -> (SnapshotId, BroadcastMessage) {
     let id = SnapshotId { index: at(index as u64), digest: 7, chain: chain_of(&log[..index]) };
     let BroadcastMessage::Sync { end, first, chain, entries, decided, .. } =
@@ -92,7 +92,7 @@ pub(super) fn accepted(ballot: Ballot, len: u64) -> BroadcastMessage {
     BroadcastMessage::Accepted { ballot, len: at(len), missing: None, credit: u64::MAX }
 }
 
-/// Entries of a message, if it carries some.
+/// The number of entries in a message.
 pub(super) fn carried(message: &BroadcastMessage) -> usize {
     match message {
         BroadcastMessage::Accept { entries, .. }
@@ -102,7 +102,7 @@ pub(super) fn carried(message: &BroadcastMessage) -> usize {
     }
 }
 
-/// The ballot of [`Solo::leader`] with 1.
+/// The ballot of [`Solo::leader`] for `n` = 1.
 pub(super) const MINE: Ballot = Ballot { n: 1, priority: 0, node: haystack_wire::ids::NodeId([1; 16]) };
 
 /// A large command.
@@ -141,7 +141,7 @@ impl Solo {
         assert_eq!((self.core.accepted_round(), self.core.len()), (ballot, at(log.len() as u64)));
     }
 
-    /// Leads in ballot `n`, of a view where everybody else promises with an empty log.
+    /// A leader in ballot `n` whose peers have all promised with empty logs.
     pub(super) fn leader(count: usize, n: u64, limits: Limits) -> Self {
         let mut solo = Self::with(count, limits);
         solo.lead(n);
@@ -178,7 +178,7 @@ impl Solo {
         self.say()
     }
 
-    /// Proposes these values in one turn.
+    /// Proposes these values and flushes once.
     pub(super) fn propose(&mut self, values: &[u64]) -> Said {
         for value in values {
             self.core.propose(entry(*value)).unwrap();
@@ -186,7 +186,7 @@ impl Solo {
         self.say()
     }
 
-    /// Lets time pass, with all timers on the way.
+    /// Advances the clock, running timers as they expire.
     pub(super) fn wait(&mut self, time: Duration) -> Said {
         let until = self.now + time;
         let mut said = Said::new();
