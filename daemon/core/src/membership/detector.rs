@@ -3,20 +3,22 @@
 //! # What it promises
 //! In the terms of Cachin, Guerraoui, Rodrigues (2nd edition, 2.6.4), among processes that watch each other:
 //!
-//! - **EPFD1, strong completeness:** a process that crashed is suspected, at most [`DetectorTiming::floor_limit`] or
-//!   20 heartbeats and the path's delay (itself below 10 s) after it was last heard, and for ever.
-//! - **EPFD2, eventual strong accuracy:** if messages are eventually delayed by less than 10 s, and not lost in rows
-//!   that last longer, there is a time after which no correct process is suspected. Every mistake raises the floor of
-//!   the peer's timeout by a step, and it never falls again in this process's life, not even while the peer is not
-//!   watched; so there are at most (`floor_limit` - `floor`) / `step` mistakes about a peer. Floors that decay
-//!   would allow infinitely many.
+//! - **EPFD1, strong completeness:** a crashed process is suspected permanently. After its last packet, this takes at
+//!   most [`DetectorTiming::floor_limit`], or 20 heartbeats plus the path delay (itself below 10 s).
+//! - **EPFD2, eventual strong accuracy:** if delays and loss bursts eventually stay below 10 s, false suspicions
+//!   eventually stop. Each one raises the peer's minimum timeout (its *floor*) by a step. The floor never falls while
+//!   this process runs, even if the peer is unmonitored, so a peer is falsely suspected at most (`floor_limit` -
+//!   `floor`) / `step` times. A decaying floor would remove that bound.
 //!
-//! A silence of more than 10 s is a cut, and raises no floor: a partition must not leave the detector slow.
+//! A silence over 10 s counts as an outage and raises no floor, so a network partition does not slow later detection.
 //!
 //! # Algorithm
-//! Each node sends each peer a heartbeat ([`Beat`]) every 100 ms, with a sequence number. Any packet of a peer counts
-//! as a sign of life. The timeout is D = max(floor, n h + srtt + 4 rttvar), where n is the number of heartbeats whose
-//! loss in a row is expected once a year at the loss that is measured: 5, 7, 9, 12, 16 at 1, 5, 10, 20, 30 %, at most
+//! Each node sends each peer a numbered heartbeat ([`Beat`]) every 100 ms. Any packet shows that its sender is alive.
+//! The timeout is D = max(floor, n h + srtt + 4 rttvar), where n consecutive losses are expected once a year at the
+//! measured loss rate: 5, 7, 9, 12, 16 at 1, 5, 10, 20, 30 %, and at most 20. Loss is measured only on arrival, from
+//! sequence gaps that span no suspicion or local stall. Silence therefore never raises the timeout, and cannot delay
+//! the detection of a crash. Deadlines are updated lazily: an expired check is rescheduled if the peer was heard
+//! meanwhile.
 //! 20. The loss is measured on arrival only, from gaps in the sequence; gaps that a suspicion or a stall of this
 //! process lies in do not count. So silence itself never raises the timeout, and a crashed peer cannot put off its
 //! detection. Deadlines move without effort: each peer has one entry in an ordered set, looked at when it is due, and
@@ -32,7 +34,7 @@
 //! time*.
 //!
 //! # Use
-//! The election takes suspicions as hints. Nothing that must be safe may rest on them.
+//! The election uses suspicions as hints. Safety must never depend on them.
 
 mod loss;
 mod peer;
@@ -52,11 +54,11 @@ use loss::{Arrival, ROW_MAX};
 use peer::Peer;
 pub use stats::Stats;
 
-/// Maximum number of peers that a detector watches: the members that a membership is planned for (docs/reference/limits.md).
+/// Maximum number of monitored peers, matching the cluster size limit (docs/reference/limits.md).
 pub const PEERS_LIMIT: usize = 1_024;
 /// Maximum number of former peers whose raised minimum timeout is remembered.
 pub const FLOORS_LIMIT: usize = 1_024;
-/// The longest delay assumed. Longer silences are cuts (docs/internals/membership.md#failure-detection).
+/// The longest assumed delay. Longer silences count as outages (docs/internals/membership.md#failure-detection).
 pub const DELAY_LIMIT: Duration = Duration::from_secs(10);
 /// Minimum heartbeat interval. Links exempt 20 datagrams per second and peer from congestion control, and ticks may be
 /// half an interval apart.
@@ -74,7 +76,7 @@ pub struct DetectorTiming {
     /// How much a false suspicion raises the peer's minimum timeout. One costs little, yet fewer than ten adapt to 2 s
     /// stalls.
     pub step: Duration,
-    /// Highest floor.
+    /// The cap on a peer's minimum timeout.
     pub floor_limit: Duration,
 }
 
@@ -94,7 +96,7 @@ impl Default for DetectorTiming {
 pub enum Output {
     /// Send a heartbeat, as a fair-loss datagram of class 0.
     Send {
-        /// To this peer.
+        /// The receiver.
         to: NodeId,
         /// The heartbeat.
         beat: Beat,
@@ -107,7 +109,7 @@ pub enum Output {
     OneWay {
         /// The peer.
         node: NodeId,
-        /// Whether it hears nothing of this node, while this node hears it.
+        /// Whether packets from this node fail to reach the peer, although the reverse direction works.
         deaf: bool,
     },
 }
@@ -126,9 +128,9 @@ pub struct Detector {
     floors: BTreeMap<NodeId, Duration>,
     outputs: VecDeque<Output>,
     stats: Stats,
-    /// When heartbeats are due; nothing without peers.
+    /// When the next heartbeats are due. `None` without peers.
     next_beat: Option<Instant>,
-    /// How long this process was not running.
+    /// The total duration of local stalls.
     stalled: Duration,
     /// The time up to which `stalled` is accounted.
     credited: Instant,
@@ -139,21 +141,20 @@ pub struct Detector {
 }
 
 impl Detector {
-    /// A detector that watches nobody yet.
+    /// Creates a detector without peers.
     ///
     /// # Panics
-    /// If heartbeats come faster than [`HEARTBEAT_MIN`], or the floor is above its limit, or that above
-    /// [`DELAY_LIMIT`].
+    /// If the heartbeat interval is below [`HEARTBEAT_MIN`], or unless `floor` <= `floor_limit` <= [`DELAY_LIMIT`].
     pub fn new(timing: DetectorTiming, now: Instant) -> Self {
         assert!(
             timing.heartbeat >= HEARTBEAT_MIN,
-            "heartbeats are exempt from congestion control, so they are few"
+            "heartbeats bypass congestion control and must not be too frequent"
         );
         assert!(
             timing.floor <= timing.floor_limit && timing.floor_limit <= DELAY_LIMIT,
-            "longer silences are cuts"
+            "floor <= floor_limit <= DELAY_LIMIT"
         );
-        assert!(timing.step > Duration::ZERO, "mistakes must come to an end");
+        assert!(timing.step > Duration::ZERO, "the timeout step must be positive");
         Self {
             timing,
             peers: BTreeMap::new(),
@@ -169,8 +170,8 @@ impl Detector {
         }
     }
 
-    /// Watches exactly these peers from now on, this node never among them. A new one gets a full timeout of grace,
-    /// and the floor that earlier mistakes about it have raised. Peers above [`PEERS_LIMIT`] are not watched.
+    /// Replaces the monitored peers, which must not include this node. A new peer starts with a full timeout and keeps
+    /// any previously raised minimum. Peers beyond [`PEERS_LIMIT`] are ignored.
     pub fn set_peers(&mut self, now: Instant, peers: impl Iterator<Item = NodeId>) {
         let awake = self.wake(now);
         let mut wanted: BTreeSet<NodeId> = peers.collect();
@@ -195,7 +196,7 @@ impl Detector {
         }
     }
 
-    /// Takes a sign of life: any valid packet of the peer, newer than all of it before.
+    /// Records that the peer is alive. Call it for any valid packet that is newer than the peer's earlier ones.
     pub fn heard(&mut self, now: Instant, from: NodeId) {
         let awake = self.wake(now);
         self.alive(awake, from);
@@ -247,8 +248,8 @@ impl Detector {
 
     /// Runs the expired timers. Spurious calls do nothing.
     ///
-    /// If the caller comes late by more than half a heartbeat, it must have handed in all that its sockets held, by
-    /// [`Detector::heard`] and [`Detector::handle`], before; the lateness is credited to every peer.
+    /// A caller that is over half a heartbeat late must first drain its sockets into [`Detector::heard`] and
+    /// [`Detector::handle`]. The delay extends every peer's deadline.
     pub fn handle_timeout(&mut self, now: Instant) {
         let awake = self.wake(now);
         while let Some(&(check, node)) = self.checks.first()
@@ -269,33 +270,33 @@ impl Detector {
         self.next_beat.into_iter().chain(check).min()
     }
 
-    /// The next output, in the order in which they came about.
+    /// The next action or event.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
 
-    /// Whether the peer is suspected. Those that are not watched are not.
+    /// Whether the peer is suspected. False for unmonitored peers.
     pub fn suspects(&self, node: NodeId) -> bool {
         self.peers.get(&node).is_some_and(|peer| peer.suspected)
     }
 
-    /// For how long a suspected peer has not been heard, as far as this process was awake; zero for all others.
+    /// How long a suspected peer has been silent, excluding local stalls. Zero for other peers.
     pub fn silence(&self, node: NodeId) -> Duration {
         let peer = self.peers.get(&node).filter(|peer| peer.suspected);
         peer.map_or(Duration::ZERO, |peer| self.awake.saturating_since(peer.heard))
     }
 
-    /// The silence after which the peer is suspected, D; zero for those not watched.
+    /// The silence after which the peer is suspected. Zero for unmonitored peers.
     pub fn timeout(&self, node: NodeId) -> Duration {
         self.peers.get(&node).map_or(Duration::ZERO, |peer| peer.timeout)
     }
 
-    /// Heartbeats of the peer that get lost, in millionths.
+    /// The peer's heartbeat loss rate, in parts per million.
     pub fn loss_ppm(&self, node: NodeId) -> u32 {
         self.peers.get(&node).map_or(0, |peer| peer.loss.ppm())
     }
 
-    /// The watched peers, in their order.
+    /// The monitored peers, sorted by ID.
     pub fn peers(&self) -> impl Iterator<Item = NodeId> {
         self.peers.keys().copied()
     }
@@ -425,8 +426,8 @@ impl Detector {
     }
 }
 
-/// The first multiple of `heartbeat` that is more than half of one after `now`: ticks of the elections on the same
-/// node lie there too, and their datagrams are shared.
+/// The first multiple of `heartbeat` more than half an interval after `now`. Election rounds use the same alignment, so
+/// their messages share datagrams with heartbeats.
 fn next_tick(now: Instant, heartbeat: Duration) -> Instant {
     let step = u64::try_from(heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
     let count = now.as_nanos().saturating_add(step / 2) / step;

@@ -44,7 +44,7 @@ use timers::{Timer, Timers};
 /// A timeout that is handled this late indicates a local stall.
 const STALL_THRESHOLD: Duration = Duration::from_millis(250);
 
-/// One node's view of who is in its cluster.
+/// One node's SWIM membership state.
 pub struct Swim {
     me: Member,
     cluster: ClusterId,
@@ -87,7 +87,7 @@ impl core::fmt::Debug for Swim {
 }
 
 impl Swim {
-    /// A node of `config.cluster` that knows nobody yet, and joins through its seeds.
+    /// Creates a node of `config.cluster` with an empty member table. It joins through its seeds.
     pub fn new(config: Config, now: Instant, mut rng: Rng) -> Self {
         let Config { node, boot, addr, versions, mut name, mut meta, .. } = config;
         meta.cut();
@@ -130,7 +130,7 @@ impl Swim {
         };
         swim.set_seeds(now, config.seeds);
         let Timing { period, digest_period, ask_period, .. } = swim.timing;
-        // Each at a random phase, so that nodes that start together do not all speak at once.
+        // Randomize each timer's phase, so that nodes that start together do not send in bursts.
         for (timer, period) in
             [(Timer::Probe, period), (Timer::Digest, digest_period), (Timer::Ask, ask_period)]
         {
@@ -146,7 +146,7 @@ impl Swim {
         of.mul_f64(self.rng.below(1 << 20) as f64 / f64::from(1 << 20))
     }
 
-    /// A gossip from a datagram or a link.
+    /// Handles a gossip message from a datagram or a link.
     pub fn handle(&mut self, now: Instant, from_addr: SocketAddr, gossip: Gossip) {
         if self.silent {
             self.counters.drop_silent += 1;
@@ -268,17 +268,17 @@ impl Swim {
         self.outputs.pop_front()
     }
 
-    /// This node as it describes itself.
+    /// This node's own member record.
     pub fn me(&self) -> &Member {
         &self.me
     }
 
-    /// All other members that are not known to have left, the dead ones among them, by identity.
+    /// All other members that have not left, including dead ones, sorted by ID.
     pub fn members(&self) -> impl Iterator<Item = &Member> {
         self.table.iter().map(|record| &record.member)
     }
 
-    /// Whether a live or dead member has this address.
+    /// Whether this node, or a live or dead member, has this address.
     pub fn is_member_at(&self, addr: SocketAddr) -> bool {
         self.me.addr == addr || self.table.is_addr(addr)
     }
@@ -288,12 +288,12 @@ impl Swim {
         self.table.get(node).map(|record| &record.member)
     }
 
-    /// Whether a process left, or is proven to have ended, not long ago.
+    /// Whether `node` has a tombstone: it recently left or was proven to have exited.
     pub fn has_ended(&self, node: NodeId) -> bool {
         self.table.tombstone(node).is_some()
     }
 
-    /// Live members, this node and suspects among them.
+    /// The number of live members, including this node and suspects.
     pub fn live(&self) -> usize {
         self.table.live() + 1
     }
@@ -303,12 +303,12 @@ impl Swim {
         self.health
     }
 
-    /// All that is known of the directory group.
+    /// The latest known state of the directory group.
     pub fn beacon(&self) -> Beacon {
         self.beacon
     }
 
-    /// This node's own knowledge of the directory group; what is newer is spread at once.
+    /// Merges local information about the directory group, and gossips it immediately if it is newer.
     pub fn set_beacon(&mut self, now: Instant, beacon: Beacon) {
         if self.beacon.merge(&beacon) {
             self.spread_beacon(now);
@@ -337,7 +337,7 @@ impl Swim {
         }
     }
 
-    /// This node's own address changed.
+    /// Changes this node's advertised address.
     pub fn set_addr(&mut self, now: Instant, addr: SocketAddr) {
         if self.me.addr != addr {
             self.me.addr = addr;
@@ -364,7 +364,7 @@ impl Swim {
         }
         self.leaving = Some(left - 1);
         for node in self.table.next_live(self.timing.gossip_fanout) {
-            // Once over the link; later rounds reach those that have none, or whose link is slow.
+            // Only the first round is reliable. Later rounds reach members with a slow link or none.
             let reliable = left == self.timing.leave_rounds;
             let updates = vec![Update::Left { whom: self.own() }];
             self.tell(node, GossipBody::Leave, updates, reliable);
@@ -382,11 +382,6 @@ impl Swim {
         self.end(now, whom, true);
     }
 
-    /// Whether `node` left, or is proven to have ended, within a day.
-    pub fn remembers_end_of(&self, node: NodeId) -> bool {
-        self.table.tombstone(node).is_some()
-    }
-
     /// Whether `node` is proven to have ended.
     pub fn is_proven_gone(&self, node: NodeId) -> bool {
         self.table.tombstone(node).is_some_and(|tombstone| tombstone.proven)
@@ -400,7 +395,7 @@ impl Swim {
         }
     }
 
-    /// Whether this node hears nobody, so that the names of its seeds should be resolved again.
+    /// Whether this node has lost contact with all members, so that seed host names should be resolved again.
     pub fn wants_seeds(&self) -> bool {
         !self.silent && (self.sync.lonely || self.table.live() == 0)
     }
@@ -482,7 +477,7 @@ impl Swim {
             return;
         }
         let room = GOSSIP_LIMIT.saturating_sub(gossip.encoded_len());
-        // From 64 on, their count takes a second byte.
+        // Stay below 64 updates, so that their count encodes in one byte.
         let count = (UPDATES_LIMIT - 1).saturating_sub(gossip.updates.len());
         // Only sends to alive members count. Otherwise, in a three-node cluster, the suspect could use up all sends of
         // its suspicion.

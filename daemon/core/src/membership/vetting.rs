@@ -24,35 +24,36 @@ const PASSED_ROUNDS: u32 = 20;
 /// How the node's start differs from its previous run.
 #[derive(Clone, Debug, Default)]
 pub struct Situation {
-    /// It continues under a stored ID. Other nodes send no inquiries, since peers know nothing about them.
+    /// Whether the node resumes a stored ID. A node with a new ID sends no inquiries, since peers know nothing about
+    /// it.
     pub resumes: bool,
-    /// Its previous address, if that has changed.
+    /// The node's previous address, if that has changed.
     pub moved_from: Option<SocketAddr>,
-    /// Its configuration names no address that it remembers, as on the hosts of a restore drill.
+    /// Whether the configuration lists none of the node's remembered addresses, as in a restore drill.
     pub is_reconfigured: bool,
-    /// The peers that must all answer first, because its files were restored in place.
+    /// The peers that must all answer first, because the node's files were restored in place.
     pub witnesses: BTreeMap<NodeId, SocketAddr>,
 }
 
 /// How the node knows an address, from the weakest source to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// A member once had it. Whatever runs there now cannot stop this node.
+    /// A former address of a member. An answer from there cannot stop this node.
     Remembered,
-    /// The partition map lists it.
+    /// The address is in the partition map.
     Mapped,
-    /// It is in `founders` or `seeds`.
+    /// The address is in `founders` or `seeds`.
     Configured,
 }
 
 /// The meaning of an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// The peer knows this node, and nothing against it.
+    /// The peer knows this node and has no objection.
     Confirmed,
     /// The peer does not know this node.
     Unknown,
-    /// The peer knows nothing against this node, but is being vetted itself.
+    /// The peer has no objection, but is being vetted itself.
     Held,
     /// The peer has this node's ID.
     SameId,
@@ -69,10 +70,10 @@ pub enum Finding {
 /// Why the state directory is a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Evidence {
-    /// The original runs.
+    /// The original node is still running.
     #[error("a node with the same id is running at {0}")]
     Running(SocketAddr),
-    /// The original went on after the copy was made.
+    /// The original node wrote more after the copy was made.
     #[error("the node at {0} has written more since the copy was made")]
     Outdated(SocketAddr),
 }
@@ -93,7 +94,7 @@ enum State {
     Asking,
     /// The first and the latest round in which a duplicate was reported.
     Disputed(u32, u32),
-    /// The round in which it answered.
+    /// The address passed vetting in this round.
     Passed(u32),
     /// A peer has made contact from there, or gossip has reported a member there.
     Trusted,
@@ -157,12 +158,13 @@ impl Vetting {
         }
     }
 
-    /// Gossip has reported a member at this address. It came from a vetted peer, or from one that has vetted this node.
+    /// Trusts an address at which gossip reports a member. Gossip comes only from peers that passed or performed
+    /// vetting.
     pub fn trust(&mut self, addr: SocketAddr) {
         self.targets.entry(addr).and_modify(|target| target.state = State::Trusted);
     }
 
-    /// A node has sent something from this address. If it is an awaited witness, it is asked there.
+    /// Updates the address of `node`, if it is a witness that has yet to answer.
     pub fn locate_witness(&mut self, node: NodeId, addr: SocketAddr) {
         self.situation.witnesses.entry(node).and_modify(|at| *at = addr);
     }

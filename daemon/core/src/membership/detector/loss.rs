@@ -2,39 +2,39 @@
 //!
 //! Integers only: the timeouts of a simulated run are the same on every machine.
 
-/// Heartbeats that the measurement remembers: about 51 s of them at ten a second. At 30 % loss the measured loss is
-/// then within two percentage points two times out of three, which moves the timeout by less than 0.2 s.
+/// Heartbeats in the measurement window, about 51 s. At 30 % loss the standard error is two percentage points, which
+/// changes the timeout by less than 0.2 s.
 const WINDOW: u32 = WORDS as u32 * 64;
 /// The window size in 64-bit words.
 const WORDS: usize = 8;
 /// The prior: a number of heartbeats and their loss in ppm, replaced one by one by real samples. It avoids both
 /// overreacting to an early loss and false suspicions before loss is measured.
 const PRESUMED: (u32, u32) = (32, 100_000);
-/// The newest heartbeats, which are looked at by themselves to notice quickly that loss has begun: about 6 s.
+/// Heartbeats in the short window, about 6 s, which detects the onset of loss quickly.
 const RECENT: u32 = 64;
-/// Longest gap that is loss: the heartbeats of 10 s, the longest delay assumed. A longer one is a cut, or nonsense.
+/// The longest sequence gap that counts as loss: 10 s of heartbeats. A longer gap is an outage or invalid.
 const GAP_LIMIT: u64 = 100;
 
 /// Minimum number of consecutive losses before a suspicion.
 pub(super) const ROW_MIN: u32 = 5;
 /// Maximum number of consecutive losses before a suspicion.
 pub(super) const ROW_MAX: u32 = 20;
-/// Greatest loss, in millionths, for which 5, 6, ... heartbeats in a row are enough: e^(-ln(7 * 3.15e7) / n), so that
-/// at independent loss a row that long comes once in a year. Seven rows begin each second at 30 % loss.
+/// The highest loss rate, in ppm, at which n = 5, 6, ... consecutive independent losses occur only once a year:
+/// e^(-ln(7 * 3.15e7) / n). The factor 7 is the number of possible burst starts per second at 30 % loss.
 const ROW_LOSS_PPM: [u32; (ROW_MAX - ROW_MIN) as usize] = [
     21_444, 40_684, 64_281, 90_588, 118_291, 146_439, 174_384, 201_704, 228_138, 253_537, 277_825, 300_979,
     323_006, 343_935, 363_808,
 ];
 
-/// What a heartbeat's sequence number says about it.
+/// A heartbeat's order relative to those already received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Arrival {
-    /// It is the newest.
+    /// The heartbeat has the highest sequence number so far.
     Newest {
-        /// Whether heartbeats are missing before it that do not count as lost.
+        /// Whether the heartbeat follows a gap that does not count as loss.
         excused: bool,
     },
-    /// An older one, for the first time or again.
+    /// The heartbeat is reordered or a duplicate.
     Old,
 }
 
@@ -43,14 +43,14 @@ pub(super) enum Arrival {
 pub(super) struct Loss {
     /// A bit per heartbeat, set for those that arrived; the newest is the lowest bit of the first word.
     bits: [u64; WORDS],
-    /// How many bits count.
+    /// The number of valid bits in `bits`.
     len: u32,
-    /// The newest heartbeat, and the oldest since when the bits belong to consecutive sequence numbers.
+    /// The newest and oldest sequence numbers of the range that `bits` covers contiguously.
     known: Option<(u64, u64)>,
 }
 
 impl Loss {
-    /// Forgets the peer's sequence, not what was measured: its process is a new one.
+    /// Resets the sequence after a peer restart, keeping the loss estimate.
     pub(super) fn restart(&mut self) {
         self.known = None;
     }
@@ -109,7 +109,7 @@ impl Loss {
         all.max(missing.saturating_sub(doubt) * 1_000_000 / RECENT)
     }
 
-    /// How many lost heartbeats in a row are suspicious.
+    /// The number of consecutive lost heartbeats that triggers a suspicion.
     pub(super) fn row(&self) -> u32 {
         let ppm = self.ppm();
         ROW_MIN + ROW_LOSS_PPM.iter().filter(|most| **most < ppm).count() as u32
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_is_one_false_suspicion_per_link_year() {
+    fn loss_thresholds_give_one_false_suspicion_per_link_year() {
         for (at, ppm) in ROW_LOSS_PPM.iter().enumerate() {
             let n = f64::from(ROW_MIN) + at as f64;
             let most = (-(7.0 * 3.15e7_f64).ln() / n).exp() * 1e6;
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_is_measured_in_whatever_order_heartbeats_come() {
+    fn loss_estimate_tolerates_reordered_heartbeats() {
         let (mut ordered, mut shuffled) = (Loss::default(), Loss::default());
         let lost = |sequence: u64| sequence % 7 == 3 || sequence % 64 == 9;
         let there: Vec<u64> = (0..2_000).filter(|sequence| !lost(*sequence)).collect();
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn steady_loss_is_measured_to_a_few_points() {
+    fn steady_loss_is_estimated_within_few_percentage_points() {
         for (seed, p) in [(1, 0.0), (2, 0.01), (3, 0.05), (4, 0.1), (5, 0.2), (6, 0.3)] {
             let (mut loss, mut rng) = (Loss::default(), Rng::from_u64(seed));
             let mut within = 0;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_that_begins_is_noticed_within_ten_seconds() {
+    fn onset_of_loss_is_detected_within_ten_seconds() {
         let mut rows = 0;
         for seed in 0..50 {
             let (mut loss, mut rng) = (Loss::default(), Rng::from_u64(seed));
@@ -196,14 +196,14 @@ mod tests {
         assert_eq!(loss.arrive(u64::MAX - 1, false), Arrival::Newest { excused: true });
         assert_eq!(loss.arrive(u64::MAX, false), Arrival::Newest { excused: false });
         assert_eq!(loss.ppm(), 0);
-        assert_eq!(loss.arrive(650, false), Arrival::Old, "late ones of an excused gap fill nothing");
+        assert_eq!(loss.arrive(650, false), Arrival::Old, "a late heartbeat in an excused gap is ignored");
         assert_eq!((loss.ppm(), loss.arrive(0, false)), (0, Arrival::Old));
     }
 
     #[test]
-    fn the_longest_gap_fits_the_window() {
+    fn maximum_sequence_gap_fits_loss_window() {
         let mut loss = Loss::default();
-        assert_eq!(loss.row(), 9, "before anything is known, a tenth is presumed");
+        assert_eq!(loss.row(), 9, "the initial estimate is 10 % loss");
         (0..10).for_each(|sequence| _ = loss.arrive(sequence, false));
         for turn in 1..40 {
             loss.arrive(9 + turn * (GAP_LIMIT + 1), false);

@@ -5,31 +5,29 @@ use haystack_wire::time::Duration;
 
 use super::loss::Loss;
 
-/// What is known of a watched peer. Instants are of the detector's waking time, which stands still while this
-/// process does.
+/// The state of a monitored peer. Instants use the detector's waking time, which excludes local stalls.
 #[derive(Debug)]
 pub(super) struct Peer {
-    /// When it was last heard; before that, when it began to be watched.
+    /// When the peer's last packet arrived, or when monitoring began if none has.
     pub(super) heard: Instant,
-    /// Whether it was ever heard.
+    /// Whether any packet has arrived from the peer.
     pub(super) ever: bool,
-    /// Whether it is suspected.
     pub(super) suspected: bool,
     /// The next timeout check, no later than the deadline. Unused while the peer is suspected.
     pub(super) check: Instant,
-    /// The silence after which it is suspected.
+    /// The silence after which the peer is suspected.
     pub(super) timeout: Duration,
-    /// Least timeout. Only grows.
+    /// The minimum timeout. Never decreases.
     pub(super) floor: Duration,
-    /// srtt + 4 rttvar.
+    /// The allowance for path delay: srtt + 4 rttvar.
     pub(super) path: Duration,
-    /// Sequence number of the last heartbeat sent to it.
+    /// Sequence number of the last heartbeat sent to the peer.
     pub(super) sent: u64,
     /// The peer's heartbeat loss estimate.
     pub(super) loss: Loss,
     /// Whether the next sequence gap spans a suspicion, and so does not count as loss.
     pub(super) excused: bool,
-    /// When its newest heartbeat came.
+    /// When the peer's newest heartbeat arrived.
     pub(super) beat_at: Instant,
     /// The start of the current unsuspected period. The peer's echo is ignored until it has had time to hear this node.
     pub(super) since: Instant,
@@ -56,12 +54,12 @@ impl Peer {
         }
     }
 
-    /// Sets the timeout that floor, loss and path ask for.
+    /// Recomputes the timeout from the minimum, the loss rate and the path delay.
     pub(super) fn set_timeout(&mut self, heartbeat: Duration) {
         self.timeout = self.floor.max(heartbeat * self.loss.row() + self.path);
     }
 
-    /// When it is to be suspected, if it stays silent.
+    /// When the peer becomes suspected if it stays silent.
     pub(super) fn deadline(&self) -> Instant {
         self.heard + self.timeout
     }

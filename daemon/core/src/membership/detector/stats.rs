@@ -1,4 +1,4 @@
-//! What a failure detector counts.
+//! Failure detector counters.
 
 use crate::stats::counters;
 

@@ -6,74 +6,74 @@ use core::time::Duration;
 use haystack_wire::ids::{Boot, ClusterId, NodeId};
 use haystack_wire::message::membership::Meta;
 
-/// Maximum number of live members that are known besides this one; more are a counted drop. The map holds as many nodes.
+/// Maximum number of other live members, matching the partition map's node limit. Further ones are dropped and counted.
 pub const MEMBERS_MAX: usize = 1023;
-/// Maximum number of dead members that are remembered to be asked whether they are back; the longest dead are forgotten first.
+/// Maximum number of dead members kept for reconnection attempts. The oldest are evicted.
 pub const DEAD_MAX: usize = 1024;
 /// Maximum number of tombstones, enough for four full clusters per day. The oldest are evicted.
 pub const TOMBSTONES_MAX: usize = 4096;
-/// Maximum number of updates that wait to be spread: one for each member, and the accusers of some. The most often sent are dropped.
+/// Maximum number of queued updates: one per member, plus room for suspicions. The most often sent are evicted.
 pub const QUEUE_MAX: usize = 2048;
-/// Maximum number of probes on behalf of others at once.
+/// Maximum number of concurrent indirect probes for other members.
 pub const RELAYS_MAX: usize = 256;
-/// Maximum number of probes of predecessors at once.
+/// Maximum number of concurrent probes that verify succession claims.
 pub const SUCCESSIONS_MAX: usize = 64;
 /// Maximum number of disproved succession claims, each from a copied state directory. The oldest are evicted.
 pub const REFUTED_MAX: usize = 256;
 /// Maximum number of seeds that are kept.
 pub const SEEDS_MAX: usize = 64;
-/// Maximum number of pairs of members with one name that are watched at once.
+/// Maximum number of tracked name conflicts.
 pub const DOUBLES_MAX: usize = 64;
-/// Maximum number of conflicts that are remembered as reported.
+/// Maximum number of reported conflicts kept to suppress duplicate reports.
 pub const REPORTED_MAX: usize = 64;
 /// The highest accepted incarnation or boot. It allows one refutation per microsecond for nine years, without overflow.
 pub const INCARNATION_MAX: u64 = 1 << 48;
 /// The largest increase of an incarnation or boot accepted from a third party, so that it cannot exhaust a member's
 /// range.
 pub const LEAP_MAX: u64 = 1 << 16;
-/// Maximum number of datagrams of records that answer one page of a digest.
+/// Maximum number of record datagrams in reply to one digest page.
 pub const PAGES_MAX: usize = 8;
-/// Maximum number of datagrams of records in each period of gossip, to everybody: 160 kB/s.
+/// Maximum number of record datagrams per gossip period, across all receivers: 160 kB/s.
 pub const PAGES_PER_PERIOD: u32 = 32;
 
-/// Times and counts. The defaults follow SWIM (Das et al. 2002), Lifeguard (Dadgar et al. 2017).
+/// Protocol parameters. The defaults follow SWIM (Das et al. 2002) and Lifeguard (Dadgar et al. 2017).
 #[derive(Clone, Debug)]
 pub struct Timing {
     /// Interval between probes at full health.
     pub period: Duration,
-    /// Shortest wait for an answer to a direct try.
+    /// Minimum timeout of a direct ping.
     pub try_floor: Duration,
-    /// Longest wait for an answer to a direct try at full health, and the wait before anything was measured.
+    /// Maximum timeout of a direct ping at full health. Also used until the round trip is measured.
     pub try_ceiling: Duration,
-    /// Direct tries of a probe, at most 4.
+    /// Direct pings per probe, at most 4.
     pub tries: u32,
-    /// Members that are asked to probe when the direct tries failed.
+    /// Number of members asked to probe indirectly after the direct pings fail.
     pub indirect: usize,
     /// Highest local health multiplier, 0 being full health.
     pub health_max: u32,
-    /// Shortest suspicion in a cluster of up to ten; times the decimal logarithm of the number of nodes.
+    /// Minimum suspicion timeout. Above ten nodes, it is multiplied by log10 of the cluster size.
     pub suspicion: Duration,
-    /// How many times longer a suspicion is that nobody confirms.
+    /// The timeout of an unconfirmed suspicion, as a multiple of the minimum.
     pub suspicion_stretch: u32,
     /// Maximum number of independent confirmations that shorten a suspicion.
     pub confirmations: usize,
     /// Interval between rounds of gossip while there are updates.
     pub gossip_period: Duration,
-    /// Members that a round of gossip goes to.
+    /// Number of receivers per gossip round.
     pub gossip_fanout: usize,
-    /// How often an update is sent, times the rounded-up decimal logarithm of the number of nodes.
+    /// Retransmit multiplier: an update is sent this many times log10 of the cluster size, rounded up.
     pub piggyback: u32,
     /// Interval between anti-entropy exchanges with a random member.
     pub digest_period: Duration,
     /// Interval between attempts to reach a dead member or vacant seed address.
     pub ask_period: Duration,
-    /// Interval between attempts to join, at first.
+    /// Initial interval between join attempts.
     pub join_period: Duration,
-    /// How long a member that left is remembered as such.
+    /// How long a departed member's tombstone is kept.
     pub tombstone: Duration,
-    /// How long two members may bear one name before it is reported: a restarted process has its old name.
+    /// Delay before a duplicate name is reported, since a restarted process briefly shares its predecessor's name.
     pub name_hold: Duration,
-    /// Rounds of gossip in which a leaving node says so.
+    /// Number of gossip rounds in which a node announces its departure.
     pub leave_rounds: u32,
 }
 
@@ -103,18 +103,17 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// Shortest suspicion among `nodes` nodes.
+    /// The minimum suspicion timeout in a cluster of `nodes`.
     pub(super) fn suspicion_min(&self, nodes: usize) -> Duration {
         self.suspicion.mul_f64((nodes.max(1) as f64).log10().max(1.0))
     }
 
-    /// Confirmations that bring a suspicion among `nodes` nodes down to its shortest: of all but the suspect and
-    /// the first accuser, at most three.
+    /// Confirmations needed to reach the minimum suspicion timeout. The suspect and its first accuser cannot confirm.
     pub(super) fn confirmations_among(&self, nodes: usize) -> usize {
         self.confirmations.min(nodes.saturating_sub(2))
     }
 
-    /// How long a suspicion lasts that `confirmed` others share. Where nobody can confirm, it is the shortest.
+    /// The suspicion timeout after `confirmed` confirmations. It is the minimum if the cluster is too small for any.
     pub(super) fn suspicion_for(&self, nodes: usize, confirmed: usize) -> Duration {
         let least = self.suspicion_min(nodes);
         let needed = self.confirmations_among(nodes);
@@ -136,26 +135,26 @@ impl Timing {
 /// Startup configuration of a SWIM node.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// This process.
+    /// This node's ID.
     pub node: NodeId,
     /// The node's persisted boot number.
     pub boot: Boot,
-    /// The address that others reach it at.
+    /// The node's advertised address.
     pub addr: SocketAddr,
-    /// Lowest and highest wire version that it speaks.
+    /// The lowest and highest supported wire versions.
     pub versions: (u8, u8),
-    /// Its configured name.
+    /// The node's configured name.
     pub name: String,
     /// The node's metadata. Tags that do not fit are omitted.
     pub meta: Meta,
-    /// The cluster that it belongs to.
+    /// The node's cluster.
     pub cluster: ClusterId,
     /// Addresses to join at, now and whenever a part of the cluster is out of reach.
     pub seeds: Vec<SocketAddr>,
-    /// Processes that lived in its state directory before it, newest first.
+    /// The IDs of earlier processes in this state directory, newest first.
     pub succeeds: Vec<NodeId>,
-    /// Hash of its list of founders, 0 without one.
+    /// Hash of the configured initial members, or 0 if there are none.
     pub founders_hash: u64,
-    /// Times and counts.
+    /// Protocol parameters.
     pub timing: Timing,
 }

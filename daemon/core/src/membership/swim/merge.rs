@@ -13,7 +13,7 @@ use super::{Conflict, Output, Swim};
 const HEARINGS_MAX: f64 = 32.0;
 
 impl Swim {
-    /// Takes up an update from `from`.
+    /// Validates and merges an update received from `from`.
     pub(super) fn learn(&mut self, now: Instant, from: NodeId, update: Update) {
         let (whom, state, addr) = match &update {
             Update::Member(Member { node, boot, incarnation, state, addr, .. }) => {
@@ -37,7 +37,7 @@ impl Swim {
             Some(known) => (known.boot, 0),
             None => (whom.boot, 0),
         };
-        // The boots of a durable node follow its clock.
+        // A durable node derives its boot number from its clock, so large jumps are valid.
         let boots = if whom.node.is_durable() { 0 } else { whom.boot.0.saturating_sub(boot.0) };
         let leaps = whom.incarnation.saturating_sub(incarnation).max(boots);
         if from != whom.node && leaps > LEAP_MAX {
@@ -214,7 +214,7 @@ impl Swim {
         }
     }
 
-    /// `by` could not reach a member.
+    /// Handles a report that `by` could not reach a member.
     pub(super) fn suspect(&mut self, now: Instant, whom: Accused, by: NodeId) {
         let node = whom.node;
         let Some(record) = self.table.get(node) else { return };
@@ -257,7 +257,7 @@ impl Swim {
         }
     }
 
-    /// Another accuser shortens the suspicion, if it is a member.
+    /// Shortens a suspicion's timeout when another member confirms it.
     fn confirm(&mut self, now: Instant, whom: Accused, by: NodeId) {
         let nodes = self.live();
         let needed = self.timing.confirmations_among(nodes);
@@ -301,7 +301,7 @@ impl Swim {
         self.timing.period.mul_f64((self.live() as f64 / HEARINGS_MAX).max(1.0))
     }
 
-    /// A member did not refute in time.
+    /// Marks a member as dead.
     pub(super) fn die(&mut self, now: Instant, whom: Accused) {
         let node = whom.node;
         let Some(record) = self.table.get(node) else { return };
@@ -361,7 +361,7 @@ impl Swim {
         }
     }
 
-    /// Watches two live members of one name.
+    /// Schedules a conflict check if another live member has the same name.
     fn note_name(&mut self, now: Instant, member: &Member) {
         if member.name.is_empty() {
             return;

@@ -10,7 +10,7 @@ use crate::stats::counters;
 /// Actions and events, which the caller drains after every call. Each call produces a bounded number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// A gossip to send.
+    /// Send a gossip message.
     Send {
         /// The receiver's address.
         to: SocketAddr,
@@ -21,9 +21,9 @@ pub enum Output {
         /// Whether it should go over the perfect link, if there is one.
         reliable: bool,
     },
-    /// A member is new, or back.
+    /// A member joined or recovered.
     Alive(Member),
-    /// A live member has another address, name, version or metadata.
+    /// A live member's address, name, version or metadata changed.
     Changed(Member),
     /// A live member does not answer; it may still refute.
     Suspect(NodeId),
@@ -35,7 +35,7 @@ pub enum Output {
     Succeeded {
         /// The process that ended.
         old: NodeId,
-        /// The process that lives in its state directory now.
+        /// The process that now uses the state directory.
         by: NodeId,
     },
     /// A newer directory beacon arrived.
@@ -56,32 +56,32 @@ pub enum Output {
 pub enum Conflict {
     /// Another cluster runs under the same name and key.
     Cluster {
-        /// Its id.
+        /// The other cluster's ID.
         cluster: ClusterId,
         /// The address of one of its daemons.
         addr: SocketAddr,
     },
-    /// Two live members bear one name.
+    /// Two live members have the same name.
     Name {
         /// The name.
         name: String,
-        /// The one of lower identity.
+        /// The member with the lower ID.
         first: NodeId,
-        /// The other one.
+        /// The member with the higher ID.
         second: NodeId,
     },
-    /// Another process speaks with a member's identity, this node's own perhaps, from `addr`.
+    /// A process at `addr` uses the ID of a member or of this node.
     Identity {
-        /// The identity.
+        /// The duplicated ID.
         node: NodeId,
-        /// Where the other one is.
+        /// The other process's address.
         addr: SocketAddr,
     },
-    /// A process says that it lives in the state directory of one that still answers: a copied state directory.
+    /// A process claims to succeed one that still responds, so its state directory is a copy.
     StateDirectory {
         /// The supposed predecessor, which still responds.
         old: NodeId,
-        /// The one that claims to succeed it.
+        /// The claimed successor.
         new: NodeId,
     },
     /// The cluster has permanently removed this node, which needs a new ID to rejoin.
@@ -89,7 +89,7 @@ pub enum Conflict {
         /// The member that reported the removal.
         by: NodeId,
     },
-    /// No incarnation is left to refute with: somebody forged them. Only a new identity helps.
+    /// Forged updates have exhausted this node's incarnation numbers. It needs a new ID to refute suspicions.
     Exhausted,
 }
 

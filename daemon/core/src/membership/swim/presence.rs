@@ -47,7 +47,7 @@ struct Foreign {
 }
 
 impl Swim {
-    /// Runs one round.
+    /// Runs one round of announcements.
     pub(super) fn announce(&mut self, now: Instant) {
         self.timers.set(now + ANNOUNCE_PERIOD, Timer::Announce);
         self.forget_foreign(|foreign| foreign.expires <= now);
@@ -95,7 +95,7 @@ impl Swim {
         }
     }
 
-    /// A daemon of this cluster spoke from `addr`, so no foreign one is there any more.
+    /// Clears any foreign cluster recorded at `addr`, after a message of this cluster came from there.
     pub(super) fn on_own_cluster_at(&mut self, addr: SocketAddr) {
         self.forget_foreign(|foreign| foreign.addr == addr);
     }

@@ -1,4 +1,4 @@
-//! Probes: direct, through others, and for others.
+//! Direct and indirect probes.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -14,37 +14,37 @@ use super::timers::Timer;
 
 /// Low sequence bits that number a probe's attempts, so that each Ack gives an exact round-trip sample.
 const TRY_BITS: u32 = 2;
-/// Direct tries of a probe at most.
+/// Maximum number of direct pings per probe.
 const TRIES_MAX: u32 = 1 << TRY_BITS;
-/// Tries of a probe on behalf of another.
+/// Pings per indirect probe for another member.
 const RELAY_TRIES: u32 = 2;
 
-/// A probe under way.
+/// A probe in progress.
 pub(super) struct Flight {
     pub(super) target: NodeId,
     addr: SocketAddr,
     begun: Instant,
-    /// How long each try waits.
+    /// The timeout of each ping.
     wait: Duration,
-    /// When the tries were sent.
+    /// When each ping was sent.
     tries: Vec<Instant>,
     pub(super) purpose: Purpose,
-    /// When it is due next.
+    /// The probe's next timeout.
     due: Instant,
 }
 
 pub(super) enum Purpose {
-    /// To see whether a member is there.
+    /// A regular liveness check.
     Probe {
-        /// Members that were asked to probe it too.
+        /// Members asked to probe the target indirectly.
         helpers: Vec<NodeId>,
         /// The helpers that replied with Nack.
         nacks: Vec<NodeId>,
     },
-    /// To see whether a predecessor of `by` has really ended.
+    /// A check that a predecessor of `by` has exited.
     Succession {
         by: NodeId,
-        /// Members that were asked to probe it too.
+        /// Members asked to probe the target indirectly.
         helpers: Vec<NodeId>,
         /// The helpers that replied with Nack.
         nacks: Vec<NodeId>,
@@ -205,7 +205,7 @@ impl Swim {
         if let Purpose::Probe { helpers, nacks } = &flight.purpose
             && (helpers.is_empty() || nacks.len() < helpers.len())
         {
-            // Not even the helpers were heard: it may be this node that is slow.
+            // The helpers did not respond either, so this node itself may be slow.
             self.health = (self.health + 1).min(self.timing.health_max);
         }
         let Some(record) = self.table.get(flight.target).filter(|record| record.live()) else { return };
@@ -250,7 +250,7 @@ impl Swim {
         }
     }
 
-    /// The target of a probe answered.
+    /// Completes a probe whose target responded.
     pub(super) fn land(&mut self, id: u64) {
         let Some(flight) = self.drop_flight(id) else { return };
         match flight.purpose {

@@ -17,7 +17,7 @@ use super::config::{MEMBERS_MAX, PAGES_MAX, PAGES_PER_PERIOD};
 use super::table::{Record, part_of};
 use super::timers::Timer;
 
-/// Seeds that are asked at once.
+/// Number of seeds contacted per join attempt.
 const SEEDS_AT_ONCE: usize = 3;
 /// Join attempts before backing off, enough for nodes that start together.
 const EAGER_TRIES: u32 = 20;
@@ -43,11 +43,11 @@ pub(super) struct Sync {
     joining: bool,
     tries: u32,
     next_seed: usize,
-    /// The dead member that was asked last.
+    /// The dead member of the last reconnection attempt.
     asked: (Instant, NodeId),
     asks: u64,
     resyncing: bool,
-    /// Comparisons that changed nothing, and the hash that they found.
+    /// The number of anti-entropy exchanges that left the table's hash unchanged.
     fruitless: u32,
     hash: u64,
     /// Start of the rate-limit period, and record datagrams sent in it.
@@ -119,7 +119,7 @@ impl Swim {
         self.timers.set(now + wait, Timer::Join);
     }
 
-    /// The next seed where no live member is.
+    /// The next seed address without a live member.
     fn next_seed(&mut self) -> Option<SocketAddr> {
         for _ in 0..self.sync.seeds.len() {
             self.sync.next_seed = (self.sync.next_seed + 1) % self.sync.seeds.len();
@@ -145,7 +145,7 @@ impl Swim {
         self.send(seed, None, gossip, false);
     }
 
-    /// A process without a cluster learns which one this is, and nothing else happens.
+    /// Answers a process that has no cluster with this cluster's ID, without adding it as a member.
     pub(super) fn on_outsider(&mut self, from_addr: SocketAddr, gossip: &Gossip) {
         if matches!(gossip.body, GossipBody::Join { .. }) && gossip.from != self.me.node {
             self.answer_join(from_addr, gossip.from, gossip.encoded_len());
@@ -186,7 +186,7 @@ impl Swim {
         self.answer_join(from_addr, from, question);
     }
 
-    /// Tells a process that it counts as gone, in no more bytes than it sent.
+    /// Notifies a process that it was removed. The reply is no larger than its message, to prevent amplification.
     pub(super) fn remind(&mut self, node: NodeId, addr: SocketAddr) {
         let Some(tombstone) = self.table.tombstone(node) else { return };
         let whom = Accused { node, boot: tombstone.boot, incarnation: tombstone.incarnation };
@@ -212,7 +212,7 @@ impl Swim {
         }
     }
 
-    /// Asks a process that nobody here knows who it is, in no more bytes than it sent.
+    /// Asks an unknown sender to identify itself. The request is no larger than its message, to prevent amplification.
     pub(super) fn invite(&mut self, node: NodeId, addr: SocketAddr) {
         let unknown = self.table.get(node).is_none() && self.table.tombstone(node).is_none();
         if unknown && self.leaving.is_none() && self.table.live() < MEMBERS_MAX {
@@ -262,7 +262,7 @@ impl Swim {
         }
     }
 
-    /// Asks a dead member, or a seed where no live member is, whether it is back. For ever: a partition ends some day.
+    /// Tries to reach a dead member or vacant seed address. Attempts never stop, since a network partition may heal.
     pub(super) fn ask(&mut self, now: Instant) {
         self.timers.set(now + self.timing.ask_period, Timer::Ask);
         if self.leaving.is_some() {
@@ -473,7 +473,7 @@ impl Swim {
 
     pub(super) fn on_pull(&mut self, now: Instant, from: NodeId, nodes: &[NodeId]) {
         if nodes.is_empty() {
-            // The asker does not know this node.
+            // The requester does not know this node.
             self.tell(from, GossipBody::Delta, vec![Update::Member(self.me.clone())], true);
             return;
         }

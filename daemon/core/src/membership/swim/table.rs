@@ -12,29 +12,29 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::config::{DEAD_MAX, TOMBSTONES_MAX};
 
-/// A suspicion under way.
+/// An active suspicion.
 #[derive(Clone, Debug)]
 pub(super) struct Suspicion {
     pub(super) started: Instant,
     pub(super) deadline: Instant,
-    /// When the suspect is told next, or the deadline.
+    /// When to notify the suspect again, or the suspicion's deadline.
     pub(super) next: Instant,
     /// The accusers, in order of arrival.
     pub(super) accusers: Vec<NodeId>,
 }
 
-/// A member with what this node alone knows of it.
+/// A member's record, with local state that is not gossiped.
 #[derive(Clone, Debug)]
 pub(super) struct Record {
     pub(super) member: Member,
-    /// When it got into its state.
+    /// When the member entered its current state.
     pub(super) since: Instant,
     pub(super) suspicion: Option<Suspicion>,
-    /// Smoothed round trip time and its variation: the link's, if there is one.
+    /// Smoothed round-trip time and its variation, taken from the link if there is one.
     pub(super) path: Option<(Duration, Duration)>,
-    /// Whether `path` is a link's.
+    /// Whether `path` was measured by a link.
     pub(super) linked: bool,
-    /// Probes of it under way.
+    /// The IDs of pending probes of this member.
     pub(super) flights: Vec<u64>,
     in_order: bool,
 }
@@ -83,13 +83,13 @@ pub(super) struct Table {
     tombstones_by_age: BTreeSet<(Instant, NodeId)>,
     addrs: BTreeMap<SocketAddr, NodeId>,
     names: BTreeSet<(String, NodeId)>,
-    /// Live members in the order of their probes, and some that died since it was made.
+    /// The probe order. May contain members that died since it was built.
     order: Vec<NodeId>,
     next: usize,
     /// The position in `order` of the next gossip target.
     gossip: usize,
     stale: usize,
-    /// Exclusive or over the live members of each part, this node among them.
+    /// The XOR hash of each digest bucket's live members, including this node.
     hashes: [u64; BUCKETS],
 }
 
@@ -157,7 +157,7 @@ impl Table {
         &self.hashes
     }
 
-    /// One hash over all parts.
+    /// The combined hash of all digest buckets.
     pub(super) fn hash(&self) -> u64 {
         let mut bytes = [0; BUCKETS * 8];
         for (chunk, hash) in bytes.chunks_exact_mut(8).zip(self.hashes) {
@@ -166,12 +166,12 @@ impl Table {
         xxh3_64(&bytes)
     }
 
-    /// Records of one part of a digest.
+    /// The records in a digest bucket.
     pub(super) fn part(&self, part: usize) -> impl Iterator<Item = &Record> {
         self.records.range(range_of(part)).map(|(_, record)| record)
     }
 
-    /// Tombstones of one part of a digest.
+    /// The tombstones in a digest bucket.
     pub(super) fn tombstones_in(&self, part: usize) -> impl Iterator<Item = DigestEntry> {
         self.tombstones.range(range_of(part)).map(|(node, tombstone)| DigestEntry {
             node: *node,
@@ -181,7 +181,7 @@ impl Table {
         })
     }
 
-    /// A new live member.
+    /// Adds a live member.
     pub(super) fn insert(&mut self, now: Instant, member: Member, rng: &mut Rng) {
         let node = member.node;
         let record = Record {
@@ -283,7 +283,7 @@ impl Table {
         self.stale = 0;
     }
 
-    /// The next member to probe: each once before any twice, in an order that changes with every round.
+    /// The next member to probe: round-robin, reshuffled after every pass.
     pub(super) fn next_target(&mut self, rng: &mut Rng) -> Option<NodeId> {
         for _ in 0..2 {
             while let Some(node) = self.order.get(self.next).copied() {
@@ -302,7 +302,7 @@ impl Table {
     /// Up to `count` live members, round-robin. Random picks would miss some in a small cluster.
     pub(super) fn next_live(&mut self, count: usize) -> Vec<NodeId> {
         let mut some = Vec::new();
-        // At least half of the order is live.
+        // At least half of `order` is live, so a short scan suffices.
         for _ in 0..self.order.len().min(4 * count + 8) {
             self.gossip = (self.gossip + 1) % self.order.len();
             let node = self.order[self.gossip];
@@ -322,7 +322,7 @@ impl Table {
         if self.order.is_empty() {
             return some;
         }
-        // At least half of the order is live. In a small cluster, draws repeat.
+        // Allow extra draws: up to half of `order` is dead, and a small cluster yields duplicates.
         for _ in 0..8 * count {
             let node = self.order[rng.below(self.order.len() as u64) as usize];
             let live = self.records.get(&node).is_some_and(Record::live);
@@ -351,7 +351,7 @@ impl Table {
         self.tombstones.get(&node)
     }
 
-    /// Takes a member out, and remembers for a while that it ended.
+    /// Replaces a member's record with a tombstone, and returns the record.
     pub(super) fn add_tombstone(&mut self, node: NodeId, tombstone: Tombstone) -> Option<Record> {
         self.remove_tombstone(node);
         self.tombstones.insert(node, tombstone);
@@ -375,7 +375,7 @@ impl Table {
         }
     }
 
-    /// Forgets tombstones whose time is over.
+    /// Removes expired tombstones.
     pub(super) fn expire(&mut self, now: Instant) {
         while let Some((until, node)) = self.tombstones_by_age.first().copied()
             && until <= now

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
-/// Something that is due at a time.
+/// The kinds of SWIM timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     Probe,

@@ -1,4 +1,4 @@
-//! EPFD2, eventual strong accuracy: mistakes are rare at the loss that is measured, and come to an end.
+//! EPFD2, eventual strong accuracy: false suspicions are rare and eventually stop.
 
 use haystack_wire::time::Duration;
 
@@ -9,8 +9,8 @@ fn suspicions(sim: &DetectorSim, about: usize) -> usize {
 }
 
 #[test]
-fn a_correct_process_is_not_suspected_at_independent_loss() {
-    // After a minute to measure. One false suspicion per link-year is expected; this is 27 link-hours per loss.
+fn live_peer_is_not_suspected_under_random_loss() {
+    // Each loss rate runs for 27 link-hours after a one-minute warm-up. One false suspicion per link-year is expected.
     for loss in [0.0, 0.01, 0.05, 0.1, 0.2, 0.3] {
         let mut sim = detectors(7, 10);
         sim.network.faults.loss = loss;
@@ -22,7 +22,7 @@ fn a_correct_process_is_not_suspected_at_independent_loss() {
 }
 
 #[test]
-fn heavy_loss_from_the_start_causes_few_mistakes() {
+fn heavy_initial_loss_causes_few_false_suspicions() {
     let mut mistakes = 0;
     for seed in 0..20 {
         let mut sim = detectors(seed, 5);
@@ -34,7 +34,7 @@ fn heavy_loss_from_the_start_causes_few_mistakes() {
 }
 
 #[test]
-fn the_timeout_follows_the_loss_up_and_down() {
+fn timeout_rises_and_falls_with_loss_rate() {
     let mut sim = detectors(3, 2);
     let mut last = ms(0);
     for (loss, low, high) in
@@ -51,12 +51,12 @@ fn the_timeout_follows_the_loss_up_and_down() {
     let floor = ms(500) + ms(200) * suspicions(&sim, 1) as u32;
     sim.network.faults.loss = 0.0;
     sim.run(ms(120_000));
-    assert_eq!(sim.nodes[0].0.timeout(id(1)), floor, "what remains is what mistakes have taught");
+    assert_eq!(sim.nodes[0].0.timeout(id(1)), floor, "the timeout returns to the peer's minimum");
 }
 
 #[test]
 fn false_suspicions_stop_and_minimum_timeout_never_falls() {
-    // A direction that goes silent for 3 s again and again: delay, loss or a scheduler, the detector cannot know.
+    // One direction repeatedly goes silent for 3 s.
     let mut sim = detectors(1, 2);
     sim.run(ms(5_000));
     let mut floor = Duration::ZERO;
@@ -73,7 +73,7 @@ fn false_suspicions_stop_and_minimum_timeout_never_falls() {
         quiet = if suspicions(&sim, 1) == before { quiet + 1 } else { 0 };
     }
     assert!(suspicions(&sim, 1) <= 13, "3 s are reached in 13 steps of 200 ms from 500 ms");
-    assert!(quiet > 20, "and then nobody is suspected any more: {quiet}");
+    assert!(quiet > 20, "false suspicions must stop: {quiet}");
     assert_eq!(suspicions(&sim, 0), 0, "the other direction was never silent");
     assert!(floor <= ms(3_200));
 }
@@ -110,14 +110,14 @@ fn outage_over_ten_seconds_does_not_raise_minimum_timeout() {
     for (by, about) in [(0, 1), (1, 0), (0, 2), (2, 0)] {
         assert!(!suspects(&sim, by, about), "restored by the next heartbeat");
         assert_eq!(sim.nodes[by].0.timeout(id(about)), ms(500));
-        assert_eq!(sim.nodes[by].0.loss_ppm(id(about)), 0, "the cut is no loss");
+        assert_eq!(sim.nodes[by].0.loss_ppm(id(about)), 0, "an outage does not count as loss");
     }
     assert_eq!(sim.nodes[0].0.stats().cuts, 2);
     assert_eq!(sim.nodes[0].0.stats().mistakes, 0);
 }
 
 #[test]
-fn gaps_inside_a_suspicion_are_no_loss() {
+fn heartbeats_missed_during_suspicion_do_not_count_as_loss() {
     let mut sim = detectors(1, 2);
     sim.run(ms(5_000));
     sim.network.cut(1, 0);
@@ -157,11 +157,7 @@ fn local_pause_with_total_loss_causes_no_suspicion() {
     sim.network.heal();
     sim.run(ms(30_000));
     assert_eq!(sim.shared.reports.iter().filter(|report| report.by == 0).count(), 0);
-    assert_eq!(
-        sim.nodes[0].0.loss_ppm(id(1)),
-        0,
-        "what an overflown socket buffer dropped is no loss of the path"
-    );
+    assert_eq!(sim.nodes[0].0.loss_ppm(id(1)), 0, "socket buffer overflow does not count as path loss");
 }
 
 #[test]
@@ -178,8 +174,8 @@ fn a_one_way_cut_is_seen_from_both_ends() {
             sim.shared.reports.iter().filter(|report| matches!(report.kind, Kind::Deaf(_))).collect();
         assert_eq!(deaf.len(), 1, "{deaf:?}");
         assert_eq!((deaf[0].by, deaf[0].about, deaf[0].kind), (0, 1, Kind::Deaf(true)));
-        assert!(deaf[0].at <= cut + ms(3_000), "seen by the end that is not heard");
-        assert!(suspects(&sim, 1, 0) && !suspects(&sim, 0, 1), "suspected by the end that hears nothing");
+        assert!(deaf[0].at <= cut + ms(3_000), "the sender detects the cut");
+        assert!(suspects(&sim, 1, 0) && !suspects(&sim, 0, 1), "only the receiver suspects its peer");
         assert_eq!(sim.shared.reports.iter().filter(|report| report.kind == Kind::Suspect).count(), 1);
         sim.shared.reports.clear();
         sim.network.heal();
@@ -191,7 +187,7 @@ fn a_one_way_cut_is_seen_from_both_ends() {
 }
 
 #[test]
-fn neither_a_start_nor_a_healed_cut_nor_a_pause_looks_like_a_one_way_cut() {
+fn startup_healed_cut_and_pause_are_not_reported_as_one_way_cuts() {
     let mut sim = detectors(5, 3);
     sim.network.faults.set_delay(ms(1), ms(150));
     sim.network.faults.loss = 0.2;

@@ -23,14 +23,14 @@ fn crashed_node_is_permanently_suspected_by_all_peers() {
             let restored = sim.shared.reports.iter().any(|report| {
                 report.about == 2 && report.kind == Kind::Restore && report.at > crashed + ms(100)
             });
-            assert!(!restored, "nobody takes it back");
+            assert!(!restored, "the suspicion must not be withdrawn");
         }
     }
 }
 
 #[test]
-fn a_detection_is_bounded_whatever_was_measured_before() {
-    // Total loss for a while, twenty mistakes, the longest delays: the timeout has a bound all the same.
+fn detection_time_is_bounded_after_worst_case_measurements() {
+    // The timeout stays bounded even after total loss, twenty false suspicions and maximum delays.
     let limit = DetectorTiming::default().floor_limit;
     for seed in 0..5 {
         let mut sim = detectors(seed, 2);
@@ -59,7 +59,7 @@ fn peer_silence_does_not_extend_its_timeout() {
 }
 
 #[test]
-fn a_process_that_is_always_late_still_suspects() {
+fn repeatedly_stalled_detector_still_suspects_crashed_peer() {
     let mut sim = detectors(1, 2);
     sim.run(ms(10_000));
     sim.crash(1);
@@ -67,5 +67,5 @@ fn a_process_that_is_always_late_still_suspects() {
         sim.pause(0, ms(170));
         sim.run(ms(170));
     }
-    assert!(suspects(&sim, 0, 1), "its own time passes slower, but it passes");
+    assert!(suspects(&sim, 0, 1), "waking time must advance despite stalls");
 }

@@ -18,7 +18,7 @@ fn outputs(detector: &mut Detector) -> Vec<Output> {
     std::iter::from_fn(|| detector.poll_output()).collect()
 }
 
-/// Lets the detector do all that is due until then, at its time.
+/// Runs each timer on schedule up to `until`, and returns the outputs.
 fn run(detector: &mut Detector, until: Instant) -> Vec<(Instant, Output)> {
     let mut told = Vec::new();
     while let Some(due) = detector.poll_timeout().filter(|due| *due <= until) {
@@ -29,7 +29,7 @@ fn run(detector: &mut Detector, until: Instant) -> Vec<(Instant, Output)> {
 }
 
 #[test]
-fn a_new_peer_gets_a_full_timeout_of_grace() {
+fn new_peer_is_not_suspected_before_full_timeout() {
     let mut detector = detector(1);
     run(&mut detector, at(450));
     detector.set_peers(at(450), [id(1), id(2)].into_iter());
@@ -38,7 +38,7 @@ fn a_new_peer_gets_a_full_timeout_of_grace() {
         .filter(|(_, output)| matches!(output, Output::Suspect(_)))
         .collect();
     assert_eq!(suspected, [(at(900), Output::Suspect(id(1))), (at(1_350), Output::Suspect(id(2)))]);
-    assert!(!detector.suspects(id(9)), "who is not watched is not suspected");
+    assert!(!detector.suspects(id(9)), "an unmonitored peer is never suspected");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn late_first_contact_is_not_counted_as_false_suspicion() {
 }
 
 #[test]
-fn any_packet_is_a_sign_of_life_and_a_stale_heartbeat_is_none() {
+fn any_packet_except_stale_heartbeat_proves_liveness() {
     let mut detector = detector(1);
     detector.handle(at(10), id(1), Beat { sequence: 5, heard_ms: None });
     for now in (50..3_000).step_by(50) {
@@ -64,7 +64,7 @@ fn any_packet_is_a_sign_of_life_and_a_stale_heartbeat_is_none() {
         run(&mut detector, at(now));
         detector.handle(at(now), id(1), Beat { sequence: 5, heard_ms: None });
     }
-    assert!(detector.suspects(id(1)), "a replay keeps nobody alive");
+    assert!(detector.suspects(id(1)), "a replayed heartbeat does not prove liveness");
     assert_eq!(detector.stats().drop_stale_beat, 20);
 }
 
@@ -75,18 +75,18 @@ fn timeout_includes_round_trip_and_shrinks_immediately() {
     detector.path(id(1), ms(80), ms(30));
     assert_eq!(detector.timeout(id(1)), ms(700));
     detector.path(id(1), Duration::MAX, Duration::MAX);
-    assert_eq!(detector.timeout(id(1)), ms(10_500), "no path is believed to take more than 10 s");
+    assert_eq!(detector.timeout(id(1)), ms(10_500), "the path delay is capped at 10 s");
     run(&mut detector, at(600));
     assert!(!detector.suspects(id(1)));
     detector.path(id(1), ms(80), ms(30));
     assert!(detector.poll_timeout() <= Some(at(710)));
     run(&mut detector, at(710));
     assert!(detector.suspects(id(1)));
-    assert_eq!(detector.stats().stalls, 0, "a deadline that moved is no lateness");
+    assert_eq!(detector.stats().stalls, 0, "an earlier deadline is not a local stall");
 }
 
 #[test]
-fn at_most_twenty_heartbeats_a_second_whenever_it_is_woken() {
+fn irregular_wakeups_send_at_most_twenty_heartbeats_per_second() {
     for seed in 0..20 {
         let mut rng = Rng::from_u64(seed);
         let mut detector = Detector::new(DetectorTiming::default(), Instant::ZERO);
@@ -116,7 +116,7 @@ fn at_most_twenty_heartbeats_a_second_whenever_it_is_woken() {
 }
 
 #[test]
-fn heartbeats_are_regular_and_say_when_the_peer_was_heard() {
+fn heartbeats_are_periodic_and_report_time_since_last_contact() {
     let mut sim = detectors(1, 3);
     sim.run(ms(60_000));
     assert!(sim.shared.sent.values().all(|sent| (599..=600).contains(sent)), "{:?}", sim.shared.sent);
@@ -129,7 +129,7 @@ fn heartbeats_are_regular_and_say_when_the_peer_was_heard() {
     detector.heard(at(130), id(1));
     assert_eq!(echo(&run(&mut detector, at(200))), Some(70));
     assert_eq!(echo(&run(&mut detector, at(60_130))), Some(59_970));
-    assert_eq!(echo(&run(&mut detector, at(60_200))), None, "more than a minute ago");
+    assert_eq!(echo(&run(&mut detector, at(60_200))), None, "the echo expires after a minute");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn peer_restart_resets_heartbeat_sequence() {
 }
 
 #[test]
-fn spurious_calls_do_nothing_and_strangers_are_counted() {
+fn spurious_calls_are_no_ops_and_unmonitored_senders_are_counted() {
     let mut detector = detector(2);
     run(&mut detector, at(200));
     let due = detector.poll_timeout();
@@ -157,7 +157,7 @@ fn spurious_calls_do_nothing_and_strangers_are_counted() {
 }
 
 #[test]
-fn tables_are_bounded() {
+fn peer_and_minimum_timeout_tables_are_bounded() {
     let named = |number: u32| {
         let mut node = [1; 16];
         node[..4].copy_from_slice(&number.to_be_bytes());
@@ -167,7 +167,7 @@ fn tables_are_bounded() {
     detector.set_peers(Instant::ZERO, (0..2_000).map(named));
     assert_eq!(detector.peers().count(), PEERS_LIMIT);
     assert_eq!(detector.stats().drop_too_many_peers, 2_000 - PEERS_LIMIT as u64);
-    // Each of many peers causes a mistake, and goes: their floors are remembered, within a bound.
+    // Many peers are falsely suspected and then removed. Only a bounded number of their minimum timeouts is kept.
     let mut now = at(0);
     for number in 0..FLOORS_LIMIT as u32 + 10 {
         detector.set_peers(now, std::iter::once(named(number)));
@@ -184,12 +184,12 @@ fn tables_are_bounded() {
 }
 
 #[test]
-fn a_packet_of_a_peer_moves_no_timer() {
+fn received_packet_does_not_reschedule_timeout_check() {
     let mut detector = detector(16);
     run(&mut detector, at(50));
     let due = detector.checks.clone();
     for now in 51..90 {
         (1..=16).for_each(|peer| detector.heard(at(now), id(peer)));
     }
-    assert_eq!(detector.checks, due, "deadlines that only grow are looked at when they are due");
+    assert_eq!(detector.checks, due, "checks are postponed lazily");
 }

@@ -1,4 +1,4 @@
-//! Crashes are confirmed in time, and nobody else dies.
+//! Crashes are detected in time, and live members are not declared dead.
 
 use core::time::Duration;
 
@@ -16,13 +16,13 @@ fn bound(nodes: usize) -> Duration {
 }
 
 #[test]
-fn a_crash_is_confirmed_everywhere_within_the_bound() {
+fn all_members_detect_crash_within_worst_case_bound() {
     for nodes in [2, 3, 5, 32] {
         for seed in 0..4 {
             let mut sim = SwimSim::formed(seed, nodes);
             sim.crash(nodes - 1);
             let took = sim.until(seconds(120), |sim| sim.declared_dead(nodes - 1));
-            let took = took.expect("nobody sees the crash");
+            let took = took.expect("the crash was not detected");
             println!("{nodes} nodes: a crash is known everywhere after {took:?}");
             assert!(took <= bound(nodes), "{nodes} nodes took {took:?}");
             let dead = sim.id(nodes - 1);
@@ -32,7 +32,7 @@ fn a_crash_is_confirmed_everywhere_within_the_bound() {
 }
 
 #[test]
-fn with_several_accusers_a_crash_is_confirmed_long_before_the_longest_suspicion() {
+fn confirmations_from_several_members_speed_up_crash_detection() {
     let mut sim = SwimSim::formed(1, 5);
     sim.crash(4);
     let took = sim.until(seconds(120), |sim| sim.declared_dead(4)).unwrap();
@@ -40,7 +40,7 @@ fn with_several_accusers_a_crash_is_confirmed_long_before_the_longest_suspicion(
 }
 
 #[test]
-fn members_are_known_by_their_addresses_dead_or_alive() {
+fn address_lookup_matches_live_and_dead_members() {
     let mut sim = SwimSim::formed(3, 5);
     let known = |sim: &SwimSim| {
         let swim = &sim.nodes[0].swim;
@@ -93,7 +93,7 @@ fn packet_loss_causes_no_false_deaths() {
         let mut sim = lossy(seed, 0.3, 5);
         sim.run(seconds(2 * 3600));
         assert_eq!(sim.deaths(), []);
-        assert!((0..5).any(|node| sim.counter(node, "refuted") > 0), "nothing was tried");
+        assert!((0..5).any(|node| sim.counter(node, "refuted") > 0), "no suspicion was refuted");
     }
 }
 
@@ -110,7 +110,7 @@ fn days_of_packet_loss_cause_no_false_deaths() {
 }
 
 #[test]
-fn a_suspect_that_lives_refutes_and_is_alive_everywhere() {
+fn live_suspect_refutes_and_all_members_see_it_alive() {
     let mut sim = SwimSim::formed(3, 5);
     sim.network.isolated.insert(4);
     sim.run(seconds(4));

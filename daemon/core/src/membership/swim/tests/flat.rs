@@ -1,17 +1,17 @@
-//! The cost does not grow with the cluster.
+//! Traffic per node does not grow with the cluster.
 
 use super::harness::{Harness, SwimSim, seconds};
 
 const MINUTES: u64 = 5;
 
-/// Messages and bytes of one node in a second with nothing happening.
+/// Messages and bytes per second that one node sends in an idle cluster.
 fn idle(nodes: usize) -> (f64, f64) {
     let mut sim = SwimSim::empty(nodes as u64);
     sim.shared.check_codec = nodes <= 32;
     for _ in 0..nodes {
         sim.join();
     }
-    let took = sim.until(seconds(120), SwimSim::complete).expect("they do not find each other");
+    let took = sim.until(seconds(120), SwimSim::complete).expect("membership did not converge");
     sim.run(seconds(60));
     sim.reset();
     sim.run(seconds(MINUTES * 60));
@@ -29,7 +29,7 @@ fn idle(nodes: usize) -> (f64, f64) {
 fn idle_traffic_per_node_is_independent_of_cluster_size() {
     for nodes in [5, 32, 128] {
         let (messages, bytes) = idle(nodes);
-        // A ping and an ack each second, and a digest each thirty.
+        // One ping and one ack per second, plus a digest every 30 s.
         assert!((2.0..2.1).contains(&messages), "{messages} messages at {nodes} nodes");
         assert!(bytes <= 160.0, "{bytes} bytes at {nodes} nodes");
     }

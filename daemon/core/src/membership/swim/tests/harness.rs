@@ -92,7 +92,7 @@ impl Process for Node {
 /// The steps and queries of the SWIM tests.
 pub(super) trait Harness {
     fn empty(seed: u64) -> Self;
-    /// `count` nodes at `addr(0..)` whose seeds are the first three, after they found each other.
+    /// A converged cluster of `count` nodes at `addr(0..)`. The first three are the seeds.
     fn formed(seed: u64, count: usize) -> Self;
     fn config(&mut self, host: usize) -> Config;
     fn join(&mut self) -> usize;
@@ -107,9 +107,9 @@ pub(super) trait Harness {
     /// Like `run_until`, but checks the condition only every 20 ms, as it may visit all pairs of nodes.
     fn until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration>;
     fn sees(&self, one: usize, other: usize) -> Option<MemberState>;
-    /// Every running node has every other alive, at its right address.
+    /// Whether all running nodes list each other as alive, at the correct addresses.
     fn complete(&self) -> bool;
-    /// Every running node has `gone` as dead, or not at all.
+    /// Whether every running node lists `gone` as dead or does not list it.
     fn declared_dead(&self, gone: usize) -> bool;
     /// Every declared death: the reporting node and the dead member.
     fn deaths(&self) -> Vec<(usize, NodeId)>;

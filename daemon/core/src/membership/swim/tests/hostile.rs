@@ -33,7 +33,7 @@ fn stranger(sim: &mut SwimSim, host: usize) -> Member {
 }
 
 #[test]
-fn forged_incarnations_kill_nobody() {
+fn forged_incarnations_cause_no_false_deaths() {
     for incarnation in [INCARNATION_MAX, INCARNATION_MAX + 1, COUNTER_LIMIT, 1 << 20] {
         let mut sim = SwimSim::formed(1, 5);
         let node = sim.id(4);
@@ -92,7 +92,7 @@ fn exhausted_incarnations_are_reported() {
 }
 
 #[test]
-fn floods_of_strangers_take_bounded_memory() {
+fn flood_of_unknown_senders_uses_bounded_memory() {
     let mut sim = SwimSim::formed(4, 3);
     sim.shared.check_codec = false;
     let liar = sim.id(1);
@@ -125,7 +125,7 @@ fn floods_of_strangers_take_bounded_memory() {
 }
 
 #[test]
-fn a_stranger_gets_no_more_bytes_than_it_sent() {
+fn reply_to_unknown_sender_is_no_larger_than_request() {
     let mut sim = SwimSim::formed(5, 3);
     let member = stranger(&mut sim, 50);
     let me = sim.id(0);
@@ -185,7 +185,7 @@ fn replayed_probe_request_is_answered_at_recorded_address() {
     assert!(told > 0);
 }
 
-/// What the first node answers a stranger at `addr(66)`.
+/// Node 0's replies to an unknown sender at `addr(66)`.
 fn answers(sim: &mut SwimSim, gossip: Gossip) -> Vec<GossipBody> {
     let swim = &mut sim.nodes[0].swim;
     swim.handle(sim.now, addr(66), gossip);
@@ -207,7 +207,7 @@ fn unknown_sender_is_asked_to_identify_only_if_it_could_join() {
     let invitation = || GossipBody::Pull { nodes: vec![] };
     assert_eq!(answers(&mut sim, from(member.node, digest(), vec![])), [invitation()]);
     assert_eq!(answers(&mut sim, accusation()), [invitation()]);
-    // Two that do not know each other must not ask each other for ever, nor about a record that is not believed.
+    // Neither an identity request nor a rejected record may trigger an identity request, or the exchange would loop.
     assert_eq!(answers(&mut sim, from(member.node, invitation(), vec![])), []);
     let nowhere = Update::Member(Member { addr: SocketAddr::from(([10, 0, 0, 9], 0)), ..member.clone() });
     assert_eq!(answers(&mut sim, from(member.node, GossipBody::Delta, vec![nowhere])), []);
@@ -243,7 +243,7 @@ fn node_without_cluster_only_learns_cluster_id() {
     assert!(sim.nodes[0].swim.get(member.node).is_none());
 }
 
-/// Any message that decodes, with identities that mean something here.
+/// Feeds a node random decodable messages that use the cluster's real IDs.
 #[test]
 fn arbitrary_messages_cause_no_panic() {
     let mut sim = SwimSim::formed(7, 4);

@@ -12,7 +12,7 @@ fn succeeded(sim: &SwimSim, old: NodeId) -> bool {
 }
 
 #[test]
-fn a_restarted_process_takes_the_place_of_the_old_one_at_once() {
+fn restarted_process_replaces_predecessor_within_seconds() {
     for host in [4, 40] {
         let mut sim = SwimSim::formed(1, 5);
         let old = sim.id(4);
@@ -22,7 +22,7 @@ fn a_restarted_process_takes_the_place_of_the_old_one_at_once() {
         config.name = "n4".to_owned();
         sim.start(config);
         let took = sim.until(seconds(60), |sim| sim.complete() && sim.declared_dead(4));
-        let took = took.expect("the old process stays");
+        let took = took.expect("the predecessor was not replaced");
         assert!(took <= 3 * SECOND, "{took:?}");
         assert!(succeeded(&sim, old));
         sim.run(seconds(60));
@@ -33,7 +33,7 @@ fn a_restarted_process_takes_the_place_of_the_old_one_at_once() {
 }
 
 #[test]
-fn a_successor_of_a_process_that_answers_is_reported_and_not_believed() {
+fn succession_claim_is_rejected_and_reported_if_predecessor_responds() {
     let mut sim = SwimSim::formed(2, 5);
     let old = sim.id(4);
     let mut config = sim.config(40);
@@ -48,7 +48,7 @@ fn a_successor_of_a_process_that_answers_is_reported_and_not_believed() {
 }
 
 #[test]
-fn a_copy_is_not_believed_when_the_original_pauses_later() {
+fn disproved_succession_claim_stays_rejected_when_original_pauses() {
     let mut sim = SwimSim::formed(12, 5);
     let old = sim.id(4);
     let mut config = sim.config(40);
@@ -113,7 +113,7 @@ fn copy_cannot_evict_original_through_peer_cut_off_from_it() {
 fn silent_helpers_do_not_confirm_predecessor_exit() {
     let mut sim = SwimSim::formed(14, 5);
     let old = sim.id(4);
-    // One is cut off from all others, and has not noticed yet.
+    // Node 0 and the claimant are cut off from the other members, and have not noticed yet.
     sim.network.isolated = [0, 5].into();
     let mut config = sim.config(40);
     config.succeeds = vec![old];
@@ -125,14 +125,14 @@ fn silent_helpers_do_not_confirm_predecessor_exit() {
 }
 
 #[test]
-fn a_graceful_leave_spreads_and_never_comes_back() {
+fn graceful_leave_reaches_all_members_and_is_permanent() {
     let mut sim = SwimSim::formed(3, 8);
     sim.network.faults.loss = 0.1;
     let gone = sim.id(7);
     let old = Update::Member(sim.nodes[7].swim.me().clone());
     sim.act(7, |swim, now| swim.leave(now));
     let took = sim.until(seconds(20), |sim| (0..7).all(|node| sim.sees(node, 7).is_none()));
-    assert!(took.expect("the farewell does not spread") <= seconds(5));
+    assert!(took.expect("the leave did not spread") <= seconds(5));
     sim.run(2 * SECOND);
     let before = sim.nodes[7].sent;
     // Neither its old record nor its own messages revive the node.
@@ -189,7 +189,7 @@ fn leave_of_unknown_member_is_reported_once() {
 }
 
 #[test]
-fn tombstones_end_after_a_day() {
+fn tombstones_expire_after_one_day() {
     let mut sim = SwimSim::formed(5, 3);
     sim.shared.check_codec = false;
     sim.act(2, |swim, now| swim.leave(now));

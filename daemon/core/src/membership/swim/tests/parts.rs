@@ -7,7 +7,7 @@ use super::super::Output;
 use super::harness::{Harness, SwimSim, addr, seconds};
 
 #[test]
-fn a_partition_of_an_hour_heals_by_itself() {
+fn membership_converges_after_hour_long_network_partition() {
     for seed in 0..3 {
         let mut sim = SwimSim::formed(seed, 7);
         sim.shared.check_codec = false;
@@ -22,7 +22,7 @@ fn a_partition_of_an_hour_heals_by_itself() {
         assert_eq!(sim.sees(5, 6), Some(MemberState::Alive));
         sim.network.heal();
         let took = sim.until(seconds(60), SwimSim::complete);
-        assert!(took.is_some(), "the parts do not find each other");
+        assert!(took.is_some(), "membership did not converge");
     }
 }
 
@@ -40,7 +40,7 @@ fn network_partition_heals_without_seeds() {
 }
 
 #[test]
-fn a_node_that_was_cut_off_alone_joins_again() {
+fn isolated_node_rejoins_after_network_heals() {
     let mut sim = SwimSim::formed(6, 5);
     sim.network.isolated.insert(0);
     sim.run(seconds(300));
@@ -99,7 +99,7 @@ fn joining_node_becomes_known_although_its_seed_fails() {
         assert!(sim.until(seconds(10), knows).is_some());
         sim.crash(0);
         let took = sim.until(seconds(60), |sim| (1..4).all(|other| sim.sees(other, 4).is_some()));
-        assert!(took.is_some(), "it stays invisible");
+        assert!(took.is_some(), "the joining node stayed unknown");
     }
 }
 
@@ -131,9 +131,9 @@ fn a_node_that_moves_is_found_at_its_new_address() {
 }
 
 #[test]
-fn a_cluster_that_moves_as_a_whole_finds_itself_through_its_seeds() {
+fn cluster_reconnects_through_seeds_after_all_addresses_change() {
     let mut sim = SwimSim::formed(9, 6);
-    // A farm of machines gets new addresses while nobody hears anybody.
+    // All nodes change their addresses during a total network outage.
     sim.network.faults.loss = 1.0;
     for node in 0..6 {
         sim.move_to(node, addr(600 + node));
@@ -148,7 +148,7 @@ fn a_cluster_that_moves_as_a_whole_finds_itself_through_its_seeds() {
 }
 
 #[test]
-fn a_beacon_reaches_everybody_and_only_the_newest_stays() {
+fn newest_directory_beacon_reaches_all_members() {
     let mut sim = SwimSim::formed(10, 32);
     let beacon = |epoch, view| Beacon {
         epoch: Epoch(epoch),
