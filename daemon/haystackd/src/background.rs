@@ -11,7 +11,7 @@ pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes that may wait in a [`Queue`]; more are dropped.
 const QUEUE_MAX: usize = 1024;
 
-/// Runs `write` on another thread and waits up to [`FLUSH_TIMEOUT`] for it. Without a thread it runs here.
+/// Runs `write` on another thread and waits up to [`FLUSH_TIMEOUT`] for it. If no thread can start, the caller runs it.
 pub(crate) fn with_timeout(write: impl FnOnce() + Clone + Send + 'static) {
     let (done, wait) = mpsc::sync_channel::<()>(0);
     let fallback = write.clone();
@@ -27,7 +27,7 @@ pub(crate) fn with_timeout(write: impl FnOnce() + Clone + Send + 'static) {
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Writes that one thread performs in order. The thread starts with the first.
+/// Writes that one thread performs in order. The first write starts the thread.
 pub(crate) struct Queue(OnceLock<SyncSender<Job>>);
 
 impl Queue {

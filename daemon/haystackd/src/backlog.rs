@@ -58,7 +58,7 @@ impl FairQueue {
     fn push(&mut self, from: SocketAddr, datagram: &[u8]) -> bool {
         let index = BuildHasherDefault::<DefaultHasher>::new().hash_one(from) as usize % BUCKETS;
         let (bucket, size) = (&mut self.buckets[index], datagram.len() + OVERHEAD);
-        // A bucket holds no more than remains free, which always leaves room for the shorter ones.
+        // A bucket may hold at most as many bytes as remain free, which always leaves room for smaller buckets.
         if bucket.bytes + size > BYTES_MAX - self.bytes {
             return false;
         }

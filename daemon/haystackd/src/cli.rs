@@ -207,11 +207,11 @@ fn port(text: &str) -> Result<u16, String> {
     text.parse().map_err(|_| format!("invalid port `{text}`: use 1 to 65535, or 0 to pick free ports"))
 }
 
-/// What the command line asks for.
+/// The result of parsing the command line.
 #[derive(Debug)]
 pub(crate) enum Asked {
     Command(Cli),
-    /// Help or the version, which was printed.
+    /// The help or the version was printed, and there is no command to run.
     Nothing,
 }
 

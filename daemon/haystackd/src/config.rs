@@ -70,7 +70,7 @@ const RELOADED: [&str; 2] = ["seeds", "log_level"];
 impl Resolved {
     /// The keys that differ from the running configuration, `shown`, and need a restart.
     pub(crate) fn keys_needing_restart(&self, shown: &str) -> Vec<String> {
-        // Both were written by `Display`.
+        // Both texts were written by `Display`, so they are valid TOML.
         let read = |text: &str| text.parse::<toml::Table>().unwrap_or_default();
         let (old, new) = (read(shown), read(&self.to_string()));
         let keys: BTreeSet<&String> = old.keys().chain(new.keys()).collect();

@@ -32,14 +32,14 @@ const SIGNALS: Token = Token(usize::MAX - 1);
 const ELECTION_GRACE: Duration = Duration::from_secs(2);
 /// The delay before printing why the cluster is not ready. It doubles after each message.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// The longest interval between those messages.
+/// The longest interval between messages about why the cluster is not ready.
 const PATIENCE_LIMIT: Duration = Duration::from_secs(60);
 /// How long daemons may take to exit before they are killed.
 const END_LIMIT: Duration = Duration::from_secs(3);
 
 /// Runs a local cluster until a signal stops it or all of it has died.
 pub(crate) fn dev(options: &Dev) -> Result<(), Failure> {
-    // Caught from here on, so that a signal at any moment leaves nothing behind.
+    // Catch signals before creating anything, so that a stop at any moment leaves no process or file behind.
     let caught = [haystack_signals::stop_signals(), vec![SIGQUIT]].concat();
     let signals = Signals::new(&caught).map_err(Failure::system("install signal handlers"))?;
     haystack_signals::take_over(&caught);

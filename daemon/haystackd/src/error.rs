@@ -100,7 +100,7 @@ pub(crate) enum Failure {
     #[error("{}", advice::explain(.dir, .error))]
     Storage {
         dir: PathBuf,
-        /// What failed, with a path relative to `dir`.
+        /// The storage error, with a path relative to `dir`.
         error: StorageError,
     },
     /// A write to the data directory does not finish.

@@ -68,7 +68,7 @@ const SEND_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 const SOURCES: usize = 8;
 
 counters! {
-    /// What the driver itself counts.
+    /// The event loop's own counters.
     struct Counters;
 
     /// Event loop iterations.
@@ -120,7 +120,7 @@ pub(crate) struct Parts {
     pub(crate) life: Arc<IdentityFile>,
     /// Reports to systemd or `haystackd dev`.
     pub(crate) reporter: Reporter,
-    /// The configured names, as of the start.
+    /// The configured host names, as they were at startup.
     pub(crate) names: Names,
     /// Where to serve metrics, if anywhere.
     pub(crate) metrics: Option<(SocketAddr, metrics::Access)>,
@@ -254,8 +254,7 @@ impl EventLoop {
         self.finish()
     }
 
-    /// Runs one iteration, and first waits for work unless it is known to have some. Returns a write to the log that the
-    /// caller must start.
+    /// Runs one iteration, first waiting for events unless `has_work`. Returns a log write that the caller must start.
     fn iterate(&mut self, has_work: bool) -> Result<Option<(Job, Placement)>, Failure> {
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
@@ -447,7 +446,7 @@ impl EventLoop {
         Ok(())
     }
 
-    /// Sends what the node has to send, up to a bound.
+    /// Sends the node's pending datagrams, up to the budget of one iteration.
     fn transmit(&mut self) {
         let Parts { node, socket, clock, .. } = &mut self.parts;
         let (mut now, mut count) = (clock.now(), 0);

@@ -154,7 +154,8 @@ impl Inflow {
         Ok(clock())
     }
 
-    /// Reads more datagrams, if all are taken, and returns whether it got any. They may be newer than the last clock reading.
+    /// Refills the receive buffer if it is empty, and returns whether datagrams were read. They may be newer than the
+    /// last clock reading.
     fn fill(&mut self, socket: &Socket) -> Result<bool, Failure> {
         loop {
             match self.intake.fill(socket) {
@@ -249,13 +250,14 @@ mod tests {
         }
     }
 
-    /// Otherwise a stall before the read would shorten the time to live of a key that the datagram sets.
+    /// With an earlier timestamp, a stall before the read would shorten the time to live of a key that the datagram
+    /// sets.
     #[test]
     fn a_datagram_is_handled_at_a_time_after_it_was_sent() {
         for (late, first) in [(false, 0), (true, PEER)] {
             let mut rig = Fixture::new();
             let sender = if late { &rig.peer } else { &rig.client };
-            // Each reading is followed at once by a datagram that carries it.
+            // After each clock reading, send a datagram that carries the reading.
             let clock = || {
                 let time = rig.time.replace(rig.time.get() + 1);
                 sender.send(&(first + time as u32).to_be_bytes()).unwrap();

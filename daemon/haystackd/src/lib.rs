@@ -78,7 +78,7 @@ fn start(asked: Asked) -> Result<(), Failure> {
         Cli::User(command) => users::run(command),
         Cli::Completions { shell } => cli::print_completions(shell),
         Cli::ScriptWorker => {
-            // Otherwise `ps` would call it `exe`.
+            // Name the process, which `ps` would otherwise show as `exe`.
             let _ = rustix::thread::set_name(c"haystackd-lua");
             haystack_script::serve(i32::from_ne_bytes(random::bytes()?))
                 .map_err(Failure::system("run scripts"))

@@ -34,7 +34,7 @@ pub(crate) struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Takes the state directory for this process, making it if need be.
+    /// Locks the state directory for this process, and creates it if it is missing.
     ///
     /// # Errors
     /// If another daemon has the directory, or it cannot be used.
@@ -113,7 +113,7 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, Failure> {
         }
         Err(error) => return Err(unusable(error.into())),
     }
-    // Also for an existing directory, which may have been moved here.
+    // Sync even if the directory existed, since it may just have been moved here.
     sync_ancestors(state_dir).map_err(unusable)?;
     Ok(dir)
 }

@@ -31,7 +31,7 @@ const THREAD: &str = "haystackd-log";
 const COMPONENTS: [&str; 9] =
     ["daemon", "node", "links", "membership", "election", "broadcast", "group", "store", "directory"];
 
-/// How to log.
+/// The log output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Format {
     /// Human-readable text, with structured fields if it goes to the journal.
@@ -200,7 +200,7 @@ impl<D: Drain> Drain for Filter<D> {
     }
 }
 
-/// The writing thread's guard: waiting for it flushes.
+/// The log thread's guard. Dropping it flushes the queued records.
 static GUARD: Mutex<Option<AsyncGuard>> = Mutex::new(None);
 
 /// Opens the log, for a daemon of this name.

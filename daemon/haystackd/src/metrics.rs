@@ -44,13 +44,13 @@ pub(crate) struct Snapshot {
     /// Whether every partition has a leader, and the daemon is not about to end.
     pub(crate) ready: bool,
     pub(crate) measures: Metrics,
-    /// What the event loop counts.
+    /// The event loop's counters.
     pub(crate) counters: Vec<Counter>,
     /// The durations of loop iterations.
     pub(crate) turns: Durations,
     /// Whether the latest reload of the configuration failed.
     pub(crate) reload_failed: bool,
-    /// What the Redis port counts, if there is one.
+    /// The metrics of the Redis port, if it is enabled.
     pub(crate) redis: Option<crate::resp::Report>,
 }
 
@@ -101,7 +101,7 @@ struct Server {
 }
 
 impl Server {
-    /// `None` if the request has to wait for a survey.
+    /// The response to a request, or `None` if it has to wait for the status page's cluster survey.
     fn answer(&mut self, request: &Request) -> Option<Answer> {
         if let Some(&(_, kind, body)) = ASSETS.iter().find(|(path, ..)| *path == request.path) {
             return Some(Answer { status: 200, kind, body: body.to_owned() });

@@ -59,7 +59,7 @@ pub(crate) enum Report {
     Ready,
     /// The name of the signal that is stopping the daemon.
     Stops(String),
-    /// Where the replicas are.
+    /// The current replica placement.
     Replicas(Replicas),
 }
 
@@ -97,7 +97,7 @@ fn one_line(text: &str) -> String {
     text.replace(['\n', '\r'], " ")
 }
 
-/// Where to report to.
+/// Sends state reports to systemd or `haystackd dev`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reporter {
     /// Whether `haystackd dev` reads standard output.

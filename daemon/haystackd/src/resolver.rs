@@ -17,11 +17,11 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// (docs/internals/membership.md#failure-detection).
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A thread that looks names up, one request at a time. It ends with its last request when this is dropped.
+/// A handle on the DNS thread, which does one lookup at a time. After a drop, the thread finishes its lookup and exits.
 pub(crate) struct Resolver {
     requests: SyncSender<()>,
     answers: Receiver<Addresses>,
-    /// When to ask again at the earliest.
+    /// The earliest time of the next lookup.
     next: Instant,
     pause: Duration,
     /// Whether this daemon's own address comes from a name.
@@ -41,7 +41,7 @@ impl Resolver {
         let (requests, asked) = mpsc::sync_channel(1);
         let (tell, answers) = mpsc::sync_channel(1);
         thread::Builder::new().name("resolver".to_owned()).spawn(move || {
-            // Ends when the other half of either channel is gone.
+            // The thread exits when the event loop drops either channel.
             while asked.recv().is_ok() && tell.send(names.look_up()).is_ok() {
                 // This fails only if the loop has ended.
                 let _ = waker.wake();
@@ -50,7 +50,7 @@ impl Resolver {
         Ok(Some(Self { requests, answers, next: now + PAUSE_MIN, pause: PAUSE_MIN, may_move }))
     }
 
-    /// Starts a lookup if one is due. The names of peers matter only to a node that `is_isolated`; its own always does.
+    /// Starts a lookup if one is due, and if the node `is_isolated` or its own address comes from a name.
     pub(crate) fn ask(&mut self, now: Instant, is_isolated: impl FnOnce() -> bool) {
         if now >= self.next && (self.may_move || is_isolated()) {
             self.next = now + self.pause;

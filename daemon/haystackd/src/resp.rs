@@ -1,7 +1,7 @@
 //! The Redis port: a thread that drives the gateway (docs/internals/redis.md).
 //!
-//! It is a client of the cluster like any other, with its own UDP socket. No Redis client can therefore delay the node's
-//! heartbeats, and the node handles its peers first.
+//! The thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
+//! node's heartbeats, and the node handles its peers first.
 
 mod refusals;
 mod server;
@@ -39,7 +39,7 @@ use server::Server;
 
 /// File descriptors that connections must leave for the log, the metrics port and everything else.
 const RESERVED_FILES: u64 = 512;
-/// The kernel caps it at `net.core.somaxconn`.
+/// The TCP listen backlog. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
 /// A command from the event loop to the Redis thread.
@@ -64,12 +64,12 @@ pub(crate) struct RedisPort {
     ended: mpsc::Receiver<()>,
     config: Resp,
     suspects: BTreeSet<NodeId>,
-    /// As last sent to the thread.
+    /// The peers and live nodes that were last sent to the Redis thread.
     peers: (Vec<Peer>, BTreeSet<NodeId>),
     log: Logger,
 }
 
-/// What the Redis port reports to the metrics.
+/// The metrics of the Redis port.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
     pub(crate) stats: Stats,
@@ -83,7 +83,7 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     if addr.is_ipv6() {
         socket.set_only_v6(false)?;
     }
-    // Accepted sockets inherit these (tcp(7)). Keepalives end the connections of hosts that have vanished.
+    // Accepted sockets inherit these options (tcp(7)). Keepalives end the connections of hosts that have vanished.
     socket.set_tcp_nodelay(true)?;
     socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(300)))?;
     socket.bind(&addr.into())?;
@@ -95,7 +95,7 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 fn connection_limit(log: &Logger) -> usize {
     let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + RESERVED_FILES);
     if limit.current.is_some_and(|current| current < wanted) {
-        // If that fails, the limit stays.
+        // If raising the limit fails, the current limit applies.
         let _ = setrlimit(
             Resource::Nofile,
             Rlimit { current: Some(wanted.min(limit.maximum.unwrap_or(wanted))), ..limit },
@@ -176,7 +176,7 @@ impl Listeners {
 
 impl RedisPort {
     fn send(&self, order: Order) {
-        // Both fail only if the thread has ended, which it has reported.
+        // Sending and waking fail only if the thread has ended, which it has already reported.
         let _ = self.orders.send(order);
         let _ = self.waker.wake();
     }
@@ -219,7 +219,7 @@ impl RedisPort {
             if addr.ip().is_unspecified() {
                 addr.set_ip(member.addr.ip());
             }
-            // The loopback address of another host would lead a client to this one.
+            // Another host's loopback address would direct a client to the wrong host.
             let is_reachable =
                 !addr.ip().is_loopback() || member.addr.ip().is_loopback() || member.node == node.id();
             is_reachable.then_some(Peer { node: member.node, addr })

@@ -35,7 +35,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     haystack_signals::take_over(&CAUGHT);
     let mut resolved = load_interruptibly(&source)?;
     if options.child_of_dev {
-        // No other cluster can be at the addresses of `dev`.
+        // Skip the bootstrap delay, since no other cluster can be at the addresses of `dev`.
         resolved.node.bootstrap_delay = Duration::ZERO;
     }
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);

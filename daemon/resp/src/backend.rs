@@ -27,7 +27,7 @@ pub(crate) enum Owner {
     Connection(ConnectionId),
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
-    /// An optimistic job, and which of its requests.
+    /// An optimistic job's ID, and the index of the request within that job.
     Job(u64, usize),
 }
 
@@ -42,7 +42,7 @@ pub(crate) enum Failure {
     Uncertain(Option<Doubt>),
     /// The keys of a query no longer lie in one partition.
     Split,
-    /// It was queued behind a command that failed.
+    /// The command did not run, because it was queued behind one that failed.
     Skipped,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Doubt {
 enum Purpose {
     Read,
     Write,
-    /// The last attempt to answer a write.
+    /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
     Resolve(Doubt),
 }

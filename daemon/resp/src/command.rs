@@ -15,7 +15,7 @@ const ECHOED_ARGUMENT_BYTES: usize = 128;
 #[derive(Debug)]
 pub(crate) struct Command {
     pub(crate) name: &'static str,
-    /// The number of words, or its negated minimum.
+    /// The exact number of words in a request. If negative, its absolute value is the minimum number.
     arity: i32,
     pub(crate) kind: Kind,
 }
@@ -49,7 +49,7 @@ pub(crate) enum Local {
     Echo,
     Function,
     Info,
-    /// A hint of cluster clients that changes nothing here.
+    /// A command that cluster clients send as a routing hint. It has no effect here.
     Hint,
     Ping,
     Role,
@@ -87,7 +87,7 @@ const fn alone(name: &'static str, arity: i32, alone: Alone) -> Command {
     command(name, arity, Kind::Alone(alone))
 }
 
-/// In alphabetical order.
+/// All supported commands, in alphabetical order.
 pub(crate) static COMMANDS: &[Command] = &[
     local("acl", -2, Local::Acl),
     data("append", 3, Name::Append),
@@ -212,7 +212,7 @@ pub fn command_names() -> impl Iterator<Item = &'static str> {
     COMMANDS.iter().map(|command| command.name)
 }
 
-/// A word in lowercase, without an allocation. One that is too long for a keyword is cut, and equals none.
+/// A word in lowercase, stored without an allocation. An overlong word is truncated and matches no keyword.
 pub(crate) struct Keyword([u8; WORD_BYTES_MAX], usize);
 
 impl Deref for Keyword {
@@ -264,7 +264,7 @@ impl Command {
             .map(|at| &COMMANDS[at])
     }
 
-    /// The command of a request, if it has the right number of words.
+    /// Looks up a request's command, and checks the number of arguments.
     pub(crate) fn of(words: &[Bytes]) -> Result<&'static Self, Reply> {
         let command =
             Self::named(&words[0]).ok_or_else(|| unsupported(&words[0]).unwrap_or_else(|| unknown(words)))?;
@@ -284,7 +284,7 @@ impl Command {
         }
     }
 
-    /// The keys among the words of a request. An invalid number of a script's keys gives none.
+    /// The keys among the words of a request. A script call with an invalid key count has none.
     pub(crate) fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let (keys, step) = match (self.kind, self.key_range()) {
             (Kind::Eval { .. }, _) => {
@@ -297,7 +297,7 @@ impl Command {
         keys.iter().step_by(step)
     }
 
-    /// Its flags, as `COMMAND` reports them.
+    /// The command's flags, as `COMMAND` reports them.
     pub(crate) const fn flags(&self) -> &'static [&'static str] {
         use Name::{Exists, Get, GetRange, MGet, StrLen, Token, Ttl, Type};
         match self.kind {
@@ -310,7 +310,7 @@ impl Command {
         }
     }
 
-    /// Its entry in the reply to `COMMAND`.
+    /// The command's entry in the reply to `COMMAND`.
     pub(crate) fn describe(&self) -> Reply {
         let flags = Reply::Set(self.flags().iter().map(|flag| Reply::Status((*flag).into())).collect());
         let mut fields = vec![Reply::bulk(self.name), Reply::Integer(self.arity.into()), flags];

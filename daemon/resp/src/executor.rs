@@ -23,7 +23,7 @@ use crate::script::{Call, CallId, Outcome};
 use job::{Job, Progress};
 pub(crate) use unit::{Done, Step, Unit, Watch};
 
-/// Most units of one job.
+/// The maximum number of units in one job.
 const BATCH_MAX: usize = 256;
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
@@ -41,7 +41,7 @@ pub(crate) struct Executor {
     /// The memory of all jobs' reads, writes and replies.
     bytes: usize,
     next_sweep: Instant,
-    /// Commits that found a key changed.
+    /// The number of commits that failed because a key had changed.
     pub(crate) conflicts: u64,
 }
 
@@ -69,7 +69,7 @@ impl Executor {
     fn start(&mut self, now: Instant, backend: &mut Backend, job: Job) {
         self.next_job += 1;
         for key in job.held_keys() {
-            // A copy, since the queue may outlive the request.
+            // Copy the key, since the queue may outlive the request's buffer.
             self.busy.entry(Bytes::copy_from_slice(key)).or_default();
         }
         let id = self.next_job;
@@ -196,7 +196,7 @@ impl Executor {
             Ok(results) => {
                 self.done.extend(units.iter().zip(results).map(|(unit, done)| (unit.owner, Ok(done))))
             }
-            // One unit must not fail the others of its job, nor shorten their time.
+            // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
             Err(Failure::Refused(_)) if units.len() > 1 => {
                 again.extend(units.into_iter().map(|unit| Unit { is_solo: true, ..unit }));
             }

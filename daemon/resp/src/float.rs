@@ -21,7 +21,7 @@ impl Float {
         text.and_then(read).map(Self).ok_or_else(|| Reply::error("ERR value is not a valid float"))
     }
 
-    /// The text of the sum.
+    /// Adds two numbers, and formats the sum as Redis does.
     pub(crate) fn add(self, other: Self) -> Result<String, Reply> {
         let sum = (self.0 + other.0).value;
         if !sum.is_finite() || sum.ilogb() >= f64::MAX_EXP {
@@ -36,7 +36,7 @@ impl Float {
     }
 }
 
-/// A decimal number or an infinity, within the range of the type.
+/// Parses a decimal number or an infinity. Returns `None` if it is invalid or out of range.
 fn read(text: &str) -> Option<X87DoubleExtended> {
     let rough: f64 = text.parse().ok().filter(|number: &f64| !number.is_nan())?;
     if !text.bytes().any(|byte| byte.is_ascii_digit()) {
@@ -49,7 +49,7 @@ fn read(text: &str) -> Option<X87DoubleExtended> {
     rough.is_finite().then(|| text.parse().ok())?
 }
 
-/// `significand / 2^shift`, rounded to even, without trailing zeros.
+/// Formats `significand / 2^shift` in decimal, rounded to even and without trailing zeros.
 fn fraction(significand: u64, shift: u32) -> String {
     let scale = 10_u128.pow(DECIMALS as u32);
     let (scaled, unit) = (u128::from(significand) * scale, 1_u128 << shift.min(126));
@@ -59,7 +59,7 @@ fn fraction(significand: u64, shift: u32) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// `significand * 2^shift`.
+/// Formats `significand * 2^shift` in decimal.
 fn integer(significand: u64, mut shift: u32) -> String {
     let mut limbs = vec![significand % LIMB, significand / LIMB % LIMB, significand / LIMB / LIMB];
     while shift > 0 {

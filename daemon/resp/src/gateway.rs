@@ -1,4 +1,4 @@
-//! The driver's interface, and what all connections share.
+//! The gateway's interface to its I/O driver, and the state that all connections share.
 
 mod connection;
 mod dispatch;
@@ -41,13 +41,13 @@ const CONNECTIONS_BUDGET: usize = 256;
 pub struct Config {
     /// The time within which a command is answered.
     pub timeout: Duration,
-    /// Most open connections.
+    /// The maximum number of open connections.
     pub connections: usize,
     /// Longest value, in bytes.
     pub value_limit: usize,
-    /// For `CONFIG GET` and `INFO`.
+    /// The node's memory limit in bytes, reported by `CONFIG GET` and `INFO`.
     pub memory_limit: u64,
-    /// For `CONFIG GET` and `INFO`.
+    /// Whether the node is durable, reported by `CONFIG GET` and `INFO`.
     pub is_durable: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
@@ -66,20 +66,20 @@ impl Default for Config {
     }
 }
 
-/// Names a connection, as `CLIENT ID` does. It is at least 1, and never used again.
+/// A connection's ID, as `CLIENT ID` reports it. IDs start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ConnectionId(pub u64);
 
-/// The port that a connection came to.
+/// The port on which a connection was accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
-    /// It looks like a single server with all keys.
+    /// Clients see a single Redis server that has all keys.
     Standalone,
-    /// It looks like one primary of a Redis Cluster.
+    /// Clients see one primary of a Redis Cluster.
     Cluster,
 }
 
-/// What a gateway has counted.
+/// A gateway's counters and gauges.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stats {
     connections: u64,
@@ -101,7 +101,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    /// The values that only grow.
+    /// The monotonic counters, for export as metrics.
     pub fn counters(&self) -> impl Iterator<Item = Counter> + use<> {
         [
             ("connections_accepted", "Redis connections accepted.", self.accepted),
@@ -128,7 +128,7 @@ impl Stats {
         .map(|(name, about, count)| Counter { name, about, count })
     }
 
-    /// The current values.
+    /// The gauges, for export as metrics.
     pub const fn gauges(&self) -> [Counter; 3] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
@@ -154,7 +154,7 @@ struct Shared {
     peers: Vec<Peer>,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     live: BTreeSet<NodeId>,
-    /// For `INFO`.
+    /// The resident memory of the process, reported by `INFO`.
     resident_bytes: u64,
     /// The latest client that has failed to authenticate.
     refused: Option<SocketAddr>,
@@ -277,10 +277,10 @@ impl Gateway {
         self.for_each(|_, _| {});
     }
 
-    /// Admits a new connection. At the limit, one that has not authenticated is closed for it.
+    /// Admits a new connection. At the connection limit, an unauthenticated connection is closed to make room.
     ///
     /// # Errors
-    /// The reply to send before closing it.
+    /// If the connection is refused: the reply that the driver sends before closing it.
     pub fn handle_connect(
         &mut self,
         port: Port,
@@ -318,12 +318,12 @@ impl Gateway {
         self.enforce_memory_limit();
     }
 
-    /// What is to be sent on a connection.
+    /// The bytes that wait to be sent on a connection.
     pub fn output(&self, id: ConnectionId) -> &[u8] {
         self.connections.get(&id).map_or(&[], |connection| connection.output())
     }
 
-    /// This much of the [output](Self::output) was sent.
+    /// Records that the driver has sent the first `bytes` of the [output](Self::output).
     pub fn handle_sent(&mut self, id: ConnectionId, bytes: usize) {
         self.update(id, |connection, _| connection.handle_sent(bytes));
     }
@@ -338,7 +338,7 @@ impl Gateway {
         self.connections.get(&id).is_none_or(|connection| connection.is_abandoned())
     }
 
-    /// A connection is closed. Its running command still counts against the limits until it ends.
+    /// Handles a closed connection. Its running command counts against the limits until it ends.
     pub fn handle_disconnect(&mut self, id: ConnectionId) {
         self.update(id, |connection, _| connection.disconnect());
     }
@@ -359,7 +359,7 @@ impl Gateway {
         self.shared.executor.handle_script(now, &mut self.shared.backend, id, outcome);
     }
 
-    /// Until when the driver may sleep.
+    /// The gateway's next deadline, until which the driver may sleep.
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let Shared { backend, executor, .. } = &self.shared;
         let has_work = !self.runnable.is_empty() || executor.has_done();

@@ -43,7 +43,7 @@ fn match_one(pattern: &[u8], byte: u8) -> Option<&[u8]> {
     }
 }
 
-/// What every match begins with.
+/// The literal prefix that all matches of the pattern share.
 pub(crate) fn prefix(mut pattern: &[u8]) -> Vec<u8> {
     let mut prefix = Vec::new();
     loop {

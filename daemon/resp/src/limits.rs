@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-/// Open connections of one daemon.
+/// The most open connections per daemon.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The default time within which a command is answered. Jedis waits 2 s, and redis-py resends a command after 5 s.
 pub const TIMEOUT: Duration = Duration::from_millis(1500);
-/// Bytes of one request, and of the commands queued in one transaction.
+/// The most bytes in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Words of one request.
+/// The most words in one request.
 pub const ARGUMENTS_MAX: usize = 32_768;
-/// Bytes of an inline command.
+/// The most bytes in an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a request before authentication.
+/// The most bytes in a request before authentication.
 pub const ANONYMOUS_BYTES_MAX: usize = 16 << 10;
 /// Bytes of the keys and values that one command, transaction or script reads, and of its reply.
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
@@ -20,15 +20,15 @@ pub const RESULT_BYTES_MAX: usize = 16 << 20;
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// Bytes that all connections may buffer, and separately the values that all running commands may hold.
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// Keys of one command, transaction or script, commands of one transaction, and keys that one connection watches.
+/// The limit on keys per command, transaction or script, on commands per transaction, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::OPERATIONS_MAX;
-/// Bytes of a pattern. Matching takes the product of the pattern's length and the key's.
+/// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.
 pub const PATTERN_BYTES_MAX: usize = 512;
-/// Bytes of a connection's name.
+/// The most bytes in a connection's name.
 pub const NAME_BYTES_MAX: usize = 1024;
-/// Bytes of each of the caches of scripts and of cursors.
+/// The capacity in bytes of the script cache, and of the cursor cache.
 pub const CACHE_BYTES_MAX: usize = 16 << 20;
-/// Processor time of one script.
+/// The CPU time limit of one script.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
-/// Memory of one script, including its garbage.
+/// The memory limit of one script, including its garbage.
 pub const SCRIPT_BYTES_MAX: usize = 32 << 20;

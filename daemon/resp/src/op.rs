@@ -31,7 +31,7 @@ pub(crate) enum Op {
     },
     Delete(Vec<Bytes>),
     DeleteIfEqual(Bytes, Bytes),
-    /// `GETEX`, and `GETDEL` with a deadline that has passed.
+    /// `GETEX`. `GETDEL` is represented as `GETEX` with a deadline in the past.
     GetExpire(Bytes, Deadline),
     Expire {
         key: Bytes,
@@ -60,7 +60,7 @@ pub(crate) enum Op {
     },
 }
 
-/// What is read of one key.
+/// The property of a key that a read command returns.
 #[derive(Clone, Debug)]
 pub(crate) enum Read {
     Value,
@@ -150,7 +150,7 @@ impl Op {
         !matches!(self, Self::Read(..) | Self::MultiGet(_) | Self::Exists(_))
     }
 
-    /// Whether it needs the right to read. Conditions and counters do not, as in the native protocol.
+    /// Whether the command needs read access. Conditional writes and counters do not, as in the native protocol.
     pub(crate) const fn reads(&self) -> bool {
         !self.writes()
             || matches!(
@@ -289,7 +289,7 @@ fn value_of(view: &View, key: &Bytes) -> Option<Bytes> {
     view.get(key).map(|entry| entry.value.clone())
 }
 
-/// Both ends are inclusive, and count from the end if they are negative.
+/// The substring for `GETRANGE`. Both offsets are inclusive, and count from the end if negative.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = value.len() as i64;
     let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
@@ -309,7 +309,7 @@ fn write(view: &mut View, key: &Bytes, value: Bytes, deadline: Deadline) -> Resu
     view.put(key, value, expiry)
 }
 
-/// Returns whether anything changed.
+/// Updates a key's expiry, and returns whether anything changed.
 fn expire(view: &mut View, key: &Bytes, deadline: Deadline) -> Result<bool, Reply> {
     let entry =
         view.get(key).filter(|entry| entry.ttl_ms.is_some() || deadline != Deadline::Set(Expiry::Never));
@@ -317,7 +317,7 @@ fn expire(view: &mut View, key: &Bytes, deadline: Deadline) -> Result<bool, Repl
     write(view, key, value, deadline).map(|()| true)
 }
 
-/// Returns whether it was copied.
+/// Copies the entry of `from` to `to`, and returns whether the copy was made.
 fn copy(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
     let Some(entry) = view.get(from).filter(|_| replaces || view.get(to).is_none()).cloned() else {
         return Ok(false);
@@ -325,7 +325,7 @@ fn copy(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<boo
     view.put(to, entry.value, entry.ttl_ms.map_or(Expiry::Never, Expiry::After)).map(|()| true)
 }
 
-/// Returns the new length.
+/// Overwrites part of a value or appends to it, and returns the value's new length.
 fn splice(
     view: &mut View,
     key: &Bytes,

@@ -13,14 +13,14 @@ const SKIPPED_BYTES_MAX: i64 = 512 << 20;
 const SKIPPED_ARGUMENTS_MAX: i64 = 1 << 20;
 /// Longest line that announces an array or a string.
 const HEADER_BYTES_MAX: usize = 32;
-/// Bytes of empty requests in a row, which take time and get no reply.
+/// The most bytes of consecutive empty requests, which take time to parse and get no reply.
 const EMPTY_BYTES_MAX: u64 = 1 << 20;
 /// An empty buffer keeps this much memory.
 const KEPT_BYTES: usize = 4096;
 /// An idle parser keeps room for this many words.
 const KEPT_WORDS: usize = 64;
 
-/// What a connection has sent.
+/// The result of parsing one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Parsed {
     /// The words of a command. There is at least one.
@@ -37,7 +37,7 @@ fn error<T>(text: &str) -> Result<T, ProtocolError> {
     Err(ProtocolError(text.to_owned()))
 }
 
-/// A connection's unread bytes. Each is looked at once, however slowly they arrive.
+/// An incremental parser of a connection's input. It scans each byte once, however slowly the bytes arrive.
 #[derive(Debug, Default)]
 pub struct Parser {
     buffer: Vec<u8>,
@@ -45,11 +45,11 @@ pub struct Parser {
     start: usize,
     /// Bytes of the current request that have been parsed.
     read: usize,
-    /// Its words so far, relative to `start`.
+    /// The byte ranges of the current request's words so far, relative to `start`.
     words: Vec<Range<usize>>,
     /// The number of strings that the current request still lacks.
     remaining: usize,
-    /// Whether it is too large, and how many bytes of its current string are still to be discarded.
+    /// Set while an oversized request is skipped: the bytes of its current string that remain to be discarded.
     skipping: Option<usize>,
     /// The position of the buffer in the stream.
     offset: u64,
@@ -126,7 +126,7 @@ impl Parser {
         &self.buffer[self.start + self.read..]
     }
 
-    /// Drops what has been read.
+    /// Drops the parsed bytes from the input.
     fn consume(&mut self) {
         self.start += std::mem::take(&mut self.read);
         self.words.clear();
@@ -180,7 +180,7 @@ impl Parser {
             }
             self.words.push(word);
         }
-        // A copy, so that a queued command does not keep the whole buffer.
+        // Copy the request, so that a queued command does not keep the whole buffer alive.
         let request = Bytes::copy_from_slice(&self.buffer[self.start..][..self.read]);
         let words = self.words.iter().map(|word| request.slice(word.clone())).collect();
         self.consume();
@@ -235,7 +235,7 @@ impl Parser {
     }
 }
 
-/// A web page can make a browser send commands in the body of a request, so nothing after such a line may run.
+/// Whether a line looks like HTTP. A web page can make a browser post commands, so no later input may run.
 fn is_http(line: &[u8]) -> bool {
     let words: Vec<&[u8]> = line.splitn(4, |byte| *byte == b' ').collect();
     match words[..] {

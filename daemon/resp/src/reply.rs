@@ -31,11 +31,11 @@ pub enum Reply {
     Integer(i64),
     /// A string.
     Bulk(Bytes),
-    /// Text for people.
+    /// Human-readable text.
     Text(String),
-    /// No value.
+    /// A null value.
     Nil,
-    /// No array.
+    /// A null array.
     NilArray,
     /// A truth value.
     Boolean(bool),
@@ -58,13 +58,13 @@ pub(crate) const SYNTAX: Reply = Reply::Error(Cow::Borrowed("ERR syntax error"))
 pub(crate) const NOT_AN_INTEGER: Reply =
     Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
 
-/// The start of a client's word, for an error.
+/// Truncates a client's argument for quoting in an error message.
 pub(crate) fn echoed(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(ECHOED_BYTES_MAX)])
 }
 
 impl Reply {
-    /// An error.
+    /// An error reply with this text.
     pub fn error(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
@@ -103,7 +103,7 @@ impl Reply {
             }
     }
 
-    /// Appends the encoding.
+    /// Appends the encoded reply to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let is_v3 = protocol == Protocol::V3;
         match self {

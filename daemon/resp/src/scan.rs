@@ -24,7 +24,7 @@ use crate::script::RESERVED_PREFIX;
 
 const SLOT_BITS: u32 = SLOTS.trailing_zeros();
 const CURSOR_BITS: u32 = 53;
-/// A page has fewer keys than a transaction may delete.
+/// The size of a page, small enough that one transaction can delete all its keys.
 const PAGE_BYTES: usize = 64 << 10;
 /// The estimated bytes per key in a page.
 const KEY_BYTES: usize = 64;
@@ -35,7 +35,7 @@ pub(crate) type Cursors = Cache<u64, Bytes>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// Looks at about this many more keys.
+    /// `SCAN`, with the approximate number of keys still to examine.
     Scan(usize),
     List,
     Count,
@@ -45,7 +45,7 @@ pub(crate) enum Goal {
 #[derive(Debug)]
 pub(crate) struct Walk {
     goal: Goal,
-    /// Disjoint and in order.
+    /// The key prefixes to walk, disjoint and sorted.
     prefixes: Vec<Bytes>,
     pattern: Option<Bytes>,
     /// The first slot of the current partition, and its slots as last requested.
@@ -54,7 +54,7 @@ pub(crate) struct Walk {
     /// The current index into `prefixes`.
     prefix: usize,
     after: Option<Bytes>,
-    /// The cursor whose key is being searched.
+    /// A cursor that is not cached, while the walk searches the partition for its last key.
     seeking: Option<u64>,
     /// Whether the current partition has reported its size.
     is_counted: bool,
@@ -132,12 +132,12 @@ impl Walk {
         self.goal == Goal::Delete
     }
 
-    /// Whether it is `SCRIPT FLUSH`.
+    /// Whether the walk implements `SCRIPT FLUSH`.
     pub(crate) fn is_of_scripts(&self) -> bool {
         self.writes() && self.prefixes.iter().any(|prefix| prefix == RESERVED_PREFIX)
     }
 
-    /// Whether it is a flush that may have had an effect.
+    /// Whether the walk is a flush that may already have deleted keys.
     pub(crate) fn has_deleted(&self) -> bool {
         self.writes() && self.count > 0
     }
@@ -160,7 +160,8 @@ impl Walk {
         }
         loop {
             let partition = map.partition_of(Slot(self.slot))?;
-            // After a split, the upper half begins anew, so only a scan or a flush can go on in the lower one.
+            // After a split, the upper half is walked from its start again. Only a scan or a flush tolerates the
+            // repeated keys.
             self.was_split |=
                 self.slots.first == partition.first && self.slots != partition.slots() && self.has_begun();
             self.slots = partition.slots();
@@ -258,7 +259,7 @@ impl Walk {
                 "the cursor is old or from another daemon, and searching for its key took too long",
             ));
         }
-        // The cursor of the very beginning would say that the scan is complete.
+        // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
         if let Goal::Scan(count) = &mut self.goal
             && cursor(self.slot, self.after.as_ref()) != 0
         {

@@ -1,4 +1,4 @@
-//! What passes between the gateway and a script interpreter.
+//! The messages between the gateway and a script interpreter.
 //!
 //! A script runs on a copy of its declared keys, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
@@ -13,7 +13,7 @@ use crate::reply::{Protocol, Reply, echoed};
 use crate::view::View;
 use crate::{gateway, words};
 
-/// The keys of loaded scripts begin with this, and end with the hash. The tag keeps them in one partition.
+/// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
 pub(crate) const RESERVED_PREFIX: &str = "{haystack}.script.";
 
 /// A script to run.
@@ -21,17 +21,17 @@ pub(crate) const RESERVED_PREFIX: &str = "{haystack}.script.";
 pub struct Call {
     /// The Lua source.
     pub source: Bytes,
-    /// Its SHA-1 hash, in lowercase hexadecimal.
+    /// The source's SHA-1 hash, in lowercase hexadecimal.
     pub hash: String,
-    /// Whether only to check that it compiles.
+    /// Whether to compile the script without running it.
     pub only_compiles: bool,
-    /// `KEYS`.
+    /// The script's `KEYS` table.
     pub keys: Vec<Bytes>,
-    /// `ARGV`.
+    /// The script's `ARGV` table.
     pub arguments: Vec<Bytes>,
     /// The protocol of the caller's connection.
     pub protocol: Protocol,
-    /// What it may see and change.
+    /// The data that the script may read and change.
     pub scope: Scope,
 }
 
@@ -49,7 +49,7 @@ pub struct Scope {
 /// The result of a script that has run to its end, or to an error of its own.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
-    /// Encoded, so that the gateway never decodes nested values from the interpreter.
+    /// The reply, already encoded so that the gateway never decodes nested values from the interpreter.
     pub(crate) reply: Bytes,
     pub(crate) written: View,
 }
@@ -58,7 +58,7 @@ pub struct Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallId(pub(crate) u64);
 
-/// The name of a script.
+/// The SHA-1 hash that identifies a script, in lowercase hexadecimal.
 pub fn hash(source: &[u8]) -> String {
     words::hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
 }
@@ -77,7 +77,7 @@ pub(crate) fn split_arguments(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), R
 }
 
 impl Scope {
-    /// `redis.pcall`.
+    /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
     pub fn call(&mut self, words: &[Bytes]) -> Reply {
         self.try_call(words).unwrap_or_else(|error| error)
     }

@@ -15,9 +15,9 @@ use crate::reply::{Reply, echoed};
 /// A running daemon with a cluster port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// The node.
+    /// The daemon's node ID.
     pub node: NodeId,
-    /// Where clients reach its cluster port.
+    /// The address at which clients reach the daemon's cluster port.
     pub addr: SocketAddr,
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Topology<'a> {
 }
 
 impl Peer {
-    /// Clients expect 40 hexadecimal digits.
+    /// The node ID as the 40 hexadecimal digits that Redis clients expect.
     fn id(&self) -> String {
         format!("{:0<40}", crate::words::hex(&self.node.0))
     }
@@ -58,7 +58,7 @@ impl Topology<'_> {
             .map(Partition::slots)
     }
 
-    /// `CLUSTER`.
+    /// Answers a `CLUSTER` command.
     pub(crate) fn answer(&self, words: &[Bytes]) -> Reply {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"keyslot", [key]) => Reply::Integer(slot_of(key).0.into()),

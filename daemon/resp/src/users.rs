@@ -21,11 +21,11 @@ const NAME_BYTES_MAX: usize = 64;
 pub struct User {
     /// The name for `AUTH`.
     pub name: String,
-    /// In lowercase hexadecimal. Tokens are random, so a fast hash is enough.
+    /// The token's hash in lowercase hexadecimal. Tokens are random, so a fast hash is enough.
     token_hash: String,
-    /// What the user may do.
+    /// The user's access rights.
     pub rights: Rights,
-    /// The keys that the user may access. None is a prefix of another, and the empty one stands for all keys.
+    /// The key prefixes that the user may access. They do not overlap, and the empty prefix matches all keys.
     pub prefixes: Vec<Bytes>,
 }
 
@@ -40,7 +40,7 @@ fn hash(token: &[u8]) -> String {
 /// Reads a list such as `read,write`.
 ///
 /// # Errors
-/// If it names anything else.
+/// If the list contains an unknown right.
 pub fn parse_rights(text: &str) -> Result<Rights, String> {
     let mut rights = Rights { read: false, write: false, admin: false };
     for right in text.split(',') {
@@ -202,7 +202,7 @@ impl Users {
         self.0.values().map(|(line, user)| (*line, &**user))
     }
 
-    /// Comparing hashes leaks nothing about a token, however long it takes.
+    /// Finds the user with this name and token. Only hashes are compared, so timing leaks nothing about the token.
     pub(crate) fn authenticate(&self, name: &[u8], token: &[u8]) -> Option<Arc<User>> {
         self.find(str::from_utf8(name).ok()?, &hash(token))
     }

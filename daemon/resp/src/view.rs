@@ -13,10 +13,10 @@ const WRITTEN_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// Empty if no command needs it.
+    /// The key's value, or empty if no command needs it.
     pub(crate) value: Bytes,
     pub(crate) ttl_ms: Option<u64>,
-    /// The log position of the last write, unless that is not committed yet.
+    /// The fencing token: the log position of the last write, or `None` if that write is not committed yet.
     pub(crate) token: Option<u64>,
 }
 
@@ -87,7 +87,7 @@ impl View {
         self.written_bytes
     }
 
-    /// Grows with every change.
+    /// The number of changes made to the view so far.
     pub(crate) const fn writes(&self) -> u64 {
         self.writes
     }

@@ -47,7 +47,7 @@ fn read_quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<
     }
 }
 
-/// The word as [`split`] reads it, in ASCII.
+/// Quotes a word in ASCII, so that [`split`] reads it back unchanged.
 pub(crate) fn quote(word: &[u8]) -> String {
     let is_plain =
         !word.is_empty() && word.iter().all(|byte| byte.is_ascii_graphic() && !b"\"'#".contains(byte));

@@ -13,10 +13,10 @@ use crate::values::{self, Budget};
 /// Memory that earlier scripts may leave behind, as compiled code and as garbage.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 
-/// What `redis.call` works on.
+/// The state of the running script, which `redis.call` uses.
 struct Running {
     scope: Scope,
-    /// As chosen by `redis.setresp`.
+    /// The protocol version that the script chose with `redis.setresp`.
     protocol: Protocol,
 }
 
@@ -25,7 +25,7 @@ pub struct Interpreter {
     lua: Lua,
     /// The function that the prelude returns.
     runner: Function,
-    /// By hash, with whether the script has declared that it does not write.
+    /// Compiled scripts by hash, each with whether it declares itself read-only.
     compiled: BTreeMap<String, (Function, bool)>,
     /// The seed of `math.random`, which differs for each run.
     seed: i32,
@@ -122,7 +122,7 @@ impl Interpreter {
     /// Runs a script.
     ///
     /// # Errors
-    /// Why it was aborted. It has no effect then.
+    /// The reason why the script was aborted. An aborted script has no effect.
     pub fn run(&mut self, call: Call) -> std::result::Result<Outcome, String> {
         self.try_run(call).map_err(|error| explain(&error))
     }
@@ -167,7 +167,7 @@ impl Interpreter {
                 }
                 Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))
             }
-            // Lua does not call the handler without memory.
+            // Lua does not call the error handler when it runs out of memory.
             (false, Value::String(text)) if text == "not enough memory" => {
                 return Err(Error::MemoryError(String::new()));
             }

@@ -5,7 +5,7 @@ use haystack_resp::limits::RESULT_BYTES_MAX;
 use haystack_resp::{Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
-/// Most levels of a reply.
+/// The maximum nesting depth of a reply.
 const DEPTH_MAX: usize = 128;
 
 fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
@@ -18,7 +18,7 @@ pub(crate) fn strings(lua: &Lua, words: &[Bytes]) -> Result<Table> {
     Ok(table)
 }
 
-/// What `redis.pcall` returns.
+/// Converts a command's reply to the Lua value that `redis.pcall` returns.
 pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
     match reply {
         Reply::Status(text) => tagged(lua, "ok", &**text),
@@ -32,7 +32,7 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
             }
             Ok(Value::Table(table))
         }
-        // No command of a script has another reply but nil.
+        // Of the remaining reply types, a script's commands return only nil.
         _ if protocol == Protocol::V3 => Ok(Value::Nil),
         _ => Ok(Value::Boolean(false)),
     }
@@ -72,7 +72,7 @@ impl Budget {
         })
     }
 
-    /// The reply for what a script returns. `protocol` is the one that the script has chosen.
+    /// Converts a script's return value to a reply. `protocol` is the version that the script has chosen.
     pub(crate) fn reply(&mut self, value: &Value, protocol: Protocol, depth: usize) -> Result<Reply> {
         self.take(size_of::<Reply>())?;
         Ok(match value {
@@ -123,7 +123,7 @@ impl Budget {
     }
 }
 
-/// Strings of cjson may hold any bytes. In text that is not UTF-8, the private-use characters from here stand for them.
+/// cjson strings may hold any bytes. Bytes of non-UTF-8 text map to private-use characters from this code point on.
 const BYTE_CHARS: u32 = 0x10_ff00;
 
 /// Decodes JSON into a Lua value. The inner error is a parse error.

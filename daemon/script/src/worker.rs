@@ -1,4 +1,5 @@
-//! The child process: it reads calls from standard input and writes outcomes to standard output, each behind its length.
+//! The script worker process. It reads length-prefixed calls from standard input, and writes outcomes to standard
+//! output.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read as _, Write as _};
@@ -18,11 +19,11 @@ use serde::Serialize;
 use crate::Interpreter;
 
 const LENGTH_BYTES: usize = 4;
-/// More than any valid outcome: a reply, and all that a script may write.
+/// The size limit of an outcome, above the largest reply plus all that a script may write.
 const OUTCOME_BYTES_MAX: usize = 128 << 20;
-/// Its default action ends the process without a core dump (signal(7)).
+/// The CPU timer's signal. Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
-/// Signals that are meant for the daemon. A worker ends with its standard input.
+/// Signals for the daemon, which a worker blocks. A worker exits when its standard input closes.
 const DAEMON_SIGNALS: [Signal; 6] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
 /// The system calls for the two pipes, the allocator and the timer. A worker has no other open file.
@@ -56,7 +57,7 @@ pub fn encode_call(call: &Call) -> Vec<u8> {
     frame(call)
 }
 
-/// The outcome in what a worker has sent so far, once it is complete. The inner error is why the script was aborted.
+/// Decodes a worker's output, or returns `None` while it is incomplete. The inner error is why the script was aborted.
 ///
 /// # Errors
 /// If the bytes are not an outcome. The worker must not be used again.

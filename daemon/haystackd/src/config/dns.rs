@@ -46,7 +46,7 @@ impl Answers {
             let _ = thread::Builder::new().name("dns".to_owned()).spawn(move || {
                 let found = lookup(&name, port).unwrap_or_default();
                 drop(permit);
-                // Fails only after the deadline.
+                // Sending fails only after the deadline, when the receiver is gone.
                 let _ = sender.send(((name, port), found));
             });
         }

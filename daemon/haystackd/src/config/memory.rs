@@ -57,7 +57,7 @@ fn limit_in_mount(read: ReadFile<'_>, mount: &str, cgroups: &str) -> Option<u64>
 fn limit_in_directory(read: ReadFile<'_>, dir: &Path) -> Option<u64> {
     // Above memory.high the kernel throttles the process, which its peers cannot tell from a failure.
     let files = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&dir.join(file)));
-    // Under v1 this covers ancestors that a container cannot see.
+    // Under cgroup v1, memory.stat includes the limits of ancestors that a container cannot see.
     let stat = read(&dir.join("memory.stat")).unwrap_or_default();
     let inherited = stat.lines().find_map(|line| line.strip_prefix("hierarchical_memory_limit "));
     // "max" means unlimited, and is skipped because it does not parse.

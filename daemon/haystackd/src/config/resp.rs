@@ -19,7 +19,7 @@ use super::{INSECURE_WORDS, Settings, quoted};
 pub(crate) const DEFAULT_PORT: u16 = 6379;
 pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
 const TIMEOUT_MIN_MS: u64 = 100;
-/// Twice this must fit into the time that systemd allows for a stop.
+/// The largest `resp_timeout`. Twice this must fit into the time that systemd allows for a stop.
 const TIMEOUT_MAX_MS: u64 = 5000;
 /// How long before a certificate expires the daemon warns of it.
 const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
@@ -32,7 +32,7 @@ pub(crate) struct Resp {
     pub(crate) timeout: Duration,
     pub(crate) users: Option<Users>,
     pub(crate) tls: Option<Tls>,
-    /// The files that `users` and `tls` come from, by key.
+    /// The files that `users` and `tls` come from, by config key.
     files: Vec<(&'static str, PathBuf)>,
 }
 
@@ -53,7 +53,7 @@ impl Resp {
         expiry.into_iter().chain(bypass)
     }
 
-    /// An address that other hosts can reach, with its key.
+    /// A listen address that other hosts can reach, with its config key.
     fn exposed(&self) -> Option<(&'static str, SocketAddr)> {
         let mut all = [("resp", self.addr), ("resp_cluster", self.cluster)].into_iter();
         all.find_map(|(key, addr)| Some((key, addr.filter(|addr| !addr.ip().is_loopback())?)))
@@ -76,7 +76,7 @@ impl fmt::Display for Resp {
     }
 }
 
-/// Whether only one of two listeners could be bound. `[::]` includes IPv4.
+/// Whether two listen addresses conflict. `[::]` includes IPv4.
 fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     let covers = |a: SocketAddr, b: SocketAddr| a.ip().is_unspecified() && (a.is_ipv6() || b.is_ipv4());
     a == b || a.port() == b.port() && (covers(a, b) || covers(b, a))
@@ -127,7 +127,7 @@ pub(crate) fn read_users(path: &Path) -> Result<(String, Users), String> {
             path.display()
         ));
     }
-    // Otherwise, in a file whose lines end with CR alone, the first comment would hide all users.
+    // Normalize line endings: in a file whose lines end with CR alone, the first comment would hide all users.
     let text = read(path, 0o002)?.replace("\r\n", "\n").replace('\r', "\n");
     let users =
         Users::parse(&text).map_err(|(line, problem)| format!("{}:{line}: {problem}", path.display()))?;

@@ -338,7 +338,7 @@ fn the_example_is_correct_and_shows_every_key_with_its_default() {
     given.sort_unstable();
     keys.sort_unstable();
     assert_eq!(given, keys);
-    // These name files that do not exist here.
+    // Clear the settings that name files which do not exist in the test.
     let settings = Settings { resp_users: None, resp_tls_cert: None, resp_tls_key: None, ..settings };
     let full = resolve_on(&host(), settings, places).unwrap();
     let defaults = |resolved: &Resolved| {

@@ -26,7 +26,7 @@ pub(crate) struct Tls {
     pub(crate) expiry: Option<SystemTime>,
 }
 
-/// What is wrong with one of the two files.
+/// A problem with the certificate file or the key file.
 pub(super) enum Invalid {
     Certificate(String),
     Key(String),

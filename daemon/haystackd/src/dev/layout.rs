@@ -96,7 +96,7 @@ impl Layout {
 
 /// The parent of the nodes' state directories.
 pub(super) enum Home {
-    /// Removed when it is dropped.
+    /// A temporary directory, which is removed on drop.
     Temporary(TempDir),
     /// `--data-dir`, and the lock on it.
     Kept(PathBuf, File),

@@ -24,14 +24,14 @@ pub(super) enum State {
     Waits(String),
     /// The daemon knows a leader for every partition.
     Ready,
-    /// Its process is gone.
+    /// The daemon's process has exited.
     Ended(ExitStatus),
 }
 
 /// A daemon of the local cluster.
 #[derive(Debug)]
 pub(super) struct Member {
-    /// Its name: `n1`, `n2`, ...
+    /// The daemon's name: `n1`, `n2`, ...
     pub(super) name: String,
     pub(super) addr: SocketAddr,
     pub(super) state: State,
@@ -86,7 +86,7 @@ impl Member {
         registry: &Registry,
         token: Token,
     ) -> io::Result<Self> {
-        // This very executable, even if the file was replaced meanwhile.
+        // Run the current executable, even if its file has been replaced.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("run").arg("--child-of-dev");
         flag(&mut command, "--name", settings.name.as_deref());
@@ -106,7 +106,7 @@ impl Member {
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::inherit());
-        // A group of its own: Ctrl-C in the terminal is for `dev`, which then ends the daemons in order.
+        // Use a separate process group, so that Ctrl-C reaches only `dev`, which then stops the daemons in order.
         let mut process = command.process_group(0).spawn()?;
         let lifeline = process.stdin.take();
         let stdout = process.stdout.take().ok_or_else(|| io::Error::other("no pipe to the daemon"))?;

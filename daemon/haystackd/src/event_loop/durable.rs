@@ -1,4 +1,4 @@
-//! A durable node's disk jobs, its last flush, and its return under a new id or boot.
+//! Runs a durable node's disk jobs and final flush, and restarts the node under a new ID or boot.
 
 use std::time::Duration;
 
@@ -61,7 +61,7 @@ impl EventLoop {
         self.parts.node.handle_disk(now, completion);
     }
 
-    /// Returns the job of the log's lane.
+    /// Submits all jobs except the log write, which is returned to the caller.
     pub(super) fn start_background_jobs(&mut self, mut jobs: Vec<Job>) -> Option<(Job, Placement)> {
         let log_job = jobs.iter().position(|job| job.lane() == Lane::Log).map(|at| jobs.remove(at));
         self.start_jobs(jobs);

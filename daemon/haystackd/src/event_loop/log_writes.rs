@@ -13,7 +13,7 @@ const GAIN: f32 = 0.125;
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 /// A busy loop delays a write to let more entries join it, and checks this limit after every yield.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// Polls in a row without input that end the delay: a few microseconds, unless another process wants the core.
+/// This many consecutive empty polls end a write's delay. They take microseconds, unless the core is shared.
 const EMPTY_POLLS_MAX: u32 = 4;
 /// A yield that takes longer has let another thread run.
 const YIELD_ALONE: Duration = Duration::from_micros(20);
@@ -29,11 +29,12 @@ pub(super) const BLOCKING_MAX: Duration = Duration::from_millis(2);
 /// Where a write runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Placement {
-    /// On the loop's thread, and any input moves the loop to the standby thread. An idle loop saves two wake-ups.
+    /// The write runs on the loop's thread, and input moves the loop to the standby thread. An idle loop saves two
+    /// wake-ups.
     Interruptible,
-    /// On the loop's thread, and input waits. On a shared core, another process uses the time.
+    /// The write runs on the loop's thread, and input waits. On a shared core, another process uses the time.
     Blocking,
-    /// On the log's thread, in parallel with the loop.
+    /// The write runs on the log's thread, in parallel with the loop.
     Background,
 }
 
@@ -58,7 +59,7 @@ pub(super) struct LogWrites {
     ended: Instant,
     /// A moving average of the writes' durations.
     duration: Duration,
-    /// Counts down from [`SHARED_WRITES`].
+    /// The remaining writes for which the core counts as shared, from [`SHARED_WRITES`] down.
     shared: u32,
     /// A moving average of the yields that let another thread run.
     yielded: Duration,
@@ -144,7 +145,8 @@ mod tests {
     }
 
     impl Loop {
-        /// Receives, gathers with polls that all have the same result, and writes. Returns the delay too.
+        /// Simulates one write after `datagrams` arrive, with `poll` as every poll's result. Returns its placement and
+        /// delay.
         fn write(&mut self, datagrams: u64, poll: (Duration, bool), sync: Duration) -> (Placement, Duration) {
             let pending = self.now;
             self.received += datagrams;
@@ -159,7 +161,7 @@ mod tests {
             result
         }
 
-        /// The last of many writes under load.
+        /// Simulates many writes under load, and returns the result of the last.
         fn settle(&mut self, poll: (Duration, bool), sync: Duration) -> (Placement, Duration) {
             (0..20).map(|_| self.write(20, poll, sync)).last().unwrap()
         }

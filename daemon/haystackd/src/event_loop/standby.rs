@@ -21,7 +21,7 @@ const TIMEOUT_MIN: Duration = Duration::from_nanos(1);
 /// When the other thread takes over a parked loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wake {
-    /// At its first event, or else at the deadline.
+    /// At the loop's first event, or else at the deadline.
     OnEvent,
     AtDeadline,
 }
@@ -62,7 +62,7 @@ impl<T> Standby<T> {
     /// Takes the loop, unless another thread has.
     pub(super) fn take(&self) -> io::Result<Option<T>> {
         let Some((event_loop, wake)) = self.lock().take() else { return Ok(None) };
-        // The timer stays: stopping it after every sync costs more than one needless wake-up after the last.
+        // Leave the timer armed: stopping it after every sync costs more than one needless wake-up after the last sync.
         if wake == Wake::OnEvent {
             epoll::modify(&self.poller, &self.events, NO_DATA, EventFlags::empty())?;
         }

@@ -18,7 +18,7 @@ impl EventLoop {
         let signals: Vec<i32> = self.parts.signals.pending().collect();
         for signal in signals {
             if signal != SIGHUP {
-                // A duplicate must not cut the leader transfer or the wait for a repair short.
+                // A duplicate signal must not cut short the leader transfer or the wait for a repair.
                 if self.stop_signal_at.is_some_and(|at| now < at + DUPLICATE_WINDOW) {
                     continue;
                 }

@@ -20,7 +20,7 @@ use crate::storage::Runner;
 const STACK_BYTES: usize = 8 << 20;
 
 impl EventLoop {
-    /// The main thread only waits, since either of the others may be stuck in a sync when the process has to end.
+    /// Runs the loop on two new threads. The main thread only waits, since either may be stuck in a sync at exit.
     pub(super) fn run_durable(self) -> Result<End, Failure> {
         let standby = Standby::new(self.poll.registry().as_fd());
         let standby = Arc::new(standby.map_err(Failure::system("create an event poller"))?);
@@ -67,7 +67,7 @@ impl EventLoop {
     fn parking(&self, write: Option<Placement>) -> Option<(Duration, Wake)> {
         let due = self.parts.node.poll_wakeup(self.now);
         let (timeout, wake) = match write {
-            // Timers may slip that long, but checkpoints and snapshots must keep up with the writes.
+            // A blocking write may delay timers, but not checkpoints and snapshots, which must keep up with the writes.
             Some(Placement::Blocking) if due.is_none_or(|(_, why)| why != Wakeup::Snapshots) => {
                 (self.timeout(Some(self.now + BLOCKING_MAX))?, Wake::AtDeadline)
             }

@@ -23,14 +23,14 @@ use crate::clock::Clock;
 const CONNECTIONS_MAX: usize = 256;
 /// Lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of responses kept for slow readers, besides the newest one.
+/// The most response bytes buffered for slow readers, not counting the newest response.
 const BUFFERED_MAX: usize = 16 << 20;
 /// Connections accepted before the open ones are served again.
 const ACCEPT_BUDGET: usize = 32;
 /// Pause in accepting after the system ran out of memory or file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 const LISTENER: Token = Token(0);
-/// Connections count up from the next token.
+/// The waker's poll token. Connections use the tokens above it.
 const WAKER: Token = Token(1);
 
 /// The listening socket and its connections.
@@ -38,7 +38,7 @@ pub(super) struct Listener {
     socket: TcpListener,
     poll: Poll,
     clock: Clock,
-    /// Oldest first.
+    /// The open connections, oldest first.
     connections: BTreeMap<Token, Connection>,
     last_token: Token,
     /// When to accept next, if connections may be waiting.
@@ -64,7 +64,7 @@ impl Listener {
         Ok(Self { socket, poll, clock: Clock::start(), connections, last_token: WAKER, accept_at: None })
     }
 
-    /// Waking it retries the deferred requests.
+    /// A waker that makes the listener retry its deferred requests.
     pub(super) fn waker(&self) -> io::Result<Waker> {
         Waker::new(self.poll.registry(), WAKER)
     }

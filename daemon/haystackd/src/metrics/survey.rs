@@ -1,6 +1,6 @@
 //! Gathers the data of the status page, on a thread that is a client of the cluster.
 //!
-//! It works only when a page asks, and all pages share one result.
+//! The thread surveys the cluster only when a page requests data, and all pages share one result.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -21,7 +21,7 @@ use crate::clock::Clock;
 
 /// How long a result is reused: less than the 2 s between two requests of a page.
 const FRESH: Duration = Duration::from_millis(1700);
-/// How long a node may take. It waits up to 400 ms for its own peers.
+/// The timeout for a node's reply. The node itself waits up to 400 ms for its peers.
 const TIMEOUT: Duration = Duration::from_millis(900);
 /// The connection is closed once no page has asked for this long.
 const IDLE: Duration = Duration::from_secs(20);
@@ -43,7 +43,7 @@ struct Shared {
     new_keys: Option<KeyRing>,
 }
 
-/// A handle on the thread.
+/// A handle on the survey thread.
 #[derive(Clone)]
 pub(super) struct Surveyor {
     shared: Arc<Mutex<Shared>>,
@@ -63,11 +63,11 @@ impl Surveyor {
         Ok(surveyor)
     }
 
-    /// A fresh document. Without one, it starts a survey and returns `None`.
+    /// Returns the cached document if it is fresh. Otherwise starts a survey and returns `None`.
     pub(super) fn poll(&self) -> Option<Document> {
         let fresh = self.fresh();
         if fresh.is_none() {
-            // The channel is full if one is requested already.
+            // The channel is full if a survey has already been requested.
             let _ = self.requests.try_send(());
         }
         fresh
@@ -113,7 +113,7 @@ impl Surveyor {
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
-            // It fails only if the listener has ended.
+            // Waking fails only if the listener has ended.
             let _ = done.wake();
         }
     }
@@ -138,7 +138,7 @@ impl Session {
         Ok(Self { connection: access.connect()?, asked: BTreeSet::new(), overview: Overview::default() })
     }
 
-    /// Asks this daemon, and then at once some others. No majority is needed.
+    /// Queries this daemon's status, and then that of some other nodes concurrently. No majority is needed.
     fn survey(&mut self, access: &Access, clock: Clock) -> Result<String, Error> {
         let (Self { connection, asked, overview }, addr) = (self, access.addr);
         let now = || clock.now().saturating_since(Instant::ZERO);

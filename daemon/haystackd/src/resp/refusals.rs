@@ -25,7 +25,7 @@ fn is_due(next: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Refusals {
-    /// The user name is left out, since it may be a misplaced token.
+    /// Logs a failed authentication. The user name is left out, since it may be a misplaced token.
     pub(super) fn auth(&mut self, log: &Logger, now: Instant, client: SocketAddr) {
         if is_due(&mut self.next_auth, now) {
             warn!(log, "a Redis client failed to authenticate"; "client" => %client);

@@ -48,7 +48,7 @@ pub(super) struct Server {
     has_unsent: bool,
     /// Empty once the daemon is stopping.
     listeners: Vec<(Port, TcpListener)>,
-    /// When the listeners may have connections.
+    /// When to accept next, if connections may be waiting.
     accept_at: Option<Instant>,
     tls: Option<Arc<ServerConfig>>,
     streams: BTreeMap<ConnectionId, Box<Stream>>,
@@ -151,7 +151,7 @@ impl Server {
     fn handle_order(&mut self, now: Instant, order: Order) {
         match order {
             Order::Reload { keys, users, tls } => {
-                // The node refuses the same keys, and reports that.
+                // Ignore an error: the node refuses the same keys, and logs the reason.
                 let _ = self.gateway.client().set_keys(now, keys);
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
@@ -244,7 +244,7 @@ impl Server {
         }
     }
 
-    /// An error means that the connection has ended already.
+    /// Registers or refuses an accepted connection. An error means that the connection has already ended.
     fn admit(&mut self, port: Port, mut socket: TcpStream) -> io::Result<()> {
         let id = match self.gateway.handle_connect(port, socket.local_addr()?, socket.peer_addr()?) {
             Ok(id) => id,

@@ -15,9 +15,9 @@ use rustls::{ServerConfig, ServerConnection};
 /// How long a closed connection's input is discarded. Unread input makes the kernel reset the connection, and the client
 /// may then lose the last reply.
 pub(super) const LINGER: Duration = Duration::from_millis(500);
-/// Bounds the descriptors of closed connections.
+/// The most closed connections that may linger, each holding a file descriptor.
 const LINGERING_MAX: usize = 64;
-/// Reads with which one event discards input.
+/// The most reads per event when discarding a closed connection's input.
 const DISCARDS_MAX: usize = 16;
 /// Bytes that TLS may hold for a client that does not read.
 const TLS_BUFFER_BYTES: usize = 32 << 10;
@@ -28,12 +28,12 @@ pub(super) struct Stream {
     socket: TcpStream,
     tls: Option<Box<ServerConnection>>,
     has_spoken: bool,
-    /// Events come once per change, so readiness is remembered.
+    /// Whether the socket may have input. Events are edge-triggered, so readiness must be remembered.
     is_readable: bool,
     is_writable: bool,
-    /// Whether an end of input follows what is readable.
+    /// Whether the client has closed its sending side, so that EOF follows the unread input.
     is_ending: bool,
-    /// Whether the server has it in a queue for reading.
+    /// Whether the stream is in one of the server's read queues.
     pub(super) is_scheduled: bool,
 }
 
@@ -61,7 +61,7 @@ impl Stream {
         })
     }
 
-    /// Returns whether a write that had to wait can go on.
+    /// Records a readiness event, and returns whether a blocked write can continue.
     pub(super) fn handle_event(&mut self, event: &Event) -> bool {
         self.is_ending |= event.is_read_closed();
         self.is_readable |= event.is_readable() || self.is_ending;
@@ -140,7 +140,7 @@ impl Stream {
     }
 }
 
-/// Returns whether the client may still send more.
+/// Discards pending input, and returns whether the client may still send more.
 fn discard(socket: &mut TcpStream, buffer: &mut [u8]) -> bool {
     let last = std::iter::repeat_with(|| socket.read(buffer))
         .take(DISCARDS_MAX)

@@ -21,7 +21,7 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 struct Worker {
     process: Child,
     socket: UnixStream,
-    /// The running script, and when to give it up.
+    /// The running script, and the deadline at which it is aborted.
     call: Option<(CallId, Instant)>,
     request: Vec<u8>,
     sent: usize,
@@ -40,7 +40,8 @@ impl Worker {
         ours.set_nonblocking(true)?;
         let (mut socket, theirs) = (UnixStream::from_std(ours), OwnedFd::from(theirs));
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        // This very executable, even if the file has been replaced. In its own group, so that Ctrl-C stops only the daemon.
+        // Run the current executable, even if its file has been replaced. A separate process group keeps Ctrl-C from
+        // it.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
         let process = command.stdin(theirs.try_clone()?).stdout(theirs).stderr(Stdio::null()).spawn()?;
@@ -74,7 +75,7 @@ impl Worker {
         }
     }
 
-    /// Ends the process, and returns why it has ended. One that is dying already keeps its own signal.
+    /// Kills the worker, and explains its exit. A worker that was already dying reports its original signal.
     fn end(&mut self) -> String {
         let status = self.process.kill().and_then(|()| self.process.wait());
         status.map_or_else(|error| format!("its interpreter is lost: {error}"), haystack_script::explain_exit)

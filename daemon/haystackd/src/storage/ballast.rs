@@ -11,12 +11,13 @@ use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, open, statfs};
 
 /// The size of each file: room for about a thousand small batches.
 const BYTES: u64 = 4 << 20;
-/// The types of btrfs and XFS (statfs(2)).
+/// The file system magic numbers of btrfs and XFS (statfs(2)).
 const COPY_ON_WRITE: [u32; 2] = [0x9123_683e, 0x5846_5342];
 
 pub(super) struct Ballast {
     dir: PathBuf,
-    /// The first file ends only with the process, so that whatever fills the disk leaves room for the next start.
+    /// The reserve files. The first is held until the process exits, so that even a full disk has room for the next
+    /// start.
     files: Mutex<Vec<OwnedFd>>,
 }
 

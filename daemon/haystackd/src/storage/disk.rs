@@ -14,7 +14,7 @@ use haystack_core::storage::{Disk, Shard, Times};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
-/// Every shard of a replay reads the whole log, so more of them gain little.
+/// The most shards of a replay. Each reads the whole log, so more would gain little.
 const SHARDS_MAX: usize = 8;
 /// The alignment of memory for direct writes.
 const PAGE: usize = 4096;

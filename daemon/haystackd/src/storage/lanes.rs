@@ -44,7 +44,7 @@ impl Runner {
         completion
     }
 
-    /// Passes a result to the event loop, and wakes it. Both fail only once the loop is gone.
+    /// Passes a result to the event loop, and wakes it. Errors are ignored: they mean that the loop has ended.
     pub(crate) fn report(&self, completion: Completion) {
         let _ = self.done.send(completion);
         let _ = self.waker.wake();
@@ -72,7 +72,7 @@ impl Lanes {
         Ok(Self { log, background, completions, log_runner })
     }
 
-    /// For running a job of the log's lane without its thread. [`Self::join`] waits until the runner is dropped.
+    /// A runner for log jobs on the caller's thread. [`Self::join`] waits until the runner is dropped.
     pub(crate) fn log_runner(&self) -> Runner {
         self.log_runner.clone()
     }

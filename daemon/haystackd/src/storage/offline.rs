@@ -106,7 +106,7 @@ fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Checks all directories before it marks any.
+/// Marks copied state directories as a fork. Checks all of them before it marks any.
 fn fork(dirs: &[PathBuf]) -> Result<(), Failure> {
     let mut copies = Vec::new();
     let mut nodes = BTreeSet::new();

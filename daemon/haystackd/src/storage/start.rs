@@ -20,7 +20,7 @@ use crate::life::{self, interruptible_with};
 use crate::random;
 use crate::report::Reporter;
 
-/// The types of tmpfs and ramfs (statfs(2)).
+/// The file system magic numbers of tmpfs and ramfs (statfs(2)).
 const VOLATILE: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 /// The time between two log lines about a replay.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,7 +43,7 @@ pub(crate) fn open(
     let open_log = log.clone();
     let open = move || {
         quiesce();
-        // A node that already has data there works until it has to replace the directory.
+        // A mounted or linked data directory that already has data works until the node has to replace it.
         if is_mount_or_link(&path.join(DATA)) && storage::has_data(&mut disk) == Ok(false) {
             return Err(Failure::MountedData { dir: path });
         }
@@ -63,7 +63,7 @@ pub(crate) fn open(
     let on_wait = || {
         let read = bytes_read.load(Ordering::Relaxed);
         let has_advanced = std::mem::replace(&mut reported, read) < read;
-        // Without progress, systemd's timeouts run out.
+        // Report only real progress, so that systemd times out a stuck replay.
         if has_advanced {
             reporter.progress(&format!("replaying the state directory: {} MiB read", read >> 20));
         }

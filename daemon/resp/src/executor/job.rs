@@ -36,11 +36,11 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 enum Phase {
     Reading(Round),
-    /// A key changed between the two rounds, so a transaction reads them all.
+    /// A key changed between the two read rounds, so the job reads all keys in a locking transaction.
     Locking,
     #[default]
     Evaluating,
-    /// Nothing is to be written, and a second round checks the first.
+    /// The job has nothing to write, and reads its keys again to check that they are unchanged.
     Validating(Round),
     Committing,
 }
@@ -69,7 +69,7 @@ pub(super) struct Job {
     deadline: Instant,
     phase: Phase,
     seen: BTreeMap<Bytes, Seen>,
-    /// Whether `seen` is the state at one moment.
+    /// Whether `seen` is an atomic snapshot of all keys.
     is_atomic: bool,
     bytes: usize,
     evaluation: Evaluation,
@@ -95,7 +95,7 @@ impl Job {
         self.units.push(unit);
     }
 
-    /// The keys for which other writes wait.
+    /// The keys that this job holds. Other writes to them wait until it ends.
     pub(super) fn held_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.keys.keys().filter(|_| self.writes)
     }
@@ -243,7 +243,8 @@ impl Job {
                 results
             }
             (Phase::Locking, Answer::Executed { verdict: Verdict::Then(results), .. }) => results,
-            // Locks return at most one transaction's worth of values, but two rounds may still succeed.
+            // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still
+            // succeed.
             (Phase::Locking, Answer::Executed { .. }) => Vec::new(),
             (_, Answer::Executed { .. }) => return Progress::Failed(Failure::too_large()),
             _ => return Progress::Failed(Failure::Uncertain(None)),
@@ -274,7 +275,7 @@ impl Job {
         self.evaluate(now, backend)
     }
 
-    /// Goes on until a script must run, or all units are evaluated.
+    /// Evaluates units until a script must run or all are done.
     fn evaluate(&mut self, now: Instant, backend: &mut Backend) -> Progress {
         let Evaluation { view, results, replies, reply_bytes, writers, writes_before } = &mut self.evaluation;
         while let Some(unit) = self.units.get(results.len()) {

@@ -18,7 +18,7 @@ use crate::backend::{Backend, Failure, Owner};
 pub(super) struct Seen {
     pub(super) item: Option<Item>,
     at: LogIndex,
-    /// The key was not set from this position on.
+    /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
 }
 
@@ -49,7 +49,7 @@ pub(super) struct Round {
     keys: Vec<Wanted>,
     /// The state read for each key.
     pub(super) seen: Vec<Seen>,
-    /// The positions of each request's keys.
+    /// For each request, the indexes of the keys that it reads.
     parts: Vec<Vec<usize>>,
     in_flight: usize,
     pub(super) bytes: usize,

@@ -62,7 +62,7 @@ impl Unit {
         }
     }
 
-    /// Calls `visit` with each mention of a key, and whether that needs its value.
+    /// Calls `visit` with each use of a key, and whether that use needs the key's value.
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches.iter().for_each(|watch| visit(&watch.key, false));
         for step in &self.steps {
@@ -103,7 +103,7 @@ impl Unit {
         (transaction.then.len() == 1 || self.writes()).then_some(transaction)
     }
 
-    /// The replies, given the results of that transaction.
+    /// Builds the unit's replies from the results of its native transaction.
     pub(super) fn replies(self, has_held: bool, results: &[OpResult]) -> Done {
         let mut results = results.iter();
         let reply = |step| match step {

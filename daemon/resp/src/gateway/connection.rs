@@ -29,9 +29,9 @@ const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 #[derive(Debug)]
 pub(super) struct Request {
     pub(super) parsed: Result<Parsed, ProtocolError>,
-    /// Where it began in the stream.
+    /// The request's byte offset in the input stream.
     pub(super) position: u64,
-    /// Whether it comes back after waiting for the partition map or for a script's source.
+    /// Whether the request is being dispatched again after waiting for the partition map or a script's source.
     pub(super) is_resumed: bool,
 }
 
@@ -41,9 +41,9 @@ enum Life {
     Open,
     /// The client has closed its sending side. Commands already received still run.
     Ended,
-    /// Nothing more runs. This error follows the reply to the running command.
+    /// No further command starts. The error, if any, is sent after the reply to the running command.
     Closing(Option<Reply>),
-    /// Nothing more is sent.
+    /// No further output is sent to the client.
     Dropped,
     Disconnected,
 }
@@ -65,9 +65,9 @@ pub(super) struct Connection {
     pub(super) deadline: Instant,
     /// Bytes of the running command.
     pub(super) running_bytes: usize,
-    /// Its writes of unknown outcome, at most one per partition.
+    /// The connection's writes of unknown outcome, at most one per partition.
     pub(super) doubts: Vec<Doubt>,
-    /// Commands that began below this position were queued behind one that failed, and do not run.
+    /// Commands that start before this stream offset were queued behind a failed command, and are refused.
     pub(super) refused_below: u64,
     output: Vec<u8>,
     sent: usize,
@@ -120,7 +120,7 @@ impl Connection {
         matches!(self.life, Life::Open | Life::Ended)
     }
 
-    /// How much may be buffered in each direction. An anonymous client gets little.
+    /// The bytes that may be buffered in each direction. The limit is lower before authentication.
     const fn buffer_limit(&self) -> usize {
         if self.session.user.is_some() { CONNECTION_BYTES_MAX } else { READ_AHEAD_BYTES }
     }
@@ -169,7 +169,7 @@ impl Connection {
         }
     }
 
-    /// Runs nothing more, and closes once the running command is answered.
+    /// Starts no further command, and closes the connection once the running command is answered.
     pub(super) fn close(&mut self, error: Option<Reply>) {
         if self.is_serving() {
             self.life = Life::Closing(error);

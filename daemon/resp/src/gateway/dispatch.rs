@@ -32,7 +32,7 @@ fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
     user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
 }
 
-/// The hashes that a command names.
+/// The script hashes among a command's arguments.
 fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
     match command.kind {
         Kind::Eval { by_hash: true, .. } => &words[1..2],
@@ -129,7 +129,7 @@ impl Connection {
         self.session.user.clone().ok_or(Reply::error("NOAUTH Authentication required."))
     }
 
-    /// The command of a request, if the connection may use it on these keys.
+    /// Looks up a request's command, and checks that the connection may run it on the request's keys.
     fn admit(&self, words: &[Bytes]) -> Result<&'static Command, Reply> {
         let command = Command::of(words)?;
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
@@ -153,7 +153,7 @@ impl Connection {
         self.session.queue(command, words)
     }
 
-    /// Begins a run with this command, and adds those that follow in the input.
+    /// Starts a run of pipelined commands with `op`, and adds the commands that follow it in the input.
     fn begin_run(&mut self, shared: &mut Shared, op: Op, position: u64) {
         if let Some(failure) = self.refusal(shared, position) {
             return self.fail(shared, &Form::Single, &failure);
@@ -178,7 +178,7 @@ impl Connection {
         Some((op, size_of_words(words)))
     }
 
-    /// What must be fetched before a request can be handled.
+    /// The work that fetches the partition map or script sources, if the request needs them first.
     fn prerequisite(
         &self,
         shared: &Shared,

@@ -13,7 +13,7 @@ use crate::limits::{NAME_BYTES_MAX, PATTERN_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::op::{check_database, integer};
 use crate::reply::{OK, Protocol, Reply, SYNTAX, echoed};
 
-/// The release of Redis whose commands these are. Clients choose features by it.
+/// The Redis version that the gateway reports. Clients use it to choose features.
 const REDIS_VERSION: &str = "7.2.4";
 
 pub(crate) fn unknown_subcommand(words: &[Bytes], supported: &str) -> Reply {
@@ -33,7 +33,7 @@ pub(crate) fn stateless(local: Local, words: &[Bytes], unix_ms: u64) -> Result<R
     }
 }
 
-/// The name of a connection or a library.
+/// Validates the name of a connection or a client library.
 fn label(word: &[u8], what: &str) -> Result<String, Reply> {
     if word.len() > NAME_BYTES_MAX {
         return Err(Reply::error(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes.")));
@@ -110,7 +110,7 @@ fn config(shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
     }
 }
 
-/// Replicas beside the leader that have every acknowledged write.
+/// The number of followers in a majority. At least this many hold each acknowledged write.
 fn followers_in_majority(shared: &Shared) -> i64 {
     let partitions = shared.backend.client.map().into_iter().flat_map(|map| &map.partitions);
     partitions.map(|partition| partition.replicas.len() as i64 / 2).min().unwrap_or(0)

@@ -13,7 +13,7 @@ use crate::op::{Op, Plan};
 /// A run of pipelined commands stops growing at these key and byte limits.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 512 << 10;
-/// Reading several partitions takes two rounds.
+/// The fewest reads worth combining across partitions, since such a unit takes two read rounds.
 const SPANNING_READS_MIN: usize = 3;
 
 /// How the rest of a run is divided into units.
@@ -28,7 +28,7 @@ enum Division {
 /// The work budget of a unit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// A transaction locks its partitions one after the other, and must end well within the timeout.
+    /// The most partitions per unit. A transaction locks them one by one, and must end well within the timeout.
     pub(super) partitions: usize,
     /// Whether the gateway has time to read every key twice.
     pub(super) is_idle: bool,
@@ -113,7 +113,7 @@ impl Run {
         }
         let (len, partitions) = (self.ops.len(), self.ops.iter().map(add).last().unwrap_or(0));
         let only_reads = !self.ops.iter().any(Op::writes);
-        // A transaction costs two entries per partition.
+        // A transaction costs two log entries per partition.
         let is_cheaper = len >= 2 * partitions && (only_reads || partitions <= budget.partitions);
         if is_cheaper || only_reads && budget.is_idle && len >= SPANNING_READS_MIN {
             return len;

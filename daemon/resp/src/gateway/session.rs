@@ -1,4 +1,4 @@
-//! What a client has set up on its connection: its user, its protocol, and a transaction.
+//! A connection's session state: its user, protocol version and open transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,12 +23,12 @@ pub(super) struct Session {
     watches: Watches,
 }
 
-/// The commands since `MULTI`.
+/// The commands queued since `MULTI`.
 #[derive(Debug, Default)]
 pub(super) struct Multi {
     pub(super) queued: Vec<(&'static Command, Vec<Bytes>)>,
     pub(super) bytes: usize,
-    /// Whether a command was refused.
+    /// Whether a command was refused while queuing, which makes `EXEC` fail.
     pub(super) is_aborted: bool,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Multi {
 pub(super) struct Watches {
     pub(super) keys: BTreeMap<Bytes, Watch>,
     pub(super) bytes: usize,
-    /// Whether a `WATCH` has failed. A client that pipelines `EXEC` behind it must not go unprotected.
+    /// Whether a `WATCH` has failed. A pipelined `EXEC` must then not run without that check.
     pub(super) is_broken: bool,
 }
 

@@ -1,4 +1,4 @@
-//! A connection's command while it waits for the store, and the replies that come of it.
+//! Tracks a connection's command while it waits for the store, and turns its result into replies.
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request as Native};
@@ -45,15 +45,15 @@ pub(super) enum Form {
     Run(usize),
     Exec,
     Watch,
-    /// The sources of the scripts with these hashes, which the request needs.
+    /// Fetches the sources of the scripts with these hashes, which the request needs.
     Lookup(Vec<Bytes>, Request),
-    /// The first step of `SCRIPT LOAD`. The script of a user who may not write stays on this daemon.
+    /// The first step of `SCRIPT LOAD` compiles the script. For a user without write access, it is only cached locally.
     Compile {
         hash: String,
         source: Bytes,
         stores: bool,
     },
-    /// The second step of `SCRIPT LOAD`.
+    /// The second step of `SCRIPT LOAD` stores the script in the cluster.
     Store(String),
 }
 
@@ -83,7 +83,7 @@ impl Work {
 }
 
 impl Connection {
-    /// Why a command that began at this position must not use the store.
+    /// The reason, if any, why the command at this stream offset must not use the store.
     pub(super) fn refusal(&self, shared: &Shared, position: u64) -> Option<Failure> {
         if position < self.refused_below {
             return Some(Failure::Skipped);
@@ -152,7 +152,7 @@ impl Connection {
                 shared.backend.resolve(now, owner, doubt, self.deadline);
                 Awaited::Resolve
             }
-            // Any request waits for the map.
+            // The native client fetches the partition map before any request, so an arbitrary one will do.
             Work::Map(request) => {
                 let query = Query::Count {
                     slots: SlotRange { first: Slot(0), last: Slot(haystack_wire::slot::SLOTS - 1) },
@@ -197,7 +197,7 @@ impl Connection {
                     .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
                 match handled {
                     Err(failure) if walk.has_deleted() => {
-                        // A ticket would cover only the last page.
+                        // Give the client no ticket, since it would resolve only the write of the last page.
                         if let Failure::Uncertain(doubt) = failure {
                             self.doubts.extend(doubt);
                         }
@@ -245,7 +245,7 @@ impl Connection {
             (Form::Lookup(hashes, request), Ok(Done::Replies(replies))) => {
                 let sources = if let [Reply::Array(sources)] = &replies[..] { &sources[..] } else { &[] };
                 for (hash, source) in hashes.iter().zip(sources) {
-                    // Native clients can write these keys too.
+                    // Verify the source against its hash, since native clients can write script keys too.
                     if let Reply::Bulk(source) = source
                         && let actual = script::hash(source)
                         && actual.as_bytes() == hash

@@ -1,6 +1,6 @@
 //! Commands that are one native transaction. The replicas evaluate it, so contention never makes it fail.
 //!
-//! Its results tell what each key held before, and the reply is that of [`Op::execute`] on those values.
+//! The transaction's results show what each key held before. [`Op::execute`] computes the reply from those values.
 
 use std::slice;
 
@@ -18,7 +18,7 @@ pub(crate) enum Plan {
     Unconditional,
     /// A transaction with conditions.
     Conditional,
-    /// It must read before it can write.
+    /// The command must read before it can write, so it runs as an optimistic job.
     Optimistic,
 }
 
@@ -43,7 +43,7 @@ impl Op {
             | Self::MultiSet { only_new: true, .. }
             | Self::DeleteIfEqual(..) => Plan::Conditional,
             Self::Expire { flags, .. } if *flags != ExpireFlags::default() => Plan::Optimistic,
-            // These two change nothing if the key has no deadline.
+            // These two commands change nothing if the key has no deadline.
             Self::Persist(_)
             | Self::GetExpire(_, Deadline::Set(Expiry::Never))
             | Self::IncrementFloat(..)
@@ -98,7 +98,7 @@ impl Op {
         }
     }
 
-    /// The reply, given the results of the branch that ran. It takes those that belong to this command.
+    /// Builds the command's reply, consuming its share of the results of the transaction branch that ran.
     pub(crate) fn reply(&self, has_held: bool, results: &mut slice::Iter<'_, OpResult>) -> Reply {
         let mut view = View::default();
         let mut load = |key: &Bytes, action: Action| {

@@ -12,12 +12,12 @@ use crate::reply::{NOT_AN_INTEGER, Reply, SYNTAX, echoed};
 /// Inputs to command parsing other than the arguments.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Context {
-    /// The wall clock, which converts absolute times.
+    /// The wall clock time, used to convert absolute expiry times.
     pub(crate) unix_ms: u64,
     pub(crate) value_limit: usize,
 }
 
-/// The unit and origin of a time.
+/// The unit of a time argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Time {
     Seconds,
@@ -188,7 +188,7 @@ impl<'a> Request<'a> {
         Reply::error(format!("ERR invalid expire time in '{}' command{detail}", self.command))
     }
 
-    /// Milliseconds from now, which may be negative.
+    /// Converts a time argument to milliseconds from now, which may be negative.
     fn ttl_ms(&self, time: Time, number: i64) -> Result<i64, Reply> {
         let now = self.context.unix_ms.cast_signed();
         let ms = number.checked_mul(time.unit_ms().cast_signed());
@@ -213,7 +213,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Reads an option about the time to live. One may be repeated, but not combined with another.
+    /// Parses a time-to-live option. The same option may be repeated, but different ones cannot be combined.
     fn ttl_option(
         option: &[u8],
         rest: &mut impl Iterator<Item = &'a Bytes>,

@@ -47,9 +47,9 @@ pub(in crate::config) fn explain_binary(bytes: &[u8]) -> Option<&'static str> {
             "it is a Java key store; convert it with `keytool -importkeystore -srckeystore FILE -destkeystore NEW.p12 \
              -deststoretype pkcs12` and `openssl pkcs12 -nodes -in NEW.p12 -out NEW`"
         }
-        // A sequence of indefinite length, which is not DER, and the version.
+        // An ASN.1 sequence of indefinite length (BER, not DER), followed by the PKCS#12 version.
         [0x30, 0x80, 2, 1, 3, ..] => PKCS12,
-        // A sequence that starts with an object identifier.
+        // An ASN.1 sequence that starts with an object identifier.
         [0x30, 0x82, _, _, 6, ..] => {
             "it is a PKCS #7 bundle; convert it with `openssl pkcs7 -inform DER -print_certs -in FILE -out NEW`"
         }

@@ -17,15 +17,15 @@ use crate::error::Failure;
 /// The best replicas for one slot, as indexes.
 #[derive(Clone, Copy, Default)]
 struct Candidates {
-    /// The log that a new leader would adopt.
+    /// The replica whose log a new leader would adopt.
     voter: Option<usize>,
-    /// The longest state that has only decided entries.
+    /// The most advanced of the replicas that have only decided entries.
     decided: Option<usize>,
 }
 
 /// The replicas that are the best for some slot.
 struct Selection {
-    /// A replica is freed once it is the best for none.
+    /// A replica becomes `None` once it is no longer the best for any slot.
     replicas: Vec<Option<Replica>>,
     slots: Vec<Candidates>,
 }
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn each_slot_comes_from_the_highest_round_unless_a_checkpoint_is_ahead() {
         let mut selection = Selection::new();
-        // A deposed leader's long tail loses where there is a later round.
+        // A replica with a later round wins over a deposed leader's longer log.
         for replica in
             [replica(2, Some(1), 90), replica(1, Some(2), 50), replica(1, None, 40), replica(0, None, 60)]
         {

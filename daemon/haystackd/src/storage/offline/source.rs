@@ -28,7 +28,7 @@ pub(super) struct Source {
 
 /// A stored state of a partition.
 pub(super) struct Replica {
-    /// The group or the file that it is from.
+    /// The group or file that the replica was read from.
     pub(super) label: String,
     pub(super) store: Store,
     /// The length of the log that `store` reflects.
@@ -36,7 +36,7 @@ pub(super) struct Replica {
     /// A voter's history, the start of its view and its accepted round, which say whose undecided entries prevail. `None` for
     /// a state that has only decided entries.
     pub(super) round: Option<(HistoryId, LogIndex, Ballot)>,
-    /// Whether its node is known to have stored nothing later, and has not given up its id as out of date.
+    /// Whether the replica's node is known to have stored nothing newer, and has not revoked its ID as outdated.
     pub(super) is_latest: bool,
 }
 
