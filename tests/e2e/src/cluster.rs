@@ -70,7 +70,7 @@ struct Daemon {
     place: Place,
     /// Flags in addition to those of the whole cluster.
     flags: Vec<String>,
-    /// None while it is stopped.
+    /// The daemon's process, or `None` while it is stopped.
     process: Option<Child>,
 }
 

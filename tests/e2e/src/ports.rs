@@ -39,7 +39,8 @@ pub fn address() -> String {
     format!("127.0.0.1:{}", unused.next().unwrap())
 }
 
-/// An abstract socket name has the scope of a port, the network namespace, and ends with its process (unix(7)).
+/// Locks a block of ports by binding an abstract socket name. Like a port, the name is scoped to the network namespace
+/// and is released when its process exits (unix(7)).
 fn lock(first: u16) -> bool {
     let name = SocketAddr::from_abstract_name(format!("haystack-test-ports-{first}")).unwrap();
     match UnixDatagram::bind_addr(&name).map(std::mem::forget) {
@@ -74,7 +75,7 @@ mod tests {
         let first = reserve();
         let _tcp = TcpListener::bind(("127.0.0.1", first)).unwrap();
         let _udp = UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
-        // A table can skip a row while other sockets close.
+        // The kernel's socket tables can skip a row while other sockets close.
         let is_listed = || in_use().range(first..first + BLOCK).copied().eq([first, first + 1]);
         crate::poll("both sockets to be listed", || is_listed().then_some(()));
     }

@@ -56,7 +56,7 @@ fn ours(to: &str) -> f64 {
     counted.trim().parse().unwrap_or_else(|error| panic!("haystack-bench stream: `{counted}`: {error}"))
 }
 
-/// Measures on hosts made in the namespaces of this process, and prints a table.
+/// Creates hosts inside this process's namespaces, measures the goodput between them, and prints a table.
 pub(crate) fn measure() {
     let mut network = Network::new(2);
     network.send_single_packets();

@@ -14,7 +14,7 @@ const IN_GUEST: &str = "HAYSTACK_GUEST";
 pub(crate) enum Kernel {
     /// The current kernel.
     Native,
-    /// In User Mode Linux.
+    /// The kernel of a User Mode Linux guest.
     Guest,
 }
 

@@ -11,7 +11,7 @@ use crate::report::Row;
 /// A sequence of faults that is applied to one cluster.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scenario {
-    /// Its name on the command line.
+    /// The scenario's name on the command line.
     pub(crate) name: &'static str,
     /// The description that `--list` prints.
     pub(crate) about: &'static str,

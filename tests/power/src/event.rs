@@ -1,4 +1,4 @@
-//! What the guest reports over its serial line: one JSON value per line.
+//! The events that the guest reports over its serial line, one JSON value per line.
 
 use std::io::Write as _;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Write {
     /// Counts the key's writes from 1. The value is derived from it.
     pub(crate) number: u64,
-    /// The index of its version. A key never changes its partition here.
+    /// The log index of the write's version. A key never changes its partition in this test.
     pub(crate) index: u64,
 }
 
@@ -18,7 +18,7 @@ pub(crate) struct Write {
 pub(crate) struct Report {
     pub(crate) name: String,
     pub(crate) id: String,
-    /// Whether it has a cluster id.
+    /// Whether the daemon has a cluster ID.
     pub(crate) has_cluster: bool,
     /// Whether every group has a leader, and all its replicas respond.
     pub(crate) is_whole: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Report {
 pub(crate) enum Event {
     /// The daemons' processes exist.
     Started,
-    /// What a read found after the boot, before any write.
+    /// A key, and the write that a read found in it after the boot, before any new write.
     Found(usize, Option<Write>),
     /// Every key was read, and the load begins.
     Serving,

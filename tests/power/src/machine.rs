@@ -17,7 +17,7 @@ use crate::guest::{NODES, Settings};
 /// The size of each node's disk. A node with little free space keeps its log short, so these write checkpoints and recycle
 /// segments every few boots, each at its own pace. Replaying the usual 256 MiB would take the guest half a minute.
 const DISK_MIB: [u64; 3] = [160, 176, 192];
-/// Events that wait for the checker.
+/// The capacity of the queue of events that wait for the checker.
 const QUEUE: usize = 1 << 16;
 
 /// The files that outlive a boot.

@@ -44,7 +44,7 @@ impl Moment {
     }
 }
 
-/// What the guest has reported in one boot.
+/// The progress that the guest has reported in one boot.
 #[derive(Default)]
 struct Progress {
     started: Option<Instant>,
@@ -158,7 +158,7 @@ impl<'a> Trial<'a> {
         Ok(delay)
     }
 
-    /// Returns false once the deadline has passed.
+    /// Handles the guest's next event. Returns false once the deadline has passed.
     fn take_next(&mut self, boot: &Boot, deadline: Instant) -> Result<bool, Violation> {
         match boot.next_event(deadline.saturating_duration_since(now())) {
             Ok(event) => self.take(event).map(|()| now() < deadline),

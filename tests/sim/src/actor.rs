@@ -66,7 +66,7 @@ answer_counts! {
     resolved_applied resolved_never_applies resolved_expired resolves_given_up answered_after_retries
 }
 
-/// What a worker is waiting for.
+/// The event that a worker is waiting for.
 #[derive(Clone, Copy, Debug)]
 enum Waits {
     /// The time of the worker's next operation.

@@ -17,7 +17,7 @@ const UNREACHABLE: [(&str, &[&str]); 13] = [
     ("client", &["malformed", "foreign_maps", "blocked", "busy"]),
     ("link", &["drop_conflict", "drop_malformed", "violations"]),
     ("client.link", &["drop_conflict", "drop_malformed", "violations"]),
-    // Only with `--memory`.
+    // This counter rises only in `--memory` runs.
     ("node", &["writes_refused_full"]),
     // A dozen daemons never reach these limits, and always accept handshakes. The link tests cover them.
     (

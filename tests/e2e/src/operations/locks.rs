@@ -6,14 +6,14 @@ use haystack_client::{BlockingClient, ClientError, Condition, LockOptions, Op, O
 
 use super::{PATIENT, Worker, numbers, spread_keys};
 
-/// Shorter than a failover, so that faults make holders lose the lock.
+/// The lock's time to live: shorter than a failover, so that faults make holders lose the lock.
 const TTL: Duration = Duration::from_millis(600);
 const WRITES_PER_TURN: usize = 4;
 
 /// For each acquisition, its fencing token and the positions of its writes in the journal.
 pub(super) type Seen = Vec<(u64, Vec<i64>)>;
 
-/// The lock and the journal's length, in different partitions.
+/// The keys of the lock and of the journal's length, which lie in different partitions.
 fn keys() -> (String, String) {
     (spread_keys("ops/lock/", 2).remove(0), spread_keys("ops/journal/", 2).remove(1))
 }

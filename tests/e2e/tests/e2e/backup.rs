@@ -137,7 +137,7 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let expected = contents(&source);
     drop(source);
 
-    // The records alone just fit, so the restore begins, and fails near its end.
+    // The records alone just fit the memory limit, so the restore begins, and fails near its end.
     let config = path(&dir, "haystackd.toml");
     fs::write(&config, "memory_limit = '2MiB'").unwrap();
     let mut target = Cluster::durable(3, &["--partitions=4", "--config", &config]);

@@ -9,7 +9,7 @@ use haystack_client::{Connection, Error, Options};
 use haystack_e2e::{Dev, json, signal, text};
 use serde_json::Value;
 
-/// Long enough for a busy host.
+/// A timeout that is long enough for a busy host.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// The daemons that are lost: a majority.
 const LOST: [&str; 3] = ["n1", "n3", "n4"];

@@ -8,7 +8,7 @@ use crate::network::{CLIENTS, Network, batch, run};
 /// Bootstraps a cluster on `advertised`, and uses it through each of `entries`.
 fn serves_at(advertised: &[&str], entries: &[&str]) {
     let cluster = bootstrap(advertised, &[]);
-    // Long enough to be sent by GSO.
+    // The value is long enough to be sent as a GSO batch.
     let value = "x".repeat(20_000);
     for entry in entries {
         cluster.order(&["put", entry, &value, "--connect", entry]);

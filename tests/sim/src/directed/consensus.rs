@@ -10,12 +10,12 @@ use super::script::{Delivery, Script};
 use crate::check::{Check, ensure};
 use crate::harness::{Message, Packet};
 
-/// One entry per message, and applied entries are compacted at once.
+/// Limits that allow one entry per message, and compact applied entries at once.
 fn tiny() -> Limits {
     Limits { chunk: 1, tail_min: 1, tail_lagging: 1, ..Limits::default() }
 }
 
-/// One entry per message.
+/// Limits that allow one entry per message.
 fn small() -> Limits {
     Limits { chunk: 1, ..Limits::default() }
 }

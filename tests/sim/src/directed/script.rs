@@ -29,7 +29,7 @@ const STEPS_MAX: u32 = 1_000;
 /// More messages than this in one step count as a busy loop.
 const MESSAGES_MAX: u32 = 100_000;
 
-/// What the schedule does with a message.
+/// A schedule's decision on how to deliver a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Delivery {
     Arrive,

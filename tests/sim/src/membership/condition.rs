@@ -31,7 +31,7 @@ impl Condition {
         Self::Pauses,
     ];
 
-    /// Its name in the table and on the command line.
+    /// The condition's name in the table and on the command line.
     pub fn name(self) -> String {
         match self {
             Self::Loss(ppm) => format!("loss-{}", ppm / 10_000),

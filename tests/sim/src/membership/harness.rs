@@ -94,7 +94,7 @@ struct Host {
     restarts: u32,
     /// The time of the crash, if the host is down.
     crashed: Option<u64>,
-    /// When it last restarted.
+    /// The time of the host's last restart.
     returned: u64,
     sent: u64,
     /// The time and the peer of an unavoidable false death: the peer was cut off and had no third node to ask.

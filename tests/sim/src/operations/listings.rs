@@ -17,7 +17,7 @@ pub(crate) const PREFIX: &str = "p/";
 const KEPT: usize = 24;
 const VALUE_BYTES: u64 = 1_500;
 
-/// What one listing returned.
+/// The result of one prefix listing.
 #[derive(Debug)]
 pub(crate) struct Listing {
     prefix: Bytes,

@@ -22,7 +22,7 @@ const ROUNDS_MAX: usize = 1_000;
 struct Task {
     future: Pin<Box<dyn Future<Output = Check>>>,
     mailbox: Rc<RefCell<Mailbox>>,
-    /// Whether it runs until the simulation ends.
+    /// Whether the task runs until the simulation ends.
     is_endless: bool,
 }
 

@@ -32,7 +32,7 @@ pub(crate) struct Watch {
     pub(crate) events: Vec<Event>,
     /// The saved resume token, and how many events it covers.
     token: Option<(String, usize)>,
-    /// Whether it has ended with `HistoryLost`.
+    /// Whether the watch has ended with `HistoryLost`.
     pub(crate) is_lost: bool,
 }
 

@@ -39,7 +39,7 @@ fn fate(reply: &Reply) -> Result<WriteOutcome, Violation> {
     }
 }
 
-/// An absent key counts as 0.
+/// The number in a reply. An absent key counts as 0.
 fn number(reply: &Reply) -> Result<i64, Violation> {
     match reply {
         Reply::Nil => Some(0),
@@ -259,7 +259,7 @@ async fn scan(io: &mut Connection) -> Check {
     Ok(())
 }
 
-/// Returns whether the scan is complete.
+/// Continues a `SCAN` iteration, and returns whether it is complete.
 async fn continue_scan(io: &mut Connection) -> Result<bool, Violation> {
     let begun = io.ledger().scans.pop();
     let mut scan =

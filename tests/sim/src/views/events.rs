@@ -502,7 +502,7 @@ impl ViewSim {
 }
 
 impl Harness for ViewSim {
-    /// Small, so that a transfer takes several iterations and faults can interrupt it.
+    /// Snapshot pieces are small, so that a transfer takes several iterations and faults can interrupt it.
     const PIECE_BYTES: usize = 200;
 
     fn host(&mut self, at: usize) -> (&mut Host, &mut ReferenceLogs) {

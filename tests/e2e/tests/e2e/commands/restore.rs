@@ -207,7 +207,7 @@ fn resuming_with_drop_expired_removes_the_keys_that_the_first_run_revived() {
     let login = |n| format!("{{\"key\":\"app/{n:04}\",\"value\":\"{n:0982}\",\"ttl_ms\":3600000}}\n");
     run(source, "load -", (0..2048).map(login).collect::<String>(), 0);
     let file = &redated(&backup(source), -2);
-    // The records alone just fit, so the restore begins, and fails near its end.
+    // The records alone just fit the memory limit, so the restore begins, and fails near its end.
     let target = &Cluster::found(1, &["--partitions=2", "--memory-limit=2MiB"]);
     restore(target, "", file, 4);
     assert!(restore(target, "--tokens-above 90000000000000000", file, 2).1.contains("lower --tokens-above"));

@@ -1,4 +1,4 @@
-//! `watch`.
+//! Tests of `haystackctl watch`.
 
 use rustix::process::Signal;
 use serde_json::{Value, json};

@@ -20,7 +20,7 @@ fn use_tmpfs(cluster: &mut Cluster, size: &str) {
 
 /// An empty XFS on a loop device. It is mounted in a namespace of its own, so it does not outlive a killed test.
 struct Volume {
-    /// Keeps the namespace until its input ends.
+    /// A process that keeps the mount namespace alive until its standard input closes.
     holder: Child,
     /// The mount point, as seen from outside the namespace.
     root: PathBuf,
@@ -45,7 +45,7 @@ impl Volume {
 
 impl Drop for Volume {
     fn drop(&mut self) {
-        // `wait` closes the input first.
+        // `wait` first closes the holder's standard input, which makes it exit.
         let _ = self.holder.wait();
     }
 }

@@ -1,4 +1,4 @@
-//! What each operation does, and what it refuses.
+//! The results and errors of each operation of the client library.
 
 use std::ops::ControlFlow;
 use std::thread;

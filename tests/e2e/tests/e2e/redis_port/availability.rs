@@ -1,4 +1,4 @@
-//! What clients see when daemons are killed, paused and stopped.
+//! The replies that Redis clients get while daemons are killed, paused and stopped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};

@@ -49,7 +49,7 @@ fn agree(command: &Words, ours: &Frame, theirs: &Frame) -> bool {
     if has(["eval", "eval_ro"]) && time(ours) == Some(i64::MAX as u64) {
         return theirs.line == format!(":{}", i64::MIN);
     }
-    // The position of a Lua error.
+    // Ignore the source position in a Lua error.
     let text = |frame: &Frame| frame.line.split(" script: ").next().map(str::to_owned);
     text(ours) == text(theirs)
         && ours.body == theirs.body

@@ -10,7 +10,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// A reply. Bytes that are not printable are escaped.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Frame {
-    /// Its first line, with the type.
+    /// The reply's first line, including its type byte.
     pub(crate) line: String,
     /// The content of a string.
     pub(crate) body: String,
@@ -47,7 +47,7 @@ impl Raw {
         Self(BufReader::with_capacity(1024, stream))
     }
 
-    /// Returns whether the connection is still open.
+    /// Sends raw bytes, and returns whether the connection is still open.
     pub(crate) fn send(&mut self, bytes: &[u8]) -> bool {
         let sent = self.0.get_mut().write_all(bytes);
         sent.inspect_err(|error| assert_ne!(error.kind(), ErrorKind::WouldBlock, "nobody reads")).is_ok()
@@ -78,7 +78,7 @@ impl Raw {
         self.next().expect("the connection was closed")
     }
 
-    /// The reply as one line of text.
+    /// Sends a command, and returns its reply as one line of text.
     pub(crate) fn ask(&mut self, words: &[&str]) -> String {
         self.call(words).to_string()
     }
