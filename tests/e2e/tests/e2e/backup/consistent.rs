@@ -180,7 +180,7 @@ fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
     let refused =
         ctl_command(&cluster.address("n1"), &["backup", &file, "--key-file", &key]).output().unwrap();
     assert_fails(&refused, 3, &["was not written", "the `r` right"]);
-    assert!(!text(&refused.stderr).contains("warning"));
+    assert!(!text(&refused.stderr).contains("cannot take a consistent"), "{}", text(&refused.stderr));
 }
 
 #[test]
