@@ -173,7 +173,7 @@ impl Group {
         }
     }
 
-    /// Another partition has answered an [`Out::Call`].
+    /// Another partition has answered an [`Out::Call`](super::Out::Call).
     pub fn handle_response(&mut self, now: Instant, response: Response) {
         if let Some(call) = self.resolver.handle_response(&self.replica, response) {
             self.clock.propose_call(now, &mut self.replica, &call);
