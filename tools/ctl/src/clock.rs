@@ -14,6 +14,11 @@ pub(crate) fn wall() -> SystemTime {
     SystemTime::now()
 }
 
+/// This host's clock, in milliseconds since 1970.
+pub(crate) fn unix_ms() -> u64 {
+    wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
+}
+
 /// A monotonic time that all processes of this host share.
 pub(crate) fn uptime() -> Duration {
     Duration::try_from(rustix::time::clock_gettime(crate::platform::CLOCK)).unwrap_or_default()

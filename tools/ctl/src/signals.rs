@@ -51,7 +51,7 @@ pub(crate) fn die_if_stopped() {
     }
 }
 
-fn failure(error: io::Error) -> Failure {
+pub(crate) fn failure(error: io::Error) -> Failure {
     Failure::usage(format!("cannot install signal handlers: {error}"))
 }
 

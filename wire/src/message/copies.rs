@@ -102,10 +102,15 @@ pub struct ReplicaPosition {
 pub type Rank = (HistoryId, ViewId, Ballot, LogIndex);
 
 impl ReplicaPosition {
+    /// The replica's rank within its own group.
+    pub const fn rank(&self) -> Rank {
+        (self.history, self.view, self.accepted, self.len)
+    }
+
     /// The replica's rank as a recovery source for `partition`, or `None` if it cannot be one.
     pub fn rank_for(&self, partition: &Partition) -> Option<Rank> {
         if self.group == partition.group {
-            return Some((self.history, self.view, self.accepted, self.len));
+            return Some(self.rank());
         }
         // The state predates the split that created the partition, whose log continues above this one.
         let is_ancestor = self.group < partition.group

@@ -43,9 +43,8 @@ pub(super) fn read(
         for replica in
             contents.replicas.into_iter().filter_map(|image| Quarantined::new(image, owner, is_intact))
         {
-            let rank =
-                |Quarantined { position: at, .. }: &Quarantined| (at.history, at.view, at.accepted, at.len);
-            if newest.get(&replica.position.group).is_none_or(|other| rank(other) < rank(&replica)) {
+            let rank = replica.position.rank();
+            if newest.get(&replica.position.group).is_none_or(|other| other.position.rank() < rank) {
                 newest.insert(replica.position.group, replica);
             }
         }

@@ -1,16 +1,13 @@
 //! Forced recovery with two of five daemons, after the other three are killed or paused.
-#![allow(clippy::disallowed_methods, reason = "real daemons are waited for in real time")]
 
 use std::collections::BTreeSet;
 use std::process::Output;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use haystack_client::{Connection, Error, Options};
-use haystack_e2e::{Dev, json, signal, text};
+use haystack_e2e::{Dev, json, poll, signal, text};
 use serde_json::Value;
 
-/// A timeout that is long enough for a busy host.
-const PATIENCE: Duration = Duration::from_secs(120);
 /// The daemons that are lost: a majority.
 const LOST: [&str; 3] = ["n1", "n3", "n4"];
 /// The surviving daemons.
@@ -33,15 +30,6 @@ fn key(number: u32) -> String {
 fn write(connection: &mut Connection, keys: std::ops::Range<u32>, value: &str) {
     for number in keys {
         connection.put(key(number), value).unwrap();
-    }
-}
-
-/// Polls until `done` returns true.
-fn until(what: &str, mut done: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !done() {
-        assert!(since.elapsed() < PATIENCE, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(100));
     }
 }
 
@@ -132,14 +120,14 @@ fn forced_recovery_restores_service_after_three_of_five_are_killed() {
     let (status, _, said) = at_left(&dev, &["recover", "--apply", "--accept-data-loss"]);
     assert!(status == 3 && said.contains("nothing to recover"), "{status}: {said}");
     LOST.iter().for_each(|name| dev.kill(name));
-    until("the loss is seen", || lost(&dev) == 5);
+    poll("five lost groups", || (lost(&dev) == 5).then_some(()));
     nothing_but_stale_reads_is_served(&dev);
     recover(&dev);
     assert_old_client_resumes(&mut client);
     assert_values(&mut client, 0..40, "after");
     assert_values(&mut client, 40..60, "old");
     // `haystackd dev` has restarted the killed daemons, which rejoin as new nodes.
-    until("every group has five replicas", || replicas(&dev) == BTreeSet::from([5]));
+    poll("five replicas per group", || (replicas(&dev) == BTreeSet::from([5])).then_some(()));
     assert_values(&mut connection(&dev), 0..40, "after");
     assert_eq!(dev.stop(), Some(0));
 }
@@ -150,11 +138,11 @@ fn paused_majority_rejoins_without_undoing_a_forced_recovery() {
     let mut client = connection(&dev);
     write(&mut client, 0..60, "old");
     LOST.iter().for_each(|name| signal(dev.daemons[*name].1, "STOP"));
-    until("the loss is seen", || lost(&dev) == 5);
+    poll("five lost groups", || (lost(&dev) == 5).then_some(()));
     recover(&dev);
     assert_old_client_resumes(&mut client);
     LOST.iter().for_each(|name| signal(dev.daemons[*name].1, "CONT"));
-    until("every group has five replicas", || replicas(&dev) == BTreeSet::from([5]));
+    poll("five replicas per group", || (replicas(&dev) == BTreeSet::from([5])).then_some(()));
     let mut other = connection(&dev);
     assert_values(&mut other, 0..40, "after");
     assert_values(&mut other, 40..60, "old");

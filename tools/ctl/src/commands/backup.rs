@@ -19,7 +19,7 @@ use super::meter::Meter;
 use super::walk::{Order, Walk, slots_of};
 use crate::archive::{Header, Reader, Summary, Totals, Writer};
 use crate::cli::Backup;
-use crate::clock::{now, wall};
+use crate::clock::{now, unix_ms};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::{output, units};
@@ -185,8 +185,7 @@ fn copy(
 }
 
 fn header(map: &PartitionMap) -> Header {
-    let created = wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Header { cluster: map.cluster, history: map.newest_history(), created_ms: created.as_millis() as u64 }
+    Header { cluster: map.cluster, history: map.newest_history(), created_ms: unix_ms() }
 }
 
 fn cannot_write(error: impl Display) -> Failure {

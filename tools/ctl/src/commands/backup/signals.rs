@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use std::{fs, io, thread};
+use std::{fs, thread};
 
 use haystack_signals::{stop_signals, take_over};
 use signal_hook::consts::SIGQUIT;
@@ -12,6 +12,7 @@ use signal_hook::{iterator, low_level};
 use crate::clock::pause;
 use crate::context::say;
 use crate::failure::{Exit, Failure};
+use crate::signals::failure;
 
 /// The time that the backup gets to end in good order. It may be blocked on a full pipe or a silent cluster.
 const GRACE: Duration = Duration::from_secs(1);
@@ -27,10 +28,8 @@ pub(super) struct Signals {
 impl Signals {
     /// Starts the thread that waits for the first signal. Later ones change nothing.
     pub(super) fn install() -> Result<Arc<Self>, Failure> {
-        let failed =
-            |error: io::Error| Failure::usage(format!("cannot install the signal handlers: {error}"));
         let caught = [stop_signals(), vec![SIGQUIT]].concat();
-        let mut incoming = iterator::Signals::new(&caught).map_err(failed)?;
+        let mut incoming = iterator::Signals::new(&caught).map_err(failure)?;
         take_over(&caught);
         let signals = Arc::new(Self::default());
         let shared = Arc::clone(&signals);
@@ -44,7 +43,7 @@ impl Signals {
             pause(MESSAGE_WAIT);
             low_level::exit(Exit::No as i32);
         };
-        thread::Builder::new().name("signals".into()).spawn(wait).map_err(failed)?;
+        thread::Builder::new().name("signals".into()).spawn(wait).map_err(failure)?;
         Ok(signals)
     }
 

@@ -1,21 +1,15 @@
 //! Checks the wall clocks that a restore relies on: the nodes' for fencing tokens, and this host's for the backup's age.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use haystack_client::Status;
 use haystack_wire::history::CLOCK_COUNTER;
 
 use super::super::status::counter;
-use crate::clock::wall;
 use crate::units::about_time;
 
 /// The largest difference at which two clocks still count as agreeing.
 pub(super) const SKEW_MAX_MS: u64 = 60_000;
-
-/// This host's clock, in milliseconds since 1970.
-pub(super) fn unix_ms() -> u64 {
-    wall().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
-}
 
 /// Clock readings in milliseconds since 1970.
 pub(super) struct Clocks<'a> {

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::super::backup::source::{Source, unusable};
-use super::clocks::{SKEW_MAX_MS, unix_ms};
+use super::clocks::SKEW_MAX_MS;
 use crate::archive::{Header, Item, Reader, Summary};
 use crate::cli::Restore;
-use crate::clock::now;
+use crate::clock::{now, unix_ms};
 use crate::context::say;
 use crate::failure::{Exit, Failure};
 use crate::lines::Record;
