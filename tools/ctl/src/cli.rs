@@ -478,7 +478,8 @@ impl Command {
         )
     }
 
-    /// The options after the command's name. clap hands global options down, and never up.
+    /// The options given after the subcommand's name. clap does not propagate them to the parent command, so `parse`
+    /// merges the two sets.
     fn options(&self) -> Options {
         match self {
             Self::Get(Get { options, .. })

@@ -45,7 +45,7 @@ fn a_dead_node_or_a_lost_replica_is_degraded() {
 }
 
 #[test]
-fn partitions_are_named_by_ascending_numbers_wherever_their_slots_are() {
+fn problem_lists_partitions_in_id_order_not_slot_order() {
     let mut status = status_of(1);
     status.groups[1].group = GroupId(9);
     status.groups.iter_mut().for_each(leave_headless);

@@ -43,7 +43,7 @@ impl Assembly {
     /// Adds a fragment and returns the number of new bytes.
     ///
     /// # Errors
-    /// If the piece contradicts the message's end.
+    /// If the fragment disagrees with earlier ones about the length or CRC of the message, or `part` is `Part::Whole`.
     pub(super) fn insert(&mut self, part: Part, payload: &[u8]) -> Result<usize, Contradiction> {
         let (offset, last) = match part {
             Part::Whole => return Err(Contradiction),

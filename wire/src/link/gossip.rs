@@ -49,7 +49,7 @@ impl Endpoint {
         }
     }
 
-    /// Like [`Self::send_gossip`] to an unknown version, from [`NodeId::ANONYMOUS`].
+    /// Sends gossip as [`NodeId::ANONYMOUS`], one copy per wire version that this endpoint supports.
     ///
     /// # Errors
     /// As for [`Self::send_gossip`].

@@ -8,7 +8,8 @@ use haystack_wire::rng::Rng;
 
 /// The gap between the log indexes of two histories: enough for years of writes.
 const POSITIONS_APART: u64 = 1 << 48;
-/// The gap between the view numbers of two histories: more view changes than an outdated history will see.
+/// The minimum jump in view number when a new history starts, so large that replicas still running the old history
+/// never catch up.
 const VIEWS_APART: u32 = 1 << 16;
 
 /// The history after `old`, without a clock.

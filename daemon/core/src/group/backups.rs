@@ -24,9 +24,9 @@ use crate::store::Store;
 const ATTEMPTS_MAX: usize = 16;
 /// After a backup has paused writes, they run undisturbed for this many times the length of the pause. Backups thus
 /// block writes at most a fifth of the time.
-const REST_FACTOR: u32 = 4;
+const COOLDOWN_FACTOR: u32 = 4;
 /// A backup's probe is refused while more than this remains of the cool-down, since its hold would be cut short.
-const REST_OWED_MAX: Duration = Duration::from_millis(50);
+const COOLDOWN_LEFT_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -58,7 +58,7 @@ pub(super) struct Backups {
     /// When the current hold began. Overlapping attempts share it.
     held_since: Option<Instant>,
     /// When the cool-down after earlier holds ends.
-    rested_at: Instant,
+    cooldown_end: Instant,
     /// [`Store::backup_bytes`] at the last [`Self::take_growth`].
     last_bytes: u64,
 }
@@ -77,7 +77,7 @@ impl Backups {
 
     fn hold_deadline(&self) -> Option<Instant> {
         self.held_since.map(|since| {
-            since + HOLD_MAX.saturating_sub(self.rested_at.saturating_since(since) / REST_FACTOR)
+            since + HOLD_MAX.saturating_sub(self.cooldown_end.saturating_since(since) / COOLDOWN_FACTOR)
         })
     }
 
@@ -99,8 +99,9 @@ impl Backups {
             return false;
         };
         holders.for_each(|attempt| attempt.state = State::Expired);
-        let owed = self.rested_at.saturating_since(since) + now.saturating_since(since) * REST_FACTOR;
-        self.rested_at = now + owed.min(HOLD_MAX * REST_FACTOR);
+        let cooldown =
+            self.cooldown_end.saturating_since(since) + now.saturating_since(since) * COOLDOWN_FACTOR;
+        self.cooldown_end = now + cooldown.min(HOLD_MAX * COOLDOWN_FACTOR);
         true
     }
 
@@ -133,7 +134,8 @@ impl Backups {
     }
 
     fn probe(&self, cx: &mut Context<'_>, slots: SlotRange) -> Action {
-        let is_busy = self.is_full() || self.held_since.is_some() || self.rested_at > cx.now + REST_OWED_MAX;
+        let is_busy =
+            self.is_full() || self.held_since.is_some() || self.cooldown_end > cx.now + COOLDOWN_LEFT_MAX;
         match check_current(cx.replica, slots) {
             Err(refusal) => Action::Refuse(refusal),
             Ok(()) if is_busy => Action::Refuse(Refusal::Overloaded),

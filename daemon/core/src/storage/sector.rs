@@ -15,7 +15,7 @@ const PAYLOAD: usize = SECTOR - HEADER;
 const BEGINS: u32 = 1 << 31;
 const ENDS: u32 = 1 << 30;
 
-/// The batch metadata that each of its sectors repeats. A blank sector has the default value.
+/// A batch's metadata, repeated in every sector of the batch. A blank sector has the default header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) salt: u64,

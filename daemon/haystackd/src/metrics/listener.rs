@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deferred_request_delays_no_probe_and_is_answered_after_a_wake() {
+    fn deferred_request_does_not_block_others_and_is_answered_when_the_waker_fires() {
         let listener = Listener::bind(([127, 0, 0, 1], 0).into()).unwrap();
         let (addr, waker) = (listener.socket.local_addr().unwrap(), listener.waker().unwrap());
         let ((deferred, is_deferred), (ready, is_ready)) =

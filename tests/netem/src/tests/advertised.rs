@@ -64,7 +64,7 @@ fn a_restarted_node_is_reported_until_dns_has_its_new_address() {
 }
 
 #[test]
-fn a_running_node_is_reported_until_dns_has_its_new_address() {
+fn node_moved_while_running_is_reported_unreachable_until_dns_updates() {
     isolated(|| follows_late_dns(false));
 }
 

@@ -93,7 +93,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         load.mix[5] = 0;
     }
     if mix.has_bulk {
-        // With 16 partitions, each partition's change history has its minimum size.
+        // 16 partitions reduce each change history's limit to the 4 MiB minimum, so that large values overflow it.
         (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
         (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
         // A full page of changes does not fit in the small windows that some seeds have.

@@ -26,7 +26,7 @@ pub(crate) fn resident(addr: SocketAddr) -> usize {
     usize::from(addr.port().wrapping_sub(PORT)) % HOSTS_MAX
 }
 
-/// The alternative address number `moves` of the host whose configured address is `home`.
+/// An alternative address for the host configured at `home`: the same IP, with a port selected by `moves`.
 pub(crate) fn moved(home: SocketAddr, moves: usize) -> SocketAddr {
     let mut addr = home;
     addr.set_port(home.port() + (HOSTS_MAX * (1 + moves % MOVES_MAX)) as u16);

@@ -108,7 +108,7 @@ fn missing_repeated_and_trailing_blocks_are_detected() {
 }
 
 #[test]
-fn extensions_of_a_newer_release_are_refused_by_name() {
+fn newer_archive_error_names_the_unknown_version_block_type_or_flags() {
     assert!(defect_with(MAGIC.len(), 2).contains("newer release (format version 2)"));
     assert!(defect_with(RECORDS_AT, 9).contains("newer release (block type 9)"));
     assert!(defect_with(RECORDS_AT + 5, 2).contains("newer release (record flags 2)"));

@@ -227,7 +227,7 @@ fn broadcast_is_safe_under_random_faults_and_progresses_after_healing() {
 }
 
 #[test]
-#[ignore = "takes minutes; the same for a night"]
+#[ignore = "soak test: takes minutes"]
 fn broadcast_is_safe_and_recovers_for_ten_thousand_seeds() {
     utob_holds(1_000_000..1_010_000);
 }

@@ -368,7 +368,7 @@ fn mass_silence_or_paused_repairs_block_moves_with_a_reason() {
 }
 
 #[test]
-fn reachable_spare_and_drained_nodes_rule_out_coordinator_isolation() {
+fn repair_proceeds_because_spare_and_draining_nodes_count_as_reachable() {
     let mut model = Model::new(3, 0, 1, 3);
     for _ in 0..3 {
         model.join();

@@ -127,7 +127,7 @@ fn a_group_that_was_split_off_reports_once_a_majority_has_its_state() {
 }
 
 #[test]
-fn leader_stays_while_followers_wait_for_its_snapshot() {
+fn leader_keeps_leadership_while_followers_wait_for_its_snapshot() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(1));
     let body = RequestBody::command(&Command::OpenSession);

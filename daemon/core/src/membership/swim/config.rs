@@ -61,7 +61,7 @@ pub struct Timing {
     pub gossip_period: Duration,
     /// Number of receivers per gossip round.
     pub gossip_fanout: usize,
-    /// Retransmit multiplier: an update is sent this many times log10 of the cluster size, rounded up.
+    /// Retransmit multiplier: each update is sent `piggyback * ceil(log10(nodes + 1))` times.
     pub piggyback: u32,
     /// Interval between anti-entropy exchanges with a random member.
     pub digest_period: Duration,

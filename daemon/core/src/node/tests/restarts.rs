@@ -72,7 +72,7 @@ fn a_restarted_node_is_ready_only_when_every_group_can_lose_a_replica() {
 }
 
 #[test]
-fn a_node_that_returns_after_its_groups_shrank_waits_for_them_to_grow() {
+fn returning_node_is_not_ready_until_shrunken_groups_regain_full_replication() {
     let mut sim = ready_cluster(3);
     sim.terminate(0);
     sim.until(seconds(90), |sim| sim.node(1).groups().all(|group| group.replicas().len() == 2));

@@ -85,7 +85,7 @@ fn a_write_that_was_refused_by_the_old_group_applies_once_in_the_new_one() {
 }
 
 #[test]
-fn after_a_split_only_the_group_owning_the_key_answers_a_fence() {
+fn after_a_split_only_the_group_owning_the_key_resolves_a_write() {
     let mut log = Log::new();
     let moves = half_key(true, 0);
     let original = log.apply(&write(0, 1, 1, put(&moves, "m")));

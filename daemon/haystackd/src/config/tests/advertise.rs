@@ -7,7 +7,7 @@ fn load(text: &str) -> Result<Resolved, Failure> {
 }
 
 #[test]
-fn host_name_is_advertised_as_loopback_only_to_loopback_peers() {
+fn advertised_name_resolves_to_loopback_only_if_the_seed_is_loopback() {
     for (name, seed, expected) in [
         ("self", "n3", "10.0.0.2:7400"),
         ("self", "127.0.0.1:7401", "127.0.1.1:7400"),

@@ -84,6 +84,7 @@ fn back_up_transfers(has_faults: bool) {
         let mut command = cluster.ctl_command(&["backup", &file, "--json", "--timeout", "60"]);
         let backup = command.stdout(Stdio::piped()).spawn().unwrap();
         if has_faults {
+            // Vary the phase of the backup that the fault hits. The test must pass with any delay.
             thread::sleep(Duration::from_millis(rng.below(80)));
             if round % 2 == 0 {
                 cluster.order(&["split", &(1 + round / 2).to_string(), "--wait", "--timeout", "60"]);

@@ -120,7 +120,8 @@ impl<'a> Chunks<'a> {
         Ok(Self { name, reader: Some(reader), summary, selection })
     }
 
-    /// The matching records in the next [`CHUNK_BYTES`] of the backup, in key order. There may be none.
+    /// The matching records in the next [`CHUNK_BYTES`] of the backup, in key order. Returns an empty vector if no
+    /// record matches, and `None` after the last chunk.
     pub(super) fn next(&mut self) -> Result<Option<Vec<Record>>, Failure> {
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let (mut chunk, mut bytes) = (Vec::new(), 0);

@@ -109,7 +109,8 @@ impl Cluster {
     pub(super) fn publish_phase(&mut self, cx: &mut Context<'_>) {
         cx.worker.set_may_host(self.id().is_some_and(|id| !self.bootstrap.gave_up(id)));
         let current = (self.phase(), self.waits_for(cx.transport));
-        // A node whose membership is not on disk yet waits for no peer, but is not a member either.
+        // Report nothing while the membership is being written to disk: the node is not yet a member, and `waits_for`
+        // is empty.
         let is_reportable = current.0 == Standing::Member || !current.1.is_empty();
         if is_reportable && current != self.reported {
             self.events.emit(Event::Standing { standing: current.0, waits_for: current.1.clone() });
