@@ -1,7 +1,8 @@
-//! Prints what the store costs, in bytes and nanoseconds, at a number of keys (default 1,000,000) of 16 B with values of
-//! 100 B, or as long as is said: `cargo run --release -p haystack-core --example store_figures [KEYS [VALUE]]`.
+//! Measures the store's memory use and time per operation:
+//! `cargo run --release -p haystack-core --example store_figures [KEYS [VALUE]]`.
+//! `KEYS` is the number of 16-byte keys (default 1,000,000), and `VALUE` is the value size in bytes (default 100).
 //!
-//! Keys are met in random order, which is the worst for caches; "hot" repeats 1,000 of them.
+//! Keys are accessed in random order, the worst case for CPU caches. The "hot" measurements use only 1,000 of the keys.
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads the clock")]
 
 use std::collections::VecDeque;
@@ -18,13 +19,13 @@ use haystack_wire::rng::Rng;
 
 const GROUP: GroupId = GroupId(1);
 const LAST: Slot = Slot(16_383);
-/// Operations of one measurement.
+/// The number of operations per measurement.
 const ROUND: usize = 200_000;
-/// Room for the entries of one wake-up.
+/// Buffer size in bytes for the entries of one loop iteration.
 const ARENA: usize = 64 * 1024;
-/// Sessions when the store is split: as many as it may have.
+/// The number of sessions opened before a split is measured, which is the most that a store allows.
 const SESSIONS: usize = 100_000;
-/// Operations of one wake-up.
+/// The number of operations per loop iteration.
 const TURN: usize = 200;
 
 /// Resident memory of this process in bytes (pages of 4 KiB).
@@ -37,7 +38,7 @@ fn key(n: u64) -> Bytes {
     Bytes::from(format!("key:{n:012}"))
 }
 
-/// A log whose entries are made before they are measured.
+/// A store, and the state needed to generate its log entries outside the timed sections.
 struct Bench {
     store: Store,
     next: u64,
@@ -53,7 +54,7 @@ impl Bench {
         self.seq += 1;
         let session = SessionId { group: GROUP, index: LogIndex(0) };
         let command = Command::Write { session, seq: self.seq, ack_below: self.seq, write };
-        // As links deliver it: a slice of a larger buffer.
+        // Return a slice of a larger buffer, as the link layer does.
         command.encode(&mut self.arena);
         self.arena.split().freeze()
     }
@@ -75,7 +76,8 @@ impl Bench {
         start.elapsed()
     }
 
-    /// Makes commands and applies them, a few at a time: entries come fresh from the network, not from cold memory.
+    /// Generates and applies commands in small batches, so that they are in the CPU cache like entries that were just
+    /// received. Prints the mean time to apply a command.
     fn round(&mut self, what: &str, make: impl Fn(&mut Self) -> Bytes) {
         let mut spent = Duration::ZERO;
         for _ in 0..ROUND / TURN {
@@ -106,7 +108,8 @@ fn main() {
     split(&mut bench);
 }
 
-/// Half of the slots go, then half of the rest, with many sessions: nothing else happens at the replica meanwhile.
+/// Measures two splits of an idle store with many sessions: a prepared split that moves half of the slots, then an
+/// unprepared split that moves half of the rest.
 fn split(bench: &mut Bench) {
     for _ in 0..SESSIONS {
         bench.store.apply(LogIndex(bench.next), &RequestBody::command(&Command::OpenSession));
@@ -136,7 +139,8 @@ fn split(bench: &mut Bench) {
     }
 }
 
-/// Every key once, in random order, a small part at a time, so that what is made beforehand stays small.
+/// Inserts every key once, in random order. Commands are generated in small batches, so that they do not distort the
+/// memory measurement.
 fn load(bench: &mut Bench) {
     let mut order: Vec<u32> = (0..bench.keys as u32).collect();
     bench.rng.shuffle(&mut order);

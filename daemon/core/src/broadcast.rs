@@ -81,10 +81,10 @@ pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
-/// Maximum extra time for a leader to make progress behind a link backlog: 4 MiB at 4 Mbit/s.
+/// The most that a link backlog can extend a leader's progress timeout: the time to send 4 MiB at 4 Mbit/s.
 const BACKLOG_MAX: Duration = Duration::from_secs(8);
 
-/// Maximum time for a leader to make progress while other groups fill its links: 30 MB at 4 Mbit/s.
+/// A leader's progress timeout while other groups fill its links: the time to send 30 MB at 4 Mbit/s.
 const CROWDED_MAX: Duration = Duration::from_secs(60);
 
 /// A replica's part in the broadcast of one view of one group. See the [module](self).
@@ -93,7 +93,7 @@ pub struct Broadcast {
     me: NodeId,
     /// Whether this replica votes; a learner does not.
     votes: bool,
-    /// The other voters, sorted, followed on a leader by its learners.
+    /// The other voters, sorted. A leader appends its learners after them.
     peers: Vec<NodeId>,
     /// How many of the peers vote.
     voters: usize,
@@ -104,7 +104,7 @@ pub struct Broadcast {
     lease: GrantedLease,
     /// No promises are made before this time, since a lease unknown to this replica may still be active.
     no_promises_until: Instant,
-    /// `None` in memory mode.
+    /// Tracks which state is on disk. `None` in memory mode.
     durability: Option<Durability>,
     log: Log,
     decided: LogIndex,
@@ -123,8 +123,8 @@ pub struct Broadcast {
     backlog: Duration,
     /// When a full link to a voter last became writable.
     crowded_at: Option<Instant>,
-    /// Consecutive stalled adoptions, capped. Each doubles the next timeout, since a large entry on a slow path can
-    /// take longer than an election timeout.
+    /// The number of consecutive stalled adoptions, up to a cap. Each stall doubles the next adoption's timeout, since
+    /// sending a large entry over a slow link can take longer than an election timeout.
     stalled: u32,
     counters: Box<Counters>,
 }
@@ -247,13 +247,14 @@ impl Broadcast {
     }
 
     /// Whether this leader or candidate advanced within the last election timeout, has nothing to decide, or is sending
-    /// a voter a snapshot. Also true if full disks would stop any other leader. Always false for a follower.
+    /// a snapshot to a voter. Also true if so many disks are full that no other leader could decide either. Always
+    /// false for a follower.
     pub fn progressing(&self, now: Instant) -> bool {
         let waited = now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
         match &self.part {
             Part::Follower(_) => false,
-            // Even if the adoption timeout was extended, allow a takeover: the source itself would have nothing to
-            // adopt.
+            // Use the base timeout even if the adoption's timeout was extended. The replica whose log is being pulled
+            // can then take over, and it needs no transfer.
             Part::Candidate(_) => waited < self.limits.stall,
             Part::Leader(leader) => {
                 self.decided >= leader.flushed
@@ -266,7 +267,8 @@ impl Broadcast {
         }
     }
 
-    /// Whether the links are draining but too full for this group. A new leader would not help.
+    /// Whether a link to a voter recently dropped this group's messages because it was full, then became writable
+    /// again. Replacing the leader would not relieve such congestion.
     fn is_crowded(&self, now: Instant) -> bool {
         self.crowded_at.is_some_and(|at| now.saturating_since(at) < 2 * self.limits.stall)
     }
@@ -370,8 +372,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Reports that a link that dropped messages to `to` is writable again. Repair starts at the next flush instead of
-    /// after a timeout.
+    /// Reports that the link to `to` is writable again after dropping messages. Retransmission starts at the next flush
+    /// instead of after a timeout.
     pub fn dropped(&mut self, now: Instant, to: NodeId) {
         let Some(peer) = self.peer(to) else { return };
         if peer < self.voters {

@@ -15,7 +15,7 @@ use crate::broadcast::Limits;
 use crate::mutation::Mutations;
 use crate::store;
 
-/// Shortest lease in milliseconds: it is renewed ten times a second.
+/// The shortest allowed read lease in milliseconds. A lease must outlast its renewal interval of 100 ms.
 pub const LEASE_MIN: u16 = 200;
 
 /// Default of [`Config::bootstrap_delay`]: five rounds of SWIM's announcements, or two handshake attempts at their longest
@@ -25,19 +25,20 @@ pub const BOOTSTRAP_DELAY: Duration = Duration::from_millis(2_500);
 /// Sizes and periods of durable storage. Tests use small ones, so that rare paths are common.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StorageLimits {
-    /// Bytes per log segment: a multiple of 4 KiB. An existing data directory keeps its own.
+    /// Bytes per log segment: a multiple of 4 KiB. An existing data directory keeps the segment size that it was
+    /// created with.
     pub segment: u64,
-    /// Most bytes per synced write: a multiple of 4 KiB.
+    /// Maximum bytes per synced write: a multiple of 4 KiB.
     pub batch: u64,
     /// Bytes of log below which no checkpoint is needed: at least four segments.
     pub log_min: u64,
-    /// Bytes waiting for the disk at which writes are refused.
+    /// Writes are refused once this many bytes are queued for the disk.
     pub queue: u64,
     /// Bytes of a checkpoint that are encoded in one loop iteration.
     pub piece: usize,
     /// Bytes of applied entries that all leaders together keep for durable voters that are down.
     pub retention: u64,
-    /// How often all files are rewritten from memory, which replaces any that have rotted.
+    /// How often all files are rewritten from memory, which repairs silent corruption on disk.
     pub refresh: Duration,
 }
 
@@ -64,17 +65,17 @@ pub struct Config {
     pub advertise: SocketAddr,
     /// Hash of the cluster's name.
     pub network: NetworkId,
-    /// The keys; empty for an unsealed cluster.
+    /// The cluster's encryption keys; empty if traffic is not encrypted.
     pub keys: KeyRing,
-    /// The addresses of all founders, this node's own included, the same list everywhere.
+    /// The addresses of all initial members, including this node. Every initial member must have the same list.
     pub founders: Vec<SocketAddr>,
-    /// The initial members as configured, for messages.
+    /// The initial members as written in the configuration, for log and error messages.
     pub founder_names: Vec<String>,
     /// Addresses to contact in order to join whichever cluster they belong to.
     pub seeds: Vec<SocketAddr>,
-    /// The seeds as configured, for messages.
+    /// The seeds as written in the configuration, for log and error messages.
     pub seed_names: Vec<String>,
-    /// The seeds that had no address at startup.
+    /// The seeds whose names could not be resolved at startup.
     pub unresolved_seeds: Vec<String>,
     /// How long a founder listens for an existing cluster before it bootstraps one. Zero skips the search, which is safe
     /// only where no earlier cluster can exist.
@@ -91,23 +92,23 @@ pub struct Config {
     pub replicas: u32,
     /// How long a node may be silent before the coordinator marks it down.
     pub repair_after: Duration,
-    /// The same for a durable node, which returns with its data.
+    /// Replaces `repair_after` for durable nodes, which are worth a longer wait because they restart with their data.
     pub repair_after_durable: Duration,
     /// The highest feature level that the node supports. Tests lower it to stand in for an older release.
     pub feature_level: u32,
     /// Sizes and periods of durable storage.
     pub storage: StorageLimits,
-    /// Whether a durable node's files are on a memory file system. This is only reported.
+    /// Whether a durable node's files are on a memory file system. This is reported to operators and does not change
+    /// behavior.
     pub volatile_disk: bool,
-    /// Bytes that all replicas on this node may store together before growing writes are refused.
+    /// Maximum bytes stored by all replicas on this node. Beyond it, writes that would use more memory are refused.
     pub memory_limit: u64,
     /// Largest value in bytes, up to 1.5 MiB.
     pub value_limit: usize,
     /// Period of election rounds.
     pub round: Duration,
     /// The duration of leader leases, which let reads skip the heartbeat round: whole milliseconds from 200 to
-    /// [`LEASE_MAX`], or 0 for none.
-    /// [`LEASE_MAX`]: then reads need no round. 0: not at all.
+    /// [`LEASE_MAX`], or 0 to disable leases.
     pub read_lease: Duration,
     /// Bounds of each group's broadcast. Tests use small ones, so that rare paths are common.
     pub limits: Limits,
@@ -139,7 +140,7 @@ pub enum ConfigError {
     /// `replicas` is out of range.
     #[error("replicas must be 1 to {REPLICAS_LIMIT}")]
     Replicas,
-    /// The own address is missing among the founders.
+    /// This node's advertised address is not in `founders`.
     #[error(
         "advertise = {0} is not among the founders: add it, or set advertise to a listed address; to join an \
          existing cluster, set seeds instead of founders"
@@ -197,12 +198,13 @@ impl Config {
         store::Limits { value: self.value_limit, mutations: self.mutations, ..store::Limits::default() }
     }
 
-    /// Each of `groups` replicas' share of [`StorageLimits::retention`], and of an eighth of the memory limit.
+    /// The bytes of log that each of `groups` replicas may keep for voters that are down. They share
+    /// [`StorageLimits::retention`] or an eighth of the memory limit, whichever is smaller.
     pub(crate) fn retention(&self, groups: usize) -> u64 {
         self.storage.retention.min(self.memory_limit / 8) / groups.max(1) as u64
     }
 
-    /// Most bytes of old values that the node keeps for backups, beside its memory limit.
+    /// Maximum bytes of old values that the node keeps for running backups, in addition to its memory limit.
     pub const fn backup_budget(&self) -> u64 {
         self.memory_limit / 8
     }

@@ -1,16 +1,16 @@
-//! Chained hashes of a log: two logs with the same chain at an index are byte-equal below it.
+//! Chained log hashes. If two logs have the same chain hash at an index, their entries below that index are identical.
 
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// Chain of the empty log.
+/// The chain hash of the empty log.
 pub const EMPTY: u64 = 0;
 
-/// Keeps a stop-sign apart from a command with the same body.
+/// Mixed into a stop-sign's seed, so that its hash differs from that of a command with the same body.
 const STOP_SIGN: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// Chain of a log that ends in `entry`, given the chain of everything before: XXH3-64 of the body, seeded with
-/// `before`. It is a check against our own mistakes and stray bits, not against an attacker.
+/// The chain hash of a log that ends in `entry`: XXH3-64 of the body, seeded with `before`, the hash of the earlier
+/// entries. It detects bugs and accidental corruption, but not deliberate tampering.
 pub fn chain(before: u64, entry: &Entry<impl AsRef<[u8]>>) -> u64 {
     let seed = match entry.kind {
         EntryKind::Command => before,
@@ -38,7 +38,7 @@ mod tests {
     }
 
     #[test]
-    fn the_chain_is_pinned_because_replicas_of_different_versions_compare_it() {
+    fn chain_hash_stays_seeded_xxh3_for_compatibility_between_releases() {
         let entry = Entry { kind: EntryKind::Command, body: Bytes::from_static(b"hay") };
         assert_eq!(chain(EMPTY, &entry), xxhash_rust::xxh3::xxh3_64(b"hay"));
         assert_eq!(chain(1, &entry), xxh3_64_with_seed(b"hay", 1));

@@ -1,18 +1,18 @@
 //! Ballot leader election of one group's view, and its read rounds.
 //!
 //! # What it does
-//! Every replica asks all others in rounds, each round under a nonce of its own, and counts the answers once
-//! per `NodeId`. From one round's answers it knows whether it is *quorum-connected* (a majority answered,
-//! itself counted) and whether it is *happy*:
+//! In each round, every replica sends a heartbeat request with a new nonce to all others, and counts one answer per
+//! `NodeId`. One round's answers tell the replica whether it is *quorum-connected* (a majority answered, counting
+//! itself) and whether it is *happy* (it has a working leader):
 //!
-//! - a leader is happy while a majority is promised to its own ballot, by their answers, and it progresses;
-//! - a follower is happy while the leader of the ballot it has promised answers, and says that it is happy.
+//! - a leader is happy while it makes progress and the answers show that a majority has promised its ballot;
+//! - a follower is happy while the leader of its promised ballot answers and reports being happy.
 //!
-//! A replica takes over, after some jitter and with a ballot above all it has seen, only if it is quorum-connected and
-//! neither it nor any responder was happy for two rounds. In a chain A-B-C where A leads, C therefore sees that B is
-//! happy and does not disrupt A. A sole quorum-connected replica can win with an outdated log, since it adopts the best
-//! one (rule 2). Neither a Nack nor a peer's higher promise triggers a takeover. This is the ballot leader election of
-//! Omni-Paxos (Ng, Haridi, Carbone, EuroSys'23) with these changes:
+//! A replica takes over only if it is quorum-connected and neither it nor any responder was happy for two rounds. It
+//! waits for a random jitter, then uses a ballot above all that it has seen. In a chain A-B-C where A leads, C
+//! therefore sees that B is happy and does not disrupt A. A sole quorum-connected replica can win with an outdated log,
+//! since it adopts the most recent log of a majority (rule 2). Neither a Nack nor a peer's higher promise triggers a
+//! takeover. This is the ballot leader election of Omni-Paxos (Ng, Haridi, Carbone, EuroSys'23) with these changes:
 //!
 //! - **One response per replica and nonce.** Otherwise duplicates from one peer could form a majority.
 //! - **Success counts immediately, failure at the end of a round.** A response can make a replica happy on arrival. A
@@ -22,15 +22,15 @@
 //!   about one exchange in ten thousand fails.
 //! - **A local stall is not blamed on peers.** A failed round that ends over half a period late is ignored, but not
 //!   twice in a row. A replica whose round is overdue does not report itself happy.
-//! - **A healthy leader regains a stranded replica**, one that promised the higher ballot of a failed candidate. After
-//!   two rounds the leader raises its own ballot instead of being deposed.
-//! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its
-//!   quorum. A stuck leader stays, unhappy, until others see that and take over.
+//! - **A healthy leader regains a stranded replica.** A replica is stranded if it promised the higher ballot of a
+//!   failed candidate. After two rounds the leader raises its own ballot instead of being deposed.
+//! - **A leader that is not happy for two rounds steps down** only if it knows a higher ballot or has lost its quorum.
+//!   A stalled leader keeps its role and reports being unhappy until another replica takes over.
 //!
 //! # Bootstrap
-//! While nobody has ever led, requests and answers carry each replica's claim as a ballot with n = 0. The highest
-//! claim (the highest priority) leads as soon as all replicas have answered, or after the usual two rounds;
-//! a replica that knows of a higher claim waits two rounds more.
+//! Until the view has had a leader, each replica advertises its priority in requests and answers, as a ballot numbered
+//! zero. The replica with the highest priority leads as soon as all replicas have answered, or after the usual two
+//! rounds. A replica that knows of a higher priority waits two more rounds.
 //!
 //! # Timing
 //! The period is the configured round length or four round trips to a majority, whichever is longer, which allows two
@@ -43,34 +43,35 @@
 //!
 //! # Quiescence
 //! After three rounds in which all replicas were happy with one leader, a replica runs only one round per second. Node
-//! heartbeats, ten per second, cover the gaps: if one is missed, [`Election::doubt`] resumes normal rounds and stops
-//! vouching for that peer, so failover is no slower. A local problem also ends quiescence, as does a request flagged
-//! with a failed round.
+//! heartbeats, ten per second, detect failures in between. If a peer misses a node heartbeat, [`Election::doubt`]
+//! resumes normal rounds, and the replica stops reporting itself happy on the basis of that peer's earlier answers.
+//! Failover is therefore no slower. Quiescence also ends on a local problem, or on a request from a peer whose last
+//! round failed.
 //!
 //! # Reads
-//! A read round sends a request with a new nonce. It is confirmed once a majority, still promised to the leader's
-//! ballot, has answered that nonce *or a later one*, since those responses were sent after the read arrived. Counting
-//! an earlier nonce would allow stale reads. A nonce is a counter with a random start, plus two flag bits. The lowest
-//! requests a reliable response, so that one lost datagram does not delay reads until the next round.
+//! A read round sends a request with a new nonce. The round is confirmed once a majority, still promised to the
+//! leader's ballot, has answered that nonce *or a later one*, since those responses were sent after the read arrived.
+//! Counting an earlier nonce would allow stale reads. A nonce is a counter with a random start, plus two flag bits. The
+//! lowest bit asks for a reliable response, so that one lost datagram does not delay reads until the next round.
 //!
 //! # Leases
 //! With [`Config::lease`], the leader's heartbeats request a lease, during which the follower promises no other
-//! candidate. With leases from a majority, itself included, no other leader can decide, so reads need no round. This is
-//! safe because:
+//! candidate's ballot. While the leader holds leases from a majority, counting itself, no other leader can decide, so
+//! reads need no round. This is safe because:
 //!
-//! - the leader counts from when it first sent the request, the follower from after it has read it;
-//! - the leader counts on three quarters of the time only: clocks may run a third apart. That is far more than
-//!   crystals differ (0.01 %) and than a clock is slewed (8.3 % by chrony at most);
-//! - both clocks count the time that a machine is suspended (not that for which its host freezes it: see `read_lease` in
-//!   `haystackd.toml`);
+//! - the leader's timer starts when it first sends the request, and the follower's only after receiving it;
+//! - the leader relies on only three quarters of the lease, so clock rates may differ by a third. That far exceeds
+//!   crystal drift (0.01 %) and clock slewing (at most 8.3 % with chrony);
+//! - both clocks keep running while a machine is suspended, though not while a hypervisor freezes it (see `read_lease`
+//!   in `haystackd.toml`);
 //! - a leader releases all leases before a transfer, and requests no more in that ballot;
 //! - a replica that is about to take over, or knows a higher ballot, grants no more leases, so a stuck leader can be
 //!   replaced. A takeover waits for the granted lease to expire.
 //!
 //! # Cost
-//! An idle round is two messages sent and two handled per other replica, without any allocation: answers live in
-//! one small record per replica, and all of it takes about a microsecond. Deadlines change only when time passes
-//! or a takeover is scheduled, not with every answer.
+//! In an idle round, a replica sends two messages and handles two per peer. This takes about a microsecond and
+//! allocates nothing, since answers are stored in one small record per peer. Deadlines change only when time passes or
+//! a takeover is scheduled, not with every answer.
 //!
 //! Log safety does not depend on this module: the broadcast tolerates concurrent leaders in different ballots.
 
@@ -98,9 +99,10 @@ use reads::Reads;
 use rounds::RttCheck;
 pub use stats::Stats;
 
-/// Rounds without a happy answer before a takeover, and of unhappiness before a leader steps down.
+/// The number of rounds without a happy replica before a takeover. Also the number of unhappy rounds before a leader
+/// steps down.
 const PATIENCE: u8 = 2;
-/// Rounds that a replica waits at bootstrap when it knows of one with a higher priority.
+/// The number of rounds that a replica waits at bootstrap if it knows of a replica with a higher priority.
 const BOOTSTRAP_PATIENCE: u8 = 4;
 /// Round trips per period: enough for a request and two retransmissions.
 const ROUND_TRIPS: u32 = 4;
@@ -108,16 +110,18 @@ const ROUND_TRIPS: u32 = 4;
 const QUARTERS: u32 = 4;
 /// Maximum period, equal to the longest delay that the failure detector assumes.
 const PERIOD_LIMIT: Duration = Duration::from_secs(10);
-/// A period lengthened by late responses is halved after this many fast rounds, counted in configured round lengths.
+/// A period that late responses have lengthened is halved once responses have been fast for this many times the
+/// configured round length.
 const QUICK_ROUNDS: u16 = 64;
 /// Interval between checks of whether a lengthened round can end early.
 const RTT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of unhappy rounds with extra requests, to find a new leader quickly. Longer outages do not justify the
-/// traffic.
+/// An unhappy replica sends extra requests for this many rounds, to find a new leader quickly. Longer outages do not
+/// justify the traffic.
 const HURRY_ROUNDS: u8 = 8;
-/// The highest ballot number accepted from peers. Takeovers cannot reach it, and accepting more would risk overflow.
+/// The highest ballot number accepted from peers. Normal takeovers never get this high, and larger numbers would risk
+/// overflow.
 const N_LIMIT: u64 = 1 << 62;
-/// Nonce flags: the request needs a reliable response; the sender's last round failed.
+/// The nonce flags. `URGENT` asks for a reliable response. `WORRIED` means that the sender's last round failed.
 const URGENT: u64 = 0b01;
 const WORRIED: u64 = 0b10;
 const NONCE_BITS: u32 = 2;
@@ -131,7 +135,8 @@ pub struct Config {
     pub me: NodeId,
     /// The replicas of the view, this one included.
     pub replicas: Vec<NodeId>,
-    /// Preference for leading: the highest leads first at bootstrap, and wins among ballots of one round.
+    /// Leader preference. The replica with the highest priority leads first at bootstrap, and priority breaks ties
+    /// between ballots with the same number.
     pub priority: u32,
     /// Shortest period of rounds; 100 ms by default in the node's configuration.
     pub round: Duration,
@@ -155,12 +160,13 @@ pub struct State {
     pub decided: LogIndex,
     /// The replica's ballot, if it is a candidate or the leader.
     pub leading: Option<Ballot>,
-    /// Whether the leader's proposals get decided. Also true while it is idle or adopting a log, since a successor
-    /// would have as much to adopt; the broadcast aborts stalled adoptions. Ignored for followers.
+    /// Whether the leader's proposals get decided. Also true while the leader is idle, or is adopting a log that any
+    /// successor would have to adopt too. The broadcast layer aborts stalled adoptions. Ignored for followers.
     pub progressing: bool,
     /// Whether the replica is eligible to take over.
     pub may_lead: bool,
-    /// Until when a lease, granted or presumed, prevents this replica from campaigning.
+    /// Until when this replica must not campaign, because it has granted a lease or may have granted one before a
+    /// restart.
     pub lent: Option<Instant>,
 }
 
@@ -247,11 +253,11 @@ pub struct Election {
     lease: Lease,
     outputs: VecDeque<Output>,
     stats: Stats,
-    /// Slowest round trip of the fastest majority.
+    /// The round-trip time within which a majority responds.
     rtt: Duration,
     /// The minimum period learned from late responses, and the number of fast rounds since.
     learned: (Duration, u16),
-    /// The highest ballot known, this replica's own claim with n = 0 included.
+    /// The highest known ballot. Initially this replica's own ballot with n = 0, which advertises its priority.
     highest: Ballot,
     /// The first request sent after `highest` last rose.
     rise: Seq,
@@ -296,7 +302,8 @@ pub struct Election {
     leading: Option<Ballot>,
     /// The leader last reported by `Output::Trust`.
     trusted: Option<Ballot>,
-    /// The inputs of the last [`Self::look`], cached to skip repeated calls. Any other call clears them.
+    /// The inputs of the last [`Self::look`], cached to skip repeated calls. Every other method that takes a [`State`]
+    /// clears the cache.
     looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
 }
 
@@ -413,7 +420,7 @@ impl Election {
             return nonce;
         }
         self.stats.reads_abandoned += self.reads.open(self.asked);
-        // Even a reliable request is lost if its link is replaced.
+        // Arm the retransmission timer: even a reliable request is lost if its link is replaced.
         self.repeat.get_or_insert(now + if self.rests { self.period } else { self.period / QUARTERS });
         let ask = self.question(nonce, state);
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {

@@ -1,4 +1,4 @@
-//! Fault injection between groups and links, after FoundationDB's "buggify".
+//! Fault injection between groups and links, modeled on FoundationDB's "buggify".
 //!
 //! Consensus must stay safe if any of its messages is lost, duplicated or reordered. Perfect links hide these faults, so the
 //! simulator injects them above the links. Without the `fault-injection` feature the injector is empty and does nothing.

@@ -64,10 +64,12 @@ pub use requests::Headroom;
 pub(crate) use requests::is_permitted;
 pub use types::{Handled, Heard, Out, ReplyTo, Sink, Trouble};
 
-/// Bytes of decided log that the target of a leader transfer may lack. The group serves nothing while it fetches them.
+/// The maximum bytes of decided entries that the target of a leadership transfer may lack. The group serves no requests
+/// while the new leader fetches them.
 const TRANSFER_LAG_MAX: u64 = 8 << 20;
 
-/// A replica of one group. It is prefetched whole, so large fields that requests do not use are boxed.
+/// A replica of one group. The whole struct is prefetched into the CPU cache, so large fields that requests do not use
+/// are boxed.
 #[derive(Debug)]
 pub struct Group {
     replica: Replica,
@@ -174,7 +176,8 @@ impl Group {
         group
     }
 
-    /// Sets the map that this directory replica proposes if it leads and none is decided. Later calls are ignored.
+    /// Sets the first map, which this directory replica proposes if it becomes leader before any map is decided. Later
+    /// calls are ignored.
     pub fn set_initial_map(&mut self, map: PartitionMap, mode: ClusterMode) {
         self.initial_map.get_or_insert_with(|| Box::new((map, mode)));
     }
@@ -214,7 +217,7 @@ impl Group {
         self.replica.leader()
     }
 
-    /// Whether the replica has met a command that this release does not know.
+    /// Whether the replica has stopped at a decided command that this release cannot decode.
     pub const fn is_halted(&self) -> bool {
         self.replica.is_halted()
     }
@@ -309,7 +312,7 @@ impl Group {
         self.backups.as_mut().map_or(0, |backups| backups.take_growth(self.replica.store()))
     }
 
-    /// When [`Self::reclaim`] next has expired keys or outdated watch changes to free.
+    /// When [`Self::reclaim`] will next have something to free: expired keys or old watch history.
     pub fn reclaim_deadline(&self) -> Option<Instant> {
         self.clock.reclaim_deadline(&self.replica)
     }
@@ -337,7 +340,8 @@ impl Group {
         &mut self.replica.machine
     }
 
-    /// Takes the state of a retired replica, with every accepted entry applied: any of them may have been acknowledged.
+    /// Applies every accepted entry of a retired replica, then takes its state. Entries not known to be decided are
+    /// included, since they may have been acknowledged to clients.
     pub(crate) fn take_state(&mut self, now: Instant) -> Machine {
         self.replica.broadcast.decide_all(now);
         self.pump(now, &mut Sink::new());
@@ -418,7 +422,7 @@ impl Group {
         self.replica.slots()
     }
 
-    /// How many watch requests wait here.
+    /// The number of watch requests waiting at this replica.
     pub const fn watchers(&self) -> usize {
         self.requests.watchers()
     }

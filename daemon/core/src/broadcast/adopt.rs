@@ -1,4 +1,4 @@
-//! The candidate: promises, and the adoption of one promiser's log (rules 1 and 2), with the promiser's side of it.
+//! How a candidate collects promises and adopts one peer's log (rules 1 and 2), and how that peer serves its log.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use crate::mutation::mutated;
 /// Maximum number of times that [`Limits::stall`](super::Limits::stall) is doubled.
 const STALLS_MAX: u32 = 4;
 
-/// The log described by a Promise. It changes only on the candidate's Sync or a higher promise, so a late Promise is
-/// safe to count.
+/// A peer's log as described by its Promise. The log changes only after the peer receives this candidate's Sync or
+/// promises a higher ballot, so a late Promise is safe to count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Promised {
     pub(super) accepted_round: Ballot,
@@ -120,7 +120,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Asks for promises and counts the candidate's own, once that is on disk.
+    /// Sends Prepares and checks for a majority of promises. Does nothing until the candidate's own promise is on disk.
     pub(super) fn campaign(&mut self, now: Instant) {
         self.progress_at = now;
         if self.may_campaign() {
@@ -129,7 +129,7 @@ impl Broadcast {
         }
     }
 
-    /// Rule 8 across restarts: a ballot that the disk lacks could be used again.
+    /// Whether the candidate's ballot is on disk. Otherwise it could be reused after a restart, violating rule 8.
     fn may_campaign(&self) -> bool {
         self.is_promise_synced() || mutated!(self, PrepareUnsynced)
     }
@@ -232,8 +232,8 @@ impl Broadcast {
         self.send(source, message);
     }
 
-    /// Stages a chunk of the adopted log. The local log stays intact until all have arrived, so an aborted adoption
-    /// loses nothing (rule 2).
+    /// Stages a chunk of the adopted log. The local log stays intact until all chunks have arrived, so an aborted
+    /// adoption loses nothing (rule 2).
     pub(super) fn on_pull_reply(&mut self, now: Instant, peer: usize, ballot: Ballot, piece: Piece) {
         let decided = self.decided;
         let Part::Candidate(candidate) = &mut self.part else {
@@ -244,8 +244,8 @@ impl Broadcast {
             && candidate.ballot == ballot
             && let Some(adoption) = candidate.aside.take_if(|adoption| adoption.source == peer)
         {
-            // Resuming is safe: the source replies only while its promise holds, and any newer promise would have
-            // triggered a new choice.
+            // Resuming the stalled adoption is safe: the source replies only while its promise holds, and if other
+            // promises had formed a majority meanwhile, the candidate would have left this phase.
             candidate.promises[peer] = Some(adoption.promised);
             candidate.phase = Phase::Adopting(*adoption);
         }
@@ -325,8 +325,8 @@ impl Broadcast {
         true
     }
 
-    /// Rule 2: ignores a stalled source's promise until it responds again. The new choice needs a majority without it,
-    /// or decided entries could be lost.
+    /// Rule 2: ignores a stalled source's promise until the source responds again. Another log may be chosen only once
+    /// the remaining promises form a majority, or decided entries could be lost.
     fn disregard_source(&mut self, now: Instant) {
         let forgets = !mutated!(self, StalledPromiseCounts);
         let until = Some(now + self.stall());
@@ -372,7 +372,8 @@ impl Broadcast {
         }
     }
 
-    /// A peer that answers heartbeats without having promised lost its Prepare or its Promise.
+    /// Resends Prepare if a peer sends heartbeats but its promise is missing, since the Prepare or the Promise was
+    /// probably lost.
     pub(super) fn candidate_observes(&mut self, now: Instant, peer: usize, seen: Observed) {
         let Part::Candidate(candidate) = &mut self.part else { return };
         let due = now.saturating_since(candidate.prepared) >= self.limits.retry_min;

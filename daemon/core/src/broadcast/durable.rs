@@ -1,6 +1,7 @@
-//! A durable replica votes only with what its disk holds.
+//! Ensures that a durable replica promises and acknowledges only state that is on its disk.
 //!
-//! No message is queued for the disk. The replica remembers the last [`Vote`] that was synced, and derives its messages from it.
+//! Outgoing messages are not queued until a disk sync completes. Instead, the replica remembers the last synced
+//! [`Vote`] and derives its messages from that.
 
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use haystack_wire::message::broadcast::Entries;
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
-/// The state that a replica's messages vouch for, within one view.
+/// The state that a replica's Promise and Accepted messages report, within one view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     /// The highest ballot promised.
@@ -22,8 +23,8 @@ pub struct Vote {
     pub len: LogIndex,
 }
 
-/// How full disks restrict a group's elections. An election that cannot be logged would depose a leader that still serves
-/// reads, and elect no other.
+/// How full disks restrict a group's elections. If promises cannot be written to disk, an election would depose a
+/// leader that still serves reads, without electing a successor.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Shortage {
     /// This replica cannot log a promise, so it does not campaign.
@@ -35,7 +36,8 @@ pub struct Shortage {
 #[derive(Debug, Default)]
 pub(super) struct Durability {
     is_contradicted: bool,
-    /// `None` until the current view, and any snapshot under the log, are on disk.
+    /// The last vote that reached the disk. `None` until the current view, and any snapshot that precedes the log, are
+    /// on disk.
     pub(super) synced: Option<Vote>,
     /// The first entry that was not handed to the write-ahead log. Compaction stops here.
     pub(super) unlogged: LogIndex,
@@ -48,8 +50,9 @@ pub(super) struct Durability {
 }
 
 impl Broadcast {
-    /// A later ballot's log lacks decided entries. That takes a bug, or disks that were rolled back before their witnesses
-    /// knew. Aborting would repeat at every start, so the replica gives way to the majority that elected the ballot.
+    /// Handles the discovery that a later ballot's log lacks entries decided here. The cause is a bug, or a disk
+    /// rollback that no witness detected. A panic would recur at every restart, so the replica instead asks to be
+    /// retired in favor of the majority that elected the ballot.
     pub(super) fn contradict(&mut self) {
         let durability =
             self.durability.as_mut().expect("a later ballot's log has all decided entries (rules 2 and 4)");
@@ -68,12 +71,12 @@ impl Broadcast {
         Vote { promised: self.promised, accepted_round: self.accepted_round, len: self.len() }
     }
 
-    /// Whether the disk holds the current view and the state under the log. Always true in memory mode.
+    /// Whether the current view, and any snapshot that precedes the log, are on disk. Always true in memory mode.
     pub fn is_backed(&self) -> bool {
         self.synced().is_some()
     }
 
-    /// Sets how long syncs take, and how much of its log a leader keeps for voters that are down.
+    /// Sets how long a disk sync takes, and how much of its log a leader keeps for voters that are down.
     pub const fn set_disk(&mut self, sync_time: Duration, retention: u64) {
         if let Some(durability) = &mut self.durability {
             (durability.sync_time, durability.retention) = (sync_time, retention);
@@ -92,7 +95,7 @@ impl Broadcast {
         self.durability.as_ref().map(|durability| durability.shortage).unwrap_or_default()
     }
 
-    /// How long a vote may wait for the disk: for the sync in progress, and for its own.
+    /// How long a vote may take to reach the disk: the sync already in progress, plus the sync that writes the vote.
     pub fn disk_delay(&self) -> Duration {
         self.durability.as_ref().map_or(Duration::ZERO, |durability| 2 * durability.sync_time)
     }
@@ -102,7 +105,7 @@ impl Broadcast {
         self.durability.as_mut().is_some_and(|durability| std::mem::take(&mut durability.replaced))
     }
 
-    /// The first index at which the log has changed since the last call, or its length.
+    /// The first index at which the log has changed since the last call, or the log's length if nothing changed.
     pub fn take_unlogged(&mut self) -> LogIndex {
         let len = self.len();
         self.durability.as_mut().map_or(len, |durability| std::mem::replace(&mut durability.unlogged, len))
@@ -118,7 +121,8 @@ impl Broadcast {
         self.log.weight_from(self.applied)
     }
 
-    /// An earlier [`Self::vote`] of the current view is on disk. Votes are reported in order.
+    /// Reports that `vote`, an earlier result of [`Self::vote`] in the current view, is on disk. The caller must report
+    /// votes in order.
     pub fn handle_synced(&mut self, now: Instant, vote: Vote) {
         let (had_promise, had_len) = (self.is_promise_synced(), self.synced_len());
         let Some(durability) = self.durability.as_mut().filter(|durability| !durability.replaced) else {
@@ -137,7 +141,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// A promised log does not change before its next round, so this also covers the log that a Promise describes.
+    /// Whether the current promise is on disk. If so, the log that the Promise describes is on disk too, since the log
+    /// does not change between a promise and the next Sync or adoption.
     pub(super) fn is_promise_synced(&self) -> bool {
         self.synced().is_some_and(|vote| vote.promised == self.promised)
     }

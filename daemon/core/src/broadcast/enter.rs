@@ -68,7 +68,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Moves the log forward to `start`. All existing entries must be applied.
+    /// Empties the log and restarts it at `start`, which is at or beyond its current end. All existing entries must
+    /// already be applied.
     pub fn leap(&mut self, start: LogIndex, chain: u64) {
         assert!(
             self.applied == self.len() && start >= self.len(),

@@ -55,14 +55,15 @@ pub(super) struct Follower {
     /// Whether a gap must be reported although no Accept is buffered after it.
     gap_seen: bool,
     ack_due: bool,
-    /// More of the log has reached the disk.
+    /// Whether more of the log has reached the disk since the last flush.
     synced_more: bool,
     pull_due: bool,
     promise_due: bool,
-    /// The local length when a heartbeat last showed a longer leader log. If it is unchanged at the next one, Accepts
-    /// were lost.
+    /// The local log length when a heartbeat last showed that the leader's log is longer. If the length is unchanged at
+    /// the next heartbeat, Accepts were lost.
     short_at: Option<LogIndex>,
-    /// Whether the last heartbeat found this replica promised but not synced. Twice in a row indicates a lost message.
+    /// Whether this replica was still waiting for its Sync at the leader's last heartbeat. Two such heartbeats in a row
+    /// indicate a lost message.
     waits: bool,
     /// The index of the candidate's last Pull, and until when the reply may be in flight.
     pub(super) pulled: Option<(LogIndex, Instant)>,
@@ -105,7 +106,7 @@ impl Follower {
         true
     }
 
-    /// The first buffered chunk, if it is no longer behind a gap.
+    /// Removes and returns the first buffered chunk, unless a gap separates it from a log of length `len`.
     fn reachable(&mut self, len: LogIndex) -> Option<AcceptPiece> {
         if *self.gap.first_key_value()?.0 > len {
             return None;
@@ -164,7 +165,7 @@ impl Broadcast {
         self.send(self.promised.node, message);
     }
 
-    /// Whether a leader's message is of the promised ballot and from its owner.
+    /// Whether to process a leader's message: `ballot` must be the promised ballot, and `from` must own it.
     fn admits(&mut self, from: NodeId, ballot: Ballot) -> bool {
         if ballot.node != from {
             self.counters.drop_misrouted += 1;
@@ -253,7 +254,8 @@ impl Broadcast {
         }
     }
 
-    /// Rule 7: advances `decided`. Safe only in the log's own ballot, where the log is a prefix of the leader's.
+    /// Rule 7: advances `decided`. The index must come from the leader of `accepted_round`, since only then is the
+    /// local log known to be a prefix of the sender's.
     fn learn_decided(&mut self, decided: LogIndex) {
         self.set_decided(decided.min(self.len()).max(self.decided));
     }
@@ -309,8 +311,8 @@ impl Broadcast {
         self.complete_sync();
     }
 
-    /// Stages a chunk of the Sync identified by (ballot, from, end). Successive Syncs only advance, so chunks of an
-    /// earlier one are stale.
+    /// Stages a chunk of the Sync identified by `(ballot, base, end)`. A newer Sync has a higher `(end, base)`, so
+    /// chunks with a lower pair are stale and are dropped.
     fn stage(&mut self, from: NodeId, piece: SyncPiece) {
         let SyncPiece { base, end, snapshot, first, chain, entries, decided } = piece;
         let Part::Follower(follower) = &mut self.part else { return };
@@ -358,7 +360,8 @@ impl Broadcast {
         follower.ack_due = true;
         let round = self.promised;
         if self.accepted_round == round && staged.base <= self.len() {
-            // Accepts of the same ballot were faster than the snapshot.
+            // Accepts of this ballot brought the log up to the snapshot's index during the fetch, so the Sync is
+            // obsolete.
             self.counters.drop_repeated += 1;
             return;
         }
@@ -370,7 +373,7 @@ impl Broadcast {
         self.learn_decided(decided);
     }
 
-    /// Detects a lost Decided, Accept or Promise from the leader's heartbeat.
+    /// Uses the leader's heartbeat to detect a lost Decided, Accept or Promise.
     pub(super) fn follower_observes(&mut self, _now: Instant, from: NodeId, seen: Observed) {
         let ballot = self.promised;
         let Part::Follower(follower) = &mut self.part else { return };
@@ -391,7 +394,8 @@ impl Broadcast {
         }
     }
 
-    /// Answers a leader's messages of this loop iteration: one cumulative Accepted (rule 6), or how much of a Sync is staged.
+    /// Replies to the leader's messages from this loop iteration, with one cumulative Accepted (rule 6) or with a Pull
+    /// that reports how much of a Sync is staged.
     pub(super) fn flush_follower(&mut self) {
         let end = self.len();
         let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));
@@ -413,12 +417,13 @@ impl Broadcast {
         if ballot.node == self.me {
             return;
         }
-        // While a sync is pending, its completion will send the acknowledgement.
+        // If a disk sync is pending, the acknowledgement is deferred until it completes.
         if synced_more || ack_due && is_whole {
             let missing = gap_seen.then_some(len);
             self.send(ballot.node, BroadcastMessage::Accepted { ballot, len, missing, credit });
         } else if ack_due && !self.is_backed() {
-            // Saving a snapshot may take long. To the leader this looks like a fetch in progress, so it keeps its log.
+            // Writing a snapshot to disk can be slow. Send a Pull meanwhile, so that the leader assumes that the fetch
+            // is still running and retains its log.
             self.send(ballot.node, BroadcastMessage::Pull { ballot, from: end });
         }
         match staged {

@@ -17,7 +17,7 @@ use crate::mutation::mutated;
 /// Mbit/s.
 const SLOW_LINE: u64 = 500_000;
 
-/// A group is busy if one announcement covers this many entries.
+/// A group counts as busy if one announcement advances the decided index by at least this many entries.
 const BUSY_ENTRIES: u64 = 3;
 
 /// Transmission time of `bytes` at [`SLOW_LINE`].
@@ -39,7 +39,7 @@ pub(super) struct Leader {
     pub(super) ballot: Ballot,
     /// Length of the adopted log, which covers every write that earlier leaders acknowledged.
     pub(super) read_floor: LogIndex,
-    /// The round of the adopted log, for the start of a Sync (rule 3).
+    /// The round of the adopted log, used to choose where each follower's Sync starts (rule 3).
     pub(super) adopted_round: Ballot,
     pub(super) peers: Vec<Peer>,
     /// Log length at the last flush.
@@ -105,7 +105,8 @@ impl Peer {
         }
     }
 
-    /// Whether the follower has accepted entries that it does not know are decided. A Sync carries that index itself.
+    /// Whether the follower has accepted entries that it does not know are decided. False during a Sync, whose chunks
+    /// already carry the decided index.
     pub(super) fn is_stale(&self, decided: LogIndex) -> bool {
         matches!(&self.flow, Flow::Open(stream) if !stream.syncs())
             && self.acked.is_some_and(|acked| acked.min(decided) > self.decided_sent)
@@ -113,8 +114,8 @@ impl Peer {
 }
 
 impl Broadcast {
-    /// Worst-case transmission time of the next message to a voter. It extends the progress timeout, since a new leader
-    /// would have to send it too.
+    /// Worst-case transmission time of the oldest unacknowledged message to a voter. This time extends the progress
+    /// timeout, since a new leader would have to send the same entries.
     pub(super) fn time_of_flight(&self, leader: &Leader) -> Duration {
         let under_way = leader.peers[..self.voters].iter().filter_map(|peer| match &peer.flow {
             Flow::Open(stream) => Some((stream.confirmed, stream.next)),
@@ -199,8 +200,8 @@ impl Broadcast {
         self.plan(now, peer);
     }
 
-    /// Rule 6: keeps each follower's highest acknowledgement in this ballot. One from another ballot may cover entries
-    /// that were since replaced.
+    /// Rule 6: records each follower's highest acknowledgement in this ballot. Acknowledgements from other ballots are
+    /// ignored, since they may cover entries that have been replaced.
     pub(super) fn on_accepted(&mut self, now: Instant, peer: usize, ballot: Ballot, ack: Acknowledged) {
         let Part::Leader(leader) = &mut self.part else {
             self.counters.drop_not_leading += 1;
@@ -249,7 +250,8 @@ impl Broadcast {
         }
     }
 
-    /// Stops or resumes deciding, for this leadership. To the protocol, that is the same as delayed acknowledgements.
+    /// Pauses or resumes advancing the decided index in the current ballot. Pausing is safe, since it is equivalent to
+    /// delaying acknowledgements.
     pub fn hold_decisions(&mut self, now: Instant, is_holding: bool) {
         let Part::Leader(leader) = &mut self.part else { return };
         leader.is_holding = is_holding;
@@ -262,7 +264,8 @@ impl Broadcast {
         matches!(&self.part, Part::Leader(leader) if leader.is_holding)
     }
 
-    /// Repairs what a heartbeat shows to be lost. A `len` seen is never an acknowledgement (rule 6).
+    /// Retransmits early if a follower's heartbeat shows that messages were lost. The log length in a heartbeat never
+    /// counts as an acknowledgement (rule 6).
     pub(super) fn leader_observes(&mut self, now: Instant, peer: usize, seen: Observed) {
         let Part::Leader(leader) = &mut self.part else { return };
         let follower = &mut leader.peers[peer];
@@ -286,7 +289,7 @@ impl Broadcast {
         }
     }
 
-    /// Lets further messages carry the current decided index.
+    /// Updates the decided index that outgoing messages carry to its current value.
     pub(super) fn release_decided(&mut self) {
         let Part::Leader(Leader { announced, .. }) = &mut self.part else { return };
         if self.decided > announced.decided {
@@ -298,7 +301,7 @@ impl Broadcast {
         }
     }
 
-    /// Sends the decided index to followers that no Accept will inform soon.
+    /// Sends the decided index to followers that have not learned it from an Accept.
     fn announce(&mut self, now: Instant) {
         self.release_decided();
         let (decided, ends) = (self.decided, self.stopped());
@@ -311,7 +314,8 @@ impl Broadcast {
                 // The next view cannot start until followers learn that the stop-sign is decided.
                 Flow::Open(stream) if ends => stream.announce(),
                 _ => {
-                    // Decided may overtake Accepts, so count it as sent only up to the acknowledged length.
+                    // A Decided message may overtake Accepts, and the follower caps the index at its log length. So
+                    // record the index as sent only up to the acknowledged length.
                     follower.decided_sent = follower.acked.map_or(decided, |acked| acked.min(decided));
                     follower.sent = now;
                     to.push(self.peers[peer]);

@@ -14,11 +14,11 @@ use crate::mutation::mutated;
 /// The lease that this replica has granted.
 #[derive(Debug, Default)]
 pub(super) struct GrantedLease {
-    /// The leader.
+    /// The leader that holds the lease.
     to: Option<NodeId>,
-    /// Duration requested in this loop iteration. It starts at the flush.
+    /// The lease duration requested in this loop iteration. The lease starts at the next flush.
     asked: Duration,
-    /// The earliest expiry.
+    /// When the lease expires, unless it is renewed or released.
     until: Instant,
     /// Sender and ballot of the highest deferred Prepare.
     waits: Option<(NodeId, Ballot)>,
@@ -49,7 +49,8 @@ impl Broadcast {
         self.no_promises_until = self.no_promises_until.max(until);
     }
 
-    /// Until when a lease blocks promises to the candidate `but`, if at all.
+    /// The time until which a lease blocks promises to the candidate `but`, or `None` if no lease does. A lease never
+    /// blocks its own holder.
     pub fn leased_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
         let expiry =
             if self.lease.to == Some(but) { now } else { self.lease.until.max(now + self.lease.asked) };
@@ -81,7 +82,7 @@ impl Broadcast {
         }
     }
 
-    /// When [`Self::promise_waiting`] has something to do.
+    /// When [`Self::promise_waiting`] can handle the deferred Prepare, if there is one.
     pub(super) fn waiting_until(&self) -> Option<Instant> {
         self.lease.waits.map(|_| self.lease.until.max(self.no_promises_until))
     }

@@ -11,7 +11,7 @@ use super::pages::{Pages, Place};
 use super::types::ENTRY_OVERHEAD;
 use crate::digest;
 
-/// Record capacity that is always kept. A larger queue shrinks once it is only a quarter full.
+/// The record queue never shrinks below this capacity. Above it, the queue shrinks when less than a quarter full.
 const RECORDS_KEPT: usize = 1024;
 
 /// The size of `entry` in bytes, as counted by [`super::Limits`].
@@ -31,7 +31,7 @@ struct Record {
     end_weight: u64,
 }
 
-/// Entries `start..len`.
+/// The log entries that are not yet compacted, with indexes `start..len`.
 #[derive(Debug)]
 pub(super) struct Log {
     start: LogIndex,
@@ -42,7 +42,7 @@ pub(super) struct Log {
     /// Chain hash and cumulative weight at the end of the log.
     end_chain: u64,
     end_weight: u64,
-    /// Where the view's own entries begin. Stop-signs below are those of the views before.
+    /// The index of the current view's first entry. Stop-signs at lower indexes belong to earlier views.
     base: LogIndex,
     /// The index of this view's stop-sign, if the log has one.
     stop: Option<LogIndex>,
@@ -193,14 +193,15 @@ impl Log {
         };
     }
 
-    /// Drops leading entries while `goes` holds for their index and cumulative weight range. It must hold only for a
-    /// prefix.
+    /// Drops entries from the front while the predicate `goes` is true for their index and cumulative weight range.
+    /// Once false for an entry, `goes` must be false for all later entries.
     pub(super) fn compact_while(&mut self, goes: impl Fn(LogIndex, Range<u64>) -> bool) {
         let goes = |count: usize| {
             let index = self.start + (count as u64 - 1);
             self.record(index).is_some_and(|record| goes(index, self.weight_below(index)..record.end_weight))
         };
-        // Exponential search: the prefix may be one entry, or hundreds that are no longer cached.
+        // Use exponential search, which reads few records whether the prefix is a single entry or hundreds that have
+        // left the CPU cache.
         let (mut count, mut step) = (0, 1);
         while goes(count + step) {
             (count, step) = (count + step, count + step);

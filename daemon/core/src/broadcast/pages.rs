@@ -118,7 +118,7 @@ impl Pages {
         self.first.wrapping_add(self.pages.len() as u32).wrapping_sub(1)
     }
 
-    /// How many pages come before that of `place`.
+    /// The position in `pages` of the page that contains `place`.
     const fn before(&self, place: Place) -> usize {
         place.page.wrapping_sub(self.first) as usize
     }
@@ -143,7 +143,7 @@ impl Pages {
         bytes.into()
     }
 
-    /// Drops the pages before that of `place`.
+    /// Drops all pages before the page that contains `place`.
     pub(super) fn start_at(&mut self, place: Place) {
         if place.page != self.first {
             self.pages.drain(..self.before(place));

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_interval_doubles_to_maximum_and_recovers() {
+    fn retry_interval_doubles_to_maximum_and_resets_after_timely_reply() {
         let limits = Limits::default();
         let mut retry = Retry::new(&limits);
         assert!(!retry.fire(Instant::ZERO, &limits), "an unarmed timer must not fire");

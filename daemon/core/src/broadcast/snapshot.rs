@@ -64,7 +64,7 @@ impl Snapshots {
         self.frozen.map(|frozen| frozen.used + limits.patience)
     }
 
-    /// The frozen snapshot, if `log` continues it.
+    /// The frozen snapshot, if `log` still holds all entries after it, including any stop-sign.
     fn usable(&self, log: &Log) -> Option<SnapshotId> {
         let id = self.frozen?.id;
         (id.index >= log.start() && log.stop().is_none_or(|stop| id.index <= stop)).then_some(id)
@@ -78,8 +78,8 @@ impl Snapshots {
 }
 
 impl Broadcast {
-    /// Retains the log from `from`, within limits, so that learners can finish with a shared snapshot if this replica
-    /// becomes leader.
+    /// Retains the log from index `from`, within the size limits. If this replica becomes leader, learners that are
+    /// fetching a shared snapshot can then catch up from the log without starting over.
     pub const fn share(&mut self, from: Option<LogIndex>) {
         self.snapshots.shared = from;
     }
@@ -116,7 +116,8 @@ impl Broadcast {
             }
         }
         if let (Part::Leader(leader), Some(durability)) = (&self.part, &self.durability) {
-            // A durable voter returns with its log, and needs no snapshot if the rest is still here.
+            // A durable voter restarts with its log intact. Retain the entries that it has not acknowledged, so that it
+            // needs no snapshot.
             let voters =
                 self.peers.iter().zip(&leader.peers).take(self.voters).filter(|(node, _)| node.is_durable());
             hold = voters.map(|(_, voter)| voter.acked.unwrap_or_default()).chain(hold).min();
@@ -135,7 +136,8 @@ impl Broadcast {
         self.counters.compacted += self.log.start() - start;
     }
 
-    /// Returns a frozen snapshot above `from` that the log continues, or requests one if there is none.
+    /// Returns the frozen snapshot if it is usable and its index is above `from`. Otherwise requests a new snapshot and
+    /// returns `None`.
     pub(super) fn offer_snapshot(&mut self, now: Instant, from: LogIndex) -> Option<SnapshotId> {
         if let Some(id) = self.snapshots.usable(&self.log).filter(|id| id.index > from) {
             self.snapshots.touch(now);
@@ -145,8 +147,8 @@ impl Broadcast {
         None
     }
 
-    /// The index of a snapshot taken now. It never passes the stop-sign, which changes no state and which the receiver
-    /// must see.
+    /// The index that a snapshot taken now would have. A snapshot never includes the stop-sign: that entry changes no
+    /// state, and the receiver must find it in the log.
     pub fn freezable(&self) -> LogIndex {
         self.log.stop().map_or(self.applied, |stop| stop.min(self.applied))
     }
@@ -187,7 +189,8 @@ impl Broadcast {
     }
 
     /// Completes [`Output::Freeze`]: the state at `snapshot.index` can now be read in chunks. An older snapshot is
-    /// acceptable if the log continues it. One that arrives too late is released with [`Output::Thaw`].
+    /// acceptable if the log still holds all entries after it. A snapshot that is no longer needed or usable is
+    /// released with [`Output::Thaw`].
     ///
     /// # Panics
     /// If the snapshot is not of this replica's log.
@@ -218,7 +221,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// The state machine has dropped `snapshot`. Stops offering it and plans new Syncs for its receivers.
+    /// Reports that the state machine has dropped `snapshot`. It is no longer offered, and its receivers wait for a new
+    /// Sync.
     pub fn snapshot_dropped(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.frozen.is_some_and(|frozen| frozen.id == snapshot) {
             self.thaw();
@@ -226,7 +230,7 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// Fetches the snapshot that a Sync or an adoption needs from `from`.
+    /// Starts fetching the snapshot that a Sync or an adoption needs, with the peer `from` as the source.
     pub(super) fn want(&mut self, from: NodeId, snapshot: SnapshotId) {
         if self.snapshots.fetched == Some(snapshot) || self.snapshots.wanted == Some((from, snapshot)) {
             return;
@@ -252,8 +256,8 @@ impl Broadcast {
         self.settle(now);
     }
 
-    /// The fetch failed or did not verify. The next chunk of the Sync or adoption restarts it, or names a newer
-    /// snapshot.
+    /// Reports that fetching or verifying `snapshot` failed. The next chunk of the Sync or adoption restarts the fetch,
+    /// or names a newer snapshot.
     pub fn snapshot_lost(&mut self, now: Instant, snapshot: SnapshotId) {
         if self.snapshots.wanted.is_some_and(|(_, wanted)| wanted == snapshot) {
             self.snapshots.wanted = None;

@@ -20,7 +20,8 @@ pub struct StoredLog {
 impl StoredLog {
     /// An empty log whose state machine already holds the entries below `start`.
     pub fn new(start: LogIndex, chain: u64) -> Self {
-        // The view's start is unknown until replay ends, so no stop-sign may stop the log yet.
+        // The view's start is unknown until replay ends. Use the highest index, so that every stop-sign counts as an
+        // earlier view's and does not block appends.
         let mut log = Log::new(LogIndex(u64::MAX));
         log.reset(start, chain);
         Self {
@@ -53,7 +54,7 @@ impl StoredLog {
         if first > self.log.len() || self.log.chain(first).is_some_and(|own| own != chain) {
             return false;
         }
-        // A checkpoint repeats entries, and some may be decided.
+        // A checkpoint writes entries to the log again. Skip those that are already decided.
         let known = self.decided.saturating_since(first).min(entries.len() as u64) as usize;
         if first < self.log.len() {
             self.log.truncate(first.max(self.decided));
@@ -72,7 +73,8 @@ impl StoredLog {
         self.log.weight_between(self.applied, self.decided)
     }
 
-    /// Passes decided entries to `apply` until it declines one. Keeps a weight of `tail` of them for lagging followers.
+    /// Passes decided entries to `apply` until it returns false. Then compacts the applied entries, keeping the last
+    /// `tail` bytes (by weight) for lagging followers.
     pub fn apply(&mut self, tail: u64, mut apply: impl FnMut(LogIndex, Entry<&[u8]>) -> bool) {
         while self.applied < self.decided
             && self.log.entry(self.applied).is_some_and(|entry| apply(self.applied, entry))
@@ -85,7 +87,7 @@ impl StoredLog {
 }
 
 impl Broadcast {
-    /// Continues from what the disk holds, as a follower.
+    /// Restores the state that was read from disk. The replica resumes as a follower.
     pub fn resume(&mut self, stored: StoredLog) {
         assert!(self.is_empty(), "only a new replica resumes");
         let (vote, view_start) = (stored.vote(), self.view_start());

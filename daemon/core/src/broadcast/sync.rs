@@ -36,11 +36,12 @@ pub(super) struct Stream {
     poke: bool,
     /// Whether the stream is paused until the probe is answered.
     held: bool,
-    /// The last gap that `next` was rewound to. Prevents retransmitting it twice.
+    /// The start of the last reported gap, to which `next` was rewound. Prevents a duplicate report from causing a
+    /// second retransmission.
     rewound: Option<LogIndex>,
 }
 
-/// A Sync: makes the follower's log equal to the leader's at `end`.
+/// The parameters of a Sync, which makes the follower's log equal to the leader's up to `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Plan {
     base: LogIndex,
@@ -69,21 +70,22 @@ impl Stream {
         self.snapshot().is_some()
     }
 
-    /// After a timeout, sends one probe and pauses the stream. Retransmitting at once could duplicate a large entry in
-    /// flight.
+    /// Schedules one probe after a timeout, and pauses the stream if a Sync is under way. Retransmitting at once could
+    /// duplicate a large entry that is still in flight.
     pub(super) const fn probe(&mut self) {
         self.poke = true;
         self.rewound = None;
         self.held = self.plan.is_some();
     }
 
-    /// The index of the next message. A probe refers to the pending Sync, even if Accepts followed it.
+    /// The log index at which the next message starts. A probe stays within the pending Sync, even if Accepts beyond
+    /// its end were already sent.
     fn position(&self) -> LogIndex {
         let end = self.plan.filter(|_| self.held).map(|plan| plan.end);
         end.map_or(self.next, |end| end.min(self.next))
     }
 
-    /// Forces one message, to carry the decided index.
+    /// Makes the next flush send a message even without new entries, so that the follower learns the decided index.
     pub(super) const fn announce(&mut self) {
         self.poke = true;
     }
@@ -118,7 +120,8 @@ impl Broadcast {
             (None, Some(promised)) => sync_start(promised, leader, len, without_min),
             (None, None) => return,
         };
-        // A follower can have decided more only if disks were rolled back. The Sync then shows that to it.
+        // A follower's decided index can exceed the leader's log length only after a disk rollback. Send a Sync anyway,
+        // so that the follower detects the contradiction.
         let from = if self.durability.is_some() { from.min(len) } else { from };
         let flow = if from >= self.compacted() {
             let plan = acked.is_none().then_some(Plan { base: from, end: len, snapshot: None });
@@ -160,15 +163,16 @@ impl Broadcast {
                 self.progress_at = now;
             }
         } else if stream.held {
-            // A probe reply is authoritative: later chunks were lost, or `confirmed` came from a delayed reply to an
-            // earlier Sync.
+            // The probe's reply shows no progress, so resend from the reported position. Either later chunks were lost,
+            // or `confirmed` came from a delayed reply to an earlier Sync.
             stream.next = from;
         }
         if more || stream.held {
             stream.confirmed = from;
         }
         stream.next = stream.next.max(stream.confirmed);
-        // A reply that shows progress may predate the probe or answer it. Probes are cheap, so send another.
+        // A reply that shows progress may have been sent before the probe arrived, so it does not prove that the
+        // remaining chunks were lost. Probes are cheap, so send another.
         stream.held &= more && from < stream.next.min(plan.end);
         stream.poke |= stream.held;
         if plan.snapshot.is_some() {
@@ -289,7 +293,7 @@ impl Broadcast {
         leader.flushed = len;
     }
 
-    /// A follower whose next entry is compacted away needs a snapshot.
+    /// Plans a snapshot transfer for each follower whose next entry has been compacted.
     fn replan_overtaken(&mut self, now: Instant) {
         for peer in 0..self.peers.len() {
             if let Part::Leader(leader) = &self.part

@@ -9,8 +9,8 @@ use thiserror::Error;
 
 use crate::mutation::Mutations;
 
-/// Bytes added to an entry's body length to give its weight. It covers both the wire framing and the in-memory record,
-/// so one limit bounds both.
+/// Bytes added to an entry's body length to give its weight. The overhead covers both the wire framing and the
+/// in-memory record, so a weight limit bounds message size as well as memory use.
 pub const ENTRY_OVERHEAD: u64 = 64;
 
 /// Upper bound on the bytes of a replication message other than its entries.
@@ -19,9 +19,10 @@ pub const HEADER_BYTES: u64 = 512;
 /// Bounds of one group's broadcast. "Weight" is an entry's body length plus [`ENTRY_OVERHEAD`], in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Weight of the entries in one message, unless it carries a single one (rule 10: 256 KiB with the header).
+    /// Maximum weight of the entries in one message. A single entry may exceed it. The default keeps a message with its
+    /// header within 256 KiB (rule 10).
     pub chunk: u64,
-    /// Weight that may be in flight to one follower, unacknowledged (the class 1 window of a link).
+    /// Maximum weight of unacknowledged entries in flight to one follower. Matches a link's window for traffic class 1.
     pub window: u64,
     /// Maximum weight of out-of-order Accepts that a follower buffers.
     pub gap: u64,
@@ -44,7 +45,8 @@ pub struct Limits {
     pub stall: Duration,
     /// Maximum delay before idle followers are sent a new decided index.
     pub announce: Duration,
-    /// Replaces `announce` if the last announcement covered several entries.
+    /// The delay used instead of `announce` while the group is busy, that is, if the last announcement covered several
+    /// entries.
     pub announce_busy: Duration,
     /// Weight of new entries after which Accepts carry a new decided index. Followers thus apply entries in batches,
     /// which amortizes cache misses.
@@ -158,8 +160,8 @@ pub enum Output {
         /// The exclusive end of the decided prefix.
         upto: LogIndex,
     },
-    /// Freeze the applied state, at [`super::Broadcast::freezable`], and call `snapshot_frozen`. One at a time; hold it until
-    /// [`Output::Thaw`].
+    /// Freeze the applied state at index [`super::Broadcast::freezable`], then call `snapshot_frozen`. Keep the
+    /// snapshot until [`Output::Thaw`]. Only one snapshot is frozen at a time.
     Freeze,
     /// Release the frozen snapshot, which is no longer offered.
     Thaw {
@@ -174,8 +176,8 @@ pub enum Output {
         /// The snapshot to fetch.
         snapshot: SnapshotId,
     },
-    /// Replace the state machine by this fetched snapshot now, before any other call: `applied()` is already its
-    /// index.
+    /// Replace the state machine's contents with this fetched snapshot before making any other call, since `applied()`
+    /// already returns the snapshot's index.
     Install {
         /// The snapshot.
         snapshot: SnapshotId,

@@ -23,7 +23,7 @@ pub enum Action {
         /// The reply once the command is applied.
         done: String,
     },
-    /// Transfer leaders. If there are several, also rebalance replicas.
+    /// Transfer the leadership of the listed groups. If several groups are listed, also rebalance replicas.
     Lead {
         /// Which replica is to lead which group.
         leaders: Vec<(GroupId, NodeId)>,
@@ -214,7 +214,7 @@ impl Desk<'_> {
         })
     }
 
-    /// Spreads leaders evenly, close to the map's order of preference.
+    /// Spreads leaders evenly over the healthy nodes, following the map's leader preferences where possible.
     fn rebalance(&self) -> Action {
         let fit: Vec<NodeId> =
             self.map.nodes.iter().map(|record| record.info.node).filter(|node| self.fit(*node)).collect();

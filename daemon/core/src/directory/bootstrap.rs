@@ -1,14 +1,16 @@
 //! Bootstrap: N processes with the same address list form exactly one cluster.
 //!
-//! The process with the lowest ID proposes a member list and counts the grants. The proposal commits when all N have
-//! granted it, and each process grants only one. The proposer persists the commit before acting on it or announcing it.
-//! Before granting, a process asks every initial member whether a cluster already exists.
+//! The process with the lowest ID proposes a member list, and each of the others grants (accepts) it. The proposal
+//! commits when all N have granted it, and a process grants only one proposal at a time. The proposer persists the
+//! commit before acting on it or announcing it. Before granting, a process asks every initial member whether a cluster
+//! already exists.
 //!
-//! A proposal is aborted only if its proposer abandons it before persisting the commit (a successor can tell from the
-//! identity file), or if a listed process that never granted it refuses it permanently.
+//! A proposal is aborted in only two cases. Either its proposer abandons it before persisting the commit, which a
+//! restarted proposer can tell from the identity file. Or a listed process that never granted the proposal refuses it
+//! permanently.
 //!
-//! All N listed members are required: if any N hosts sufficed, six daemons partitioned 3|3 could form two clusters
-//! (docs/internals/membership.md#bootstrap).
+//! All N listed members are required: if any N hosts sufficed, six daemons that the network splits into two sets of
+//! three could form two clusters (docs/internals/membership.md#bootstrap).
 
 mod changes;
 mod discovery;
@@ -35,7 +37,8 @@ use peers::Seen;
 
 /// How often a waiting process queries the status of its proposal.
 const QUERY_PERIOD: Duration = Duration::from_millis(500);
-/// How long a process waits for a proposal's outcome, or for its old cluster, before its status suggests abandoning it.
+/// How long a process waits for a proposal's outcome, or for its old cluster to answer, before its status message
+/// suggests `--abandon-old-data`.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +49,7 @@ enum Phase {
     Counting { list: FoundingList, grants: BTreeSet<NodeId> },
     /// This process or a predecessor has granted `list`, and the outcome is unknown.
     Granted { list: FoundingList },
-    /// In the cluster's node table.
+    /// Is listed in the cluster's node table.
     Member { cluster: ClusterId },
     /// Belongs to a cluster that has not admitted this process.
     Standby { cluster: ClusterId },
@@ -85,7 +88,7 @@ pub struct Bootstrap {
     discovery: Discovery,
     /// Clusters whose bootstrap this process granted and an administrator then abandoned.
     given_up: Vec<ClusterId>,
-    /// A proposal that waits until every founder was asked for an existing cluster.
+    /// A received proposal, held until this process has finished searching for an existing cluster.
     proposal: Option<FoundingList>,
     next_query: Instant,
     /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`PATIENCE`].
@@ -142,7 +145,7 @@ impl Bootstrap {
         founding
     }
 
-    /// Aborts a proposal that this state directory made before a restart. No commit was persisted, so none was
+    /// Aborts a proposal that this daemon made before it restarted. This is safe: no commit was persisted, so none was
     /// announced.
     fn give_up_inherited(&mut self) {
         let Phase::Granted { list } = &self.phase else { return };
@@ -170,7 +173,7 @@ impl Bootstrap {
         self.told.0
     }
 
-    /// The cluster that this process belongs to, as far as it is persisted.
+    /// The cluster that this process belongs to, according to the last persisted phase.
     pub const fn cluster(&self) -> Option<ClusterId> {
         self.told.1
     }
@@ -180,12 +183,12 @@ impl Bootstrap {
         matches!(self.phase, Phase::Member { .. } | Phase::Standby { .. })
     }
 
-    /// The processes that ended before this one began, in the same state directory, newest first.
+    /// The earlier processes that used this state directory, newest first.
     pub fn predecessors(&self) -> Vec<NodeId> {
         self.life.predecessors().collect()
     }
 
-    /// The proposal that created the cluster, if this state directory took part in it.
+    /// The proposal that created the cluster, if this process or a predecessor granted it.
     pub const fn founding_list(&self) -> Option<&FoundingList> {
         if let Grant::Founded { list } = &self.life.grant { Some(list) } else { None }
     }
@@ -340,8 +343,8 @@ impl Bootstrap {
             Phase::Granted { list: granted } if list_id(granted) == id => {
                 self.send(from, DirectoryMessage::Grant { list: id });
             }
-            // Stay silent: the pending proposal may still be aborted, and this proposer retries. A refusal is
-            // permanent, so it would needlessly abort the new proposal.
+            // Stay silent: the proposal already granted may still be aborted, and the new proposer retries. A refusal
+            // is permanent, so it would needlessly abort the new proposal.
             Phase::Granted { .. } | Phase::Counting { .. } => {}
             Phase::Member { .. } | Phase::Standby { .. } => {
                 self.send(from, DirectoryMessage::Refuse { list: id });
@@ -349,7 +352,7 @@ impl Bootstrap {
         }
     }
 
-    /// Grants a proposal after no initial member has reported an existing cluster.
+    /// Grants a proposal, unless it was refused earlier. Called once the search has found no existing cluster.
     fn consider(&mut self, now: Instant, list: FoundingList) {
         let id = list_id(&list);
         if self.life.refused.contains(&id) {
@@ -387,7 +390,7 @@ impl Bootstrap {
         if list.founders.iter().any(|founder| founder.node == self.me.node) {
             self.become_member(list);
         } else {
-            // A predecessor's grant was counted: this process takes its place only by admission.
+            // The member list names a predecessor, not this process, which must therefore be admitted as a new node.
             self.enter(Phase::Standby { cluster: list.cluster });
         }
     }
@@ -471,7 +474,7 @@ impl Bootstrap {
         lsn > self.persisted
     }
 
-    /// The identity file is on disk up to record `lsn`.
+    /// Reports that the identity file is on disk up to record `lsn`.
     pub fn handle_persisted(&mut self, lsn: u64) {
         self.persisted = self.persisted.max(lsn);
     }

@@ -8,7 +8,7 @@ use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
 use haystack_wire::message::view::GroupReport;
 
-/// Maximum commands per entry. Every map change makes all nodes pull it, so changes are batched.
+/// Maximum commands per log entry. Commands are batched because every node fetches each new version of the map.
 pub const BATCH_COMMANDS_MAX: usize = 64;
 
 /// A command of the directory.
@@ -16,8 +16,8 @@ pub const BATCH_COMMANDS_MAX: usize = 64;
 pub enum DirectoryCommand {
     /// Sets the first map. Rejected if there is one.
     Found(PartitionMap),
-    /// Adds a node as [`NodeState::Joining`]. Rejected if it is present or was removed, or a possibly live node has its
-    /// name.
+    /// Adds a node as [`NodeState::Joining`]. Rejected if the node is already present or was removed, or if another
+    /// node that may be alive has the same name.
     Admit(NodeInfo),
     /// Sets a node's state. Rejected for a removed node; a draining node can only be removed.
     Decide {
@@ -28,14 +28,14 @@ pub enum DirectoryCommand {
     },
     /// Updates a node's address, name, zone or host.
     Describe(NodeInfo),
-    /// Up to [`BATCH_COMMANDS_MAX`] commands that share one map epoch and are rejected individually. Excludes batches and
-    /// the first map.
+    /// A batch of up to [`BATCH_COMMANDS_MAX`] commands that share one map epoch and are accepted or rejected
+    /// individually. It cannot contain another batch, the first map or a mode change.
     All(Vec<DirectoryCommand>),
     /// Moves all replicas off a node.
     Drain {
         /// The node to drain.
         node: NodeId,
-        /// The node that receives the replicas, while it is available.
+        /// The node chosen to receive the replicas. Other nodes are used if it is lost.
         heir: Option<NodeId>,
     },
     /// Cancels a drain.
@@ -56,8 +56,8 @@ pub enum DirectoryCommand {
     Divide {
         /// The parent group after the split.
         old: GroupReport,
-        /// The new groups, in slot order. Each reports only once a majority of it has the data. Until then the parent
-        /// must not change again, since that could remove the last copies.
+        /// The new groups, in slot order. A new group reports only once a majority of its replicas has the data. Until
+        /// then the parent must not be reconfigured, since that could remove the last copies.
         new: Vec<GroupReport>,
     },
     /// Sets the replication factor.
@@ -71,7 +71,8 @@ pub enum DirectoryCommand {
     FoundAt(PartitionMap, ClusterMode),
     /// Raises the feature level, or begins or ends a restore.
     SetMode {
-        /// The epoch at which the coordinator checked the change. It is rejected at any other: a node may have been admitted.
+        /// The epoch at which the coordinator checked the change. The command is rejected at any other epoch, since an
+        /// unchecked node may have been admitted meanwhile.
         epoch: Epoch,
         /// The new mode.
         mode: ClusterMode,

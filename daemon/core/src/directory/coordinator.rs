@@ -1,7 +1,8 @@
 //! The coordinator turns member health and group reports into directory commands.
 //!
-//! Its state is not replicated: a new coordinator restarts the hold-down timers, and the directory rejects duplicate
-//! commands. Suspicion is only a hint. A node becomes `Down` after a hold-down, and `Gone` only on proof.
+//! Its state is not replicated: a new coordinator restarts the timers, and the directory rejects duplicate commands.
+//! Suspicion is only a hint. A node becomes `Down` after staying silent for a grace period (the hold-down), and `Gone`
+//! only on proof that its process has ended.
 
 mod changes;
 mod leaders;
@@ -26,7 +27,7 @@ const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
 /// and lets a new coordinator hear from all nodes first.
 const STEADY: Duration = Duration::from_secs(2);
 
-/// The longest hold-down of a durable node whose address another daemon of the same name has taken.
+/// The maximum hold-down for a durable node once another daemon runs with its name and address.
 const DISPLACED_HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// The key by which repeated proposals are rate-limited.
@@ -43,7 +44,7 @@ enum Subject {
 /// Decides node states and replica moves.
 #[derive(Debug)]
 pub struct Coordinator {
-    /// The default, which the cluster settings can override.
+    /// The default time that a node may be silent before it is marked down. The cluster settings can override it.
     hold_down: Duration,
     durable_hold_down: Duration,
     /// Whether each node is silent, and when that last changed.
@@ -88,7 +89,8 @@ impl Coordinator {
         directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members))
     }
 
-    /// An administrator chose the leader of a group: it is exempt from rebalancing until a node fails or a replica moves.
+    /// Records an administrator's choice of leader for a group. Leader rebalancing keeps that choice until a node fails
+    /// or a replica moves.
     pub fn pin_leader(&mut self, now: Instant, group: GroupId, leader: NodeId) {
         self.leaders.pin(now, group, leader);
     }
@@ -98,7 +100,7 @@ impl Coordinator {
         self.changes.on_report(now, report);
     }
 
-    /// The change requests of all open plans, with their recipients. Resend them after every review.
+    /// The change requests of all open plans, with their recipients. Resend them after every call to [`Self::judge`].
     pub fn messages(&self, directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
         changes::messages(directory)
     }
@@ -157,7 +159,7 @@ impl Coordinator {
                 None => self.durable_hold_down,
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
-            // A retired node holds no replicas, so removing it without proof loses nothing.
+            // A retired node holds no replicas, so it is safe to remove without proof that its process has ended.
             let over = || retired.contains(&node) && self.is_silent(now, node, hold_down);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
@@ -192,8 +194,8 @@ impl Coordinator {
         wanted
     }
 
-    /// Whether another node still holds this name. A silent draining node releases its name, since this node may be its
-    /// replacement.
+    /// Whether another node still holds the name in `info`. A draining node that has been silent for `hold_down`
+    /// releases its name, so that its replacement can use it.
     fn is_taken(&self, now: Instant, map: &PartitionMap, info: &NodeInfo, hold_down: Duration) -> bool {
         let mut leaving = map.nodes.iter().filter(|record| record.state == NodeState::Draining);
         let is_other = |record: &NodeRecord| record.info.name == info.name && record.info.node != info.node;
@@ -227,7 +229,7 @@ impl Coordinator {
             *since = (silent, now);
         }
         let lasted = now.saturating_since(since.1);
-        // The hold-down counts from when the node fell silent, and not from when the members agreed on that.
+        // The hold-down counts from when the node fell silent, not from when gossip declared it dead.
         let silence = silence.max(lasted);
         match state {
             NodeState::Joining if !silent => Some(NodeState::Up),
@@ -257,8 +259,9 @@ impl Coordinator {
     }
 }
 
-/// The members that were removed and are no longer in the map. Gossip forgets removals, and a recovered map does not show
-/// them, so these nodes would wait for admission for ever unless they are told.
+/// The gossip members that the directory has removed and that are no longer in the map. They must be told of their
+/// removal, or they would wait for admission forever: gossip forgets removals, and a recovered map does not record
+/// them.
 ///
 /// Empty if the directory's history is older than `latest`, since the recovered directory may have admitted them again.
 pub fn removed_members(
@@ -270,15 +273,17 @@ pub fn removed_members(
     members.keys().copied().filter(|node| map.record(*node).is_none() && directory.is_gone(*node)).collect()
 }
 
-/// Whether another node runs under this one's name and address, as after the loss of its disk.
+/// Whether another live node has the name and address of `old`, as happens when a daemon restarts after losing its
+/// disk.
 fn is_displaced(old: &NodeInfo, members: &BTreeMap<NodeId, MemberStatus>) -> bool {
     members.values().any(|MemberStatus { info, health, .. }| {
         *health == Health::Alive && info.node != old.node && info.name == old.name && info.addr == old.addr
     })
 }
 
-/// The nodes without replicas that are drained, or are down while another node has their name and address. The latter
-/// are left by restarts with an empty state directory, and would fill the node table.
+/// The nodes that hold no replicas and are no longer needed: drained nodes, and down nodes whose name and address
+/// another node now has. Each restart with an empty state directory leaves such a down node, so they would otherwise
+/// fill the node table.
 fn retired(map: &PartitionMap) -> BTreeSet<NodeId> {
     let is_superseded = |old: &NodeInfo| {
         let mut up = map.nodes.iter().filter(|record| record.state == NodeState::Up);

@@ -1,7 +1,8 @@
 //! Differences between partition maps, so that a node that is behind pulls only the rows that changed.
 //!
-//! Each node notes the epoch at which it saw each row change. It may have skipped epochs, and so miss a change that was
-//! undone in between. The receiver therefore verifies a checksum of the result, and otherwise pulls the whole map.
+//! Each node records the epoch at which it saw each row change. A sender that skipped epochs can miss a change that was
+//! made and undone in between. The receiver therefore verifies a checksum of the resulting map, and fetches the whole
+//! map on a mismatch.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) struct Changes {
     /// Changes up to this epoch are unknown.
     since: Epoch,
-    /// Includes removed nodes.
+    /// The epoch of each node row's last change, including the node's removal.
     nodes: BTreeMap<NodeId, Epoch>,
     partitions: BTreeMap<GroupId, Epoch>,
 }
@@ -106,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_has_only_the_changed_rows_and_leads_from_any_epoch_to_the_latest() {
+    fn delta_has_only_changed_rows_and_updates_any_earlier_map_to_the_latest() {
         let maps = maps(&[
             &|map| map.nodes.push(NodeRecord { info: info(4), state: NodeState::Joining }),
             &split,
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_that_the_sender_never_saw_fails_the_checksum() {
+    fn delta_fails_checksum_if_its_sender_missed_a_change_that_the_receiver_has() {
         let maps = maps(&[&|map| map.nodes[0].state = NodeState::Suspect, &|map| {
             map.nodes[0].state = NodeState::Up
         }]);
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_forgotten_after_a_recovery_and_when_too_many_nodes_have_come_and_gone() {
+    fn change_tracking_resets_after_recovery_and_stays_bounded_under_node_churn() {
         let recovered = maps(&[&|map| map.history = HistoryId(2)]);
         assert_eq!(having_seen(&recovered).delta(&recovered[1], recovered[0].epoch), None);
         let replace = |map: &mut PartitionMap| {

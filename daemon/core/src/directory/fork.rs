@@ -1,8 +1,10 @@
-//! The first map of a cluster that is bootstrapped from copies of another's disks (docs/internals/copies.md#forks).
+//! The first map of a fork: a cluster that is bootstrapped from copies of another cluster's disks
+//! (docs/internals/copies.md#forks).
 //!
-//! Every partition starts as lost, with a placeholder as its only replica. The placeholder names the initial member with the
-//! best copy, which then recovers the partition. The directory thus decides the choice once: a member that restarts with an
-//! outdated map, and hears fewer inventories, must not overrule it.
+//! Every partition starts as lost, with a placeholder as its only replica. The placeholder identifies the initial
+//! member with the best copy, which then recovers the partition. Recording the choice in the map makes it final.
+//! Otherwise a member that restarts with an outdated map, and receives fewer inventories, could choose a different
+//! copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,8 @@ use super::placement::bootstrap_map;
 pub type Inventories = BTreeMap<NodeId, Inventory>;
 
 const PLACEHOLDER_PREFIX: [u8; 4] = *b"fork";
-/// The view of a partition that is not loaded yet. Not 0, which nodes would start as an empty partition.
+/// The view number of a partition that is not loaded yet. It is not 0, because nodes start a partition in view 0 as
+/// empty.
 const UNLOADED_VIEW: ViewId = ViewId(1);
 
 /// The placeholder replica ID for a partition that `source` has yet to load.
@@ -37,7 +40,7 @@ pub fn unloaded(map: &PartitionMap) -> impl Iterator<Item = &Partition> {
         .filter(move |part| part.view == UNLOADED_VIEW && part.replicas.iter().all(is_placeholder))
 }
 
-/// The first map. It has every split that any of the copies has seen.
+/// The fork's first map. Its partitions reflect every split that is recorded in any of the copied disks.
 pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap {
     let replicas = || inventories.values().flat_map(|inventory| &inventory.replicas);
     let history = inventories.values().map(|inventory| inventory.floor).reduce(covering).unwrap_or_default();
@@ -45,7 +48,7 @@ pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap
     let cuts: BTreeSet<u16> = cuts.chain([0, SLOTS]).collect();
     let mut last_group = replicas().map(|replica| replica.group.0).max().unwrap_or(0);
     let partitions = cuts.iter().zip(cuts.iter().skip(1)).map(|(first, end)| {
-        // A group keeps its first slot through all splits.
+        // Identify the group by its first slot, which splits never change.
         let known =
             replicas().filter(|replica| replica.slots.first.0 == *first).map(|replica| replica.group).max();
         let group = known.unwrap_or_else(|| {
@@ -68,7 +71,8 @@ pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap
     map
 }
 
-/// Whether the copies include a majority of a partition's voters. Only then is the best one sure to be current.
+/// Whether the copied disks include a majority of a partition's voters. Only then is the best copy guaranteed to be up
+/// to date.
 pub fn has_majority(partition: &Partition, inventories: &Inventories) -> bool {
     let replicas = inventories.values().flat_map(|inventory| &inventory.replicas);
     let intact: Vec<_> =
@@ -76,7 +80,7 @@ pub fn has_majority(partition: &Partition, inventories: &Inventories) -> bool {
     intact.iter().map(|replica| replica.voters as usize).max().is_some_and(|voters| 2 * intact.len() > voters)
 }
 
-/// The member that loads a partition. Members with equal copies take turns.
+/// The member with the best copy of a partition, which will load it. Ties are broken by group ID, to spread the work.
 fn source_of(partition: &Partition, inventories: &Inventories) -> Option<NodeId> {
     let rank = |inventory: &Inventory| {
         inventory.replicas.iter().filter_map(|replica| replica.rank_for(partition)).max()

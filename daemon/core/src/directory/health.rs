@@ -7,13 +7,13 @@ use haystack_wire::message::directory::NodeInfo;
 /// What membership knows about a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Health {
-    /// It responds.
+    /// The node responds.
     Alive,
-    /// A member suspects it.
+    /// A member suspects that the node has failed.
     Doubtful,
-    /// The members have declared it dead.
+    /// The members have declared the node dead.
     Silent,
-    /// It has left, or its successor has proven that it ended.
+    /// The node has left, or a successor in its state directory has proven that its process ended.
     Ended,
 }
 
@@ -24,6 +24,6 @@ pub struct MemberStatus {
     pub info: NodeInfo,
     /// Its health.
     pub health: Health,
-    /// How long it has been silent, if the coordinator's own failure detector suspects it. Zero otherwise.
+    /// How long the node has been silent, if the coordinator's own failure detector suspects it. Zero otherwise.
     pub silence: Duration,
 }

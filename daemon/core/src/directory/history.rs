@@ -1,18 +1,19 @@
-//! Numbers the history that a group starts after data loss. Its indexes and views begin far above those of the previous
-//! history, so that lost numbers are never reused.
+//! Chooses the ID and first view of the new history that a group starts after data loss. The new log indexes and view
+//! numbers begin far above those of the previous history, so that no number of a lost entry or view is reused.
 
 pub use haystack_wire::history::first_of;
 use haystack_wire::history::{RANDOM_BITS, TIMED_MIN, clock_floor, counted_after, is_timed, position_at};
 use haystack_wire::ids::{HistoryId, ViewId};
 use haystack_wire::rng::Rng;
 
-/// The gap between the log indexes of two histories: enough for years of writes.
+/// The jump in log index when a new history starts, so large that the old history would need years of writes to catch
+/// up.
 const POSITIONS_APART: u64 = 1 << 48;
 /// The minimum jump in view number when a new history starts, so large that replicas still running the old history
 /// never catch up.
 const VIEWS_APART: u32 = 1 << 16;
 
-/// The history after `old`, without a clock.
+/// The history ID that follows `old`, chosen without using the wall clock.
 pub fn next(old: HistoryId, rng: &mut Rng) -> HistoryId {
     randomized(if is_timed(old) { old.0 + POSITIONS_APART } else { counted_after(old).0 }, rng)
 }
@@ -23,7 +24,8 @@ pub fn next_timed(old: HistoryId, reached: u64, unix_ms: u64, rng: &mut Rng) -> 
     if clock >> RANDOM_BITS > floor >> RANDOM_BITS {
         return randomized(clock, rng);
     }
-    // The log is ahead of the clock, which therefore does not bound it. Adding the time still orders successors of `old`.
+    // The old log index is ahead of the clock-based index, so jump far beyond it instead. Adding the time ensures that
+    // a later successor of `old` still gets a higher ID.
     randomized(floor + POSITIONS_APART + (clock - TIMED_MIN), rng)
 }
 
@@ -31,8 +33,8 @@ fn randomized(number: u64, rng: &mut Rng) -> HistoryId {
     HistoryId((number >> RANDOM_BITS << RANDOM_BITS) | rng.below(1 << RANDOM_BITS))
 }
 
-/// The first view of the history after `old`'s. Messages carry a view but no history, so histories must not share
-/// views.
+/// The first view number of a new history, given the last known view `old` of the previous history. Messages carry a
+/// view number but no history ID, so two histories must never use the same view number.
 pub fn next_view(old: ViewId, rng: &mut Rng) -> ViewId {
     ViewId(old.0 + VIEWS_APART + rng.below(u64::from(VIEWS_APART)) as u32)
 }
@@ -48,7 +50,7 @@ mod tests {
     const YEAR_MS: u64 = 365 * 86_400_000;
 
     #[test]
-    fn positions_rise_through_any_order_of_restores_and_recoveries_and_fit_a_double() {
+    fn log_indexes_increase_across_restores_and_recoveries_and_fit_in_53_bits() {
         for seed in 0..100 {
             let rng = &mut Rng::from_u64(seed);
             let (mut backups, mut current) = (vec![HistoryId(0)], HistoryId(0));
@@ -63,7 +65,7 @@ mod tests {
                 };
                 assert!((reached + 1..1 << 53).contains(&first_of(current)), "seed {seed}, step {step}");
                 backups.push(current);
-                // A new leader waits for a second, and then takes four million writes per second.
+                // Model a new leader that waits for one second, and then serves four million writes per second.
                 let busy_ms = rng.below(2) * rng.below(3_600_000);
                 (time, reached) = (time + 1000 + busy_ms, first_of(current) + 4000 * busy_ms);
             }
@@ -71,7 +73,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_clock_does_not_put_a_history_below_its_predecessor() {
+    fn new_history_starts_above_its_predecessor_even_with_a_wrong_clock() {
         let rng = &mut Rng::from_u64(7);
         for old in [HistoryId(position_at(TODAY_MS)), counted_at(1 << 55), HistoryId(1 << 59)] {
             let known = first_of(old) + (1 << 30);
@@ -88,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn a_floor_covers_a_counted_history_that_is_ahead_of_a_timed_one() {
+    fn new_timed_history_starts_above_a_counted_history_that_is_ahead_of_the_clock() {
         let floor = covering(counted_at(1 << 55), HistoryId(position_at(TODAY_MS)));
         assert!(first_of(next_timed(floor, 0, TODAY_MS + YEAR_MS, &mut Rng::from_u64(7))) > 1 << 55);
     }
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn the_views_of_two_histories_differ() {
+    fn new_histories_get_distinct_first_views_far_above_the_old_view() {
         let mut rng = Rng::from_u64(7);
         let (one, other) = (next_view(ViewId(3), &mut rng), next_view(ViewId(3), &mut rng));
         assert!(one != other && one.0.min(other.0) >= 3 + VIEWS_APART);

@@ -23,7 +23,8 @@ const MAGIC_STEM: &[u8] = b"haystack-life-";
 /// How many refused bootstrap proposals are remembered. One bootstrap normally has one proposal.
 pub const REFUSED_LIMIT: usize = 64;
 
-/// How many member addresses are remembered: enough that some outlast a daemon's downtime.
+/// How many member addresses are remembered: enough that some are still valid after the daemon has been down for a
+/// while.
 pub const MEMBERS_LIMIT: usize = 16;
 /// Longest address as text in bytes: IPv6 with a scope and a port.
 const ADDR_LIMIT: usize = 64;
@@ -34,7 +35,7 @@ pub enum IdentityFileError {
     /// The magic bytes are missing.
     #[error("not a haystackd identity file")]
     Foreign,
-    /// It is intact, but of an unknown version.
+    /// The file is intact, but has an unknown format version.
     #[error("written by a newer release")]
     Newer,
     /// Its checksum or a field is wrong.
@@ -95,9 +96,10 @@ pub enum Intent {
     /// It joins a cluster, or bootstraps one.
     #[default]
     Any,
-    /// It only joins: damage has erased the ID of its cluster, and a new one would hide the loss of the data.
+    /// The node only joins. File damage has erased its cluster's ID, and bootstrapping a new cluster would hide the
+    /// data loss.
     Rejoin,
-    /// It bootstraps a cluster from this data, and never joins the original.
+    /// The node bootstraps a new cluster from this data, and never joins the original cluster.
     Fork(Inventory),
 }
 
@@ -119,7 +121,7 @@ pub struct Life {
     pub grant: Grant,
     /// Permanently refused proposals, oldest first.
     pub refused: Vec<ListId>,
-    /// Addresses of the earliest known and of the current members, at most [`MEMBERS_LIMIT`].
+    /// The addresses of the earliest known members and of the current members, at most [`MEMBERS_LIMIT`].
     pub members: Vec<SocketAddr>,
 }
 
@@ -150,7 +152,8 @@ impl Life {
     pub fn is_alone(&self) -> bool {
         match &self.grant {
             Grant::Founded { list } => list.founders.len() == 1 && self.members.is_empty(),
-            // A node that joins remembers a member, so this is a single node's rebuilt file.
+            // A node that really joined records at least one member address. An empty list means that this is the
+            // rebuilt file of a single-node cluster.
             Grant::Joined { .. } => self.members.is_empty(),
             Grant::None | Grant::Granted { .. } => false,
         }
@@ -161,7 +164,7 @@ impl Life {
         self.nodes.contains(&node)
     }
 
-    /// Never grants `list` from now on.
+    /// Records that the proposal `list` must never be granted.
     pub fn refuse(&mut self, list: ListId) {
         if self.refused.contains(&list) {
             return;

@@ -1,7 +1,7 @@
 //! The state machine of group 0: the partition map, node table and open plans. Its first entry is the map of epoch 1.
 //! Every other group starts from that entry, never from configuration.
 //!
-//! Invalid commands are rejected deterministically, so it is safe for two coordinators to propose the same one.
+//! Invalid commands are rejected deterministically, so it is safe for two coordinators to propose the same command.
 
 mod changes;
 
@@ -38,8 +38,8 @@ pub enum News {
 pub struct Effect {
     /// Whether there is a new version of the map.
     pub map: bool,
-    /// The plan opened, if any, or the rejection. For a batch: the result of the last effective command, or else of the
-    /// first.
+    /// The ID of the plan that was opened, if any, or why the command was rejected. For a batch, this is the result of
+    /// the last accepted command, or the first rejection if none was accepted.
     pub verdict: Result<Option<PlanId>, Rejection>,
     /// The plans whose status changed.
     pub news: Vec<News>,
@@ -53,7 +53,7 @@ pub struct DirectoryMachine {
     gone: Vec<NodeId>,
     /// Open plans by group.
     plans: BTreeMap<GroupId, Plan>,
-    /// Aborted splits. A group that received one may still perform it until its view ends.
+    /// Aborted split plans. A group that already received the request may still perform the split until its view ends.
     loose: BTreeMap<GroupId, Plan>,
     /// The replacement of each draining node.
     heirs: BTreeMap<NodeId, NodeId>,
@@ -257,7 +257,7 @@ impl DirectoryMachine {
         xxh3_128(&self.snapshot())
     }
 
-    /// The state's canonical encoding; nothing before there is a map.
+    /// The state's canonical encoding. Empty until the first map is set.
     pub fn snapshot(&self) -> Bytes {
         let mut out = BytesMut::new();
         if let Some(map) = &self.map {

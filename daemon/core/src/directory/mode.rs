@@ -47,7 +47,8 @@ pub fn next_mode(
                 return Err("the restore of another backup is unfinished: complete it, or use a new cluster"
                     .to_owned());
             }
-            // Only partitions that this restore has found empty may be above its history.
+            // Start at or above every existing history, so that a partition with a higher history must be one that this
+            // restore has verified to be empty.
             let history =
                 mode.restore.map_or(covering(history, map.newest_history()), |restore| restore.history);
             if first_of(history) > RESTORABLE_MAX {

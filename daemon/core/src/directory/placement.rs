@@ -1,8 +1,8 @@
 //! Initial replica placement, and the measures of proximity and load that rebalancing uses.
 //!
-//! The goals, by priority: a group's replicas in different zones, or else hosts, or else nodes; equal replica counts
-//! per node; equal preferred leader counts per node. The result depends only on the bootstrap proposal, so all members
-//! agree on it.
+//! The goals, in order of priority, are to place a group's replicas in different failure domains (hosts and zones), to
+//! give every node equally many replicas, and to make every node the preferred leader of equally many groups. The
+//! result depends only on the bootstrap proposal, so all members agree on it.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -89,7 +89,8 @@ pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
     }
 }
 
-/// A leader for each partition, spread evenly over `nodes` (sorted) and close to the map's order of preference.
+/// Chooses a leader for each partition. Leaders are spread evenly over `nodes`, which must be sorted, and follow the
+/// map's preferences where possible.
 pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(GroupId, NodeId)> {
     let place = |node: &NodeId| nodes.binary_search(node).ok();
     let mut groups: Vec<Vec<usize>> = map
@@ -139,7 +140,7 @@ pub(super) fn nearness(nodes: &[&NodeInfo], replicas: &[usize], instead_of: usiz
     others.map(|other| closeness(nodes[at], nodes[*other])).sum()
 }
 
-/// (group, source node, target node).
+/// A move of a replica or leadership, as the indexes of the group, the source node and the target node.
 pub(super) type Move = (usize, usize, usize);
 
 /// The kind of load to balance.
@@ -147,7 +148,7 @@ pub(super) type Move = (usize, usize, usize);
 pub(super) enum Load<'a> {
     /// Replicas. A move must not reduce a group's spread over failure domains.
     Replicas(&'a [&'a NodeInfo]),
-    /// Preferred leaderships: the first place in a group.
+    /// Preferred leaderships. A group's preferred leader is the first node in its replica list.
     Leaders,
 }
 
@@ -185,12 +186,12 @@ impl Load<'_> {
         }
     }
 
-    /// Balances the load by augmenting paths: repeatedly applies the shortest chain of moves from a most loaded node to
-    /// one with at least two fewer.
+    /// Balances the load with augmenting paths: repeatedly applies the shortest chain of moves from a heavily loaded
+    /// node to a node whose load is lower by at least two.
     pub(super) fn level(self, nodes: usize, groups: &mut [Vec<usize>]) {
         let mut loads: Vec<usize> = (0..nodes).map(|at| self.of(groups, at)).collect();
         while let Some(chain) = self.chain(groups, &loads) {
-            // Backwards, so that every move finds the groups as they were when the chain was found.
+            // Apply the moves in reverse, so that each sees its group as it was when the chain was found.
             for (group, from, to) in chain.into_iter().rev() {
                 self.shift(&mut groups[group], from, to);
                 loads[from] -= 1;
@@ -206,7 +207,7 @@ impl Load<'_> {
         by_load.into_iter().find_map(|start| self.chain_from(start, groups, loads))
     }
 
-    /// The moves (group, from, to) of the shortest chain from `start` to a node with at least two fewer.
+    /// The shortest chain of moves from node `start` to a node whose load is lower by at least two.
     fn chain_from(self, start: usize, groups: &[Vec<usize>], loads: &[usize]) -> Option<Vec<Move>> {
         if loads.iter().all(|load| load + 2 > loads[start]) {
             return None;

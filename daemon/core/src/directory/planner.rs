@@ -2,7 +2,8 @@
 //!
 //! Repairs come first: the directory, then the groups closest to losing their quorum. Drains, replacements and
 //! replication factor changes follow, and rebalancing is last. Each plan is one minimal view change of one group, and
-//! the next review continues from its result. The planner therefore needs no state, and every coordinator plans alike.
+//! the planner's next run continues from its result. The planner therefore needs no state, and any coordinator produces
+//! the same plans.
 
 mod balance;
 mod status;
@@ -50,9 +51,9 @@ pub enum Calm {
 pub struct Intent {
     /// Plans to abort first.
     pub abort: Vec<PlanId>,
-    /// Plans to open then.
+    /// Plans to open after the aborts.
     pub open: Vec<Proposal>,
-    /// Why needed changes are blocked, with the remedy. Empty if none is.
+    /// Why needed changes are blocked, with the remedy. Empty if nothing is blocked.
     pub held_up: String,
 }
 
@@ -140,7 +141,7 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
     if returned && matches!(plan.purpose, Purpose::Repair | Purpose::Drain | Purpose::Replace) {
         return true;
     }
-    // If the planned view includes a lost node, replan unless there is no replacement for it.
+    // A plan whose target view includes a lost node is obsolete if a new plan would remove that node.
     let lost = next.iter().any(|at| survey.nodes[*at].lost);
     lost && match survey.next_view(now.group, &now.replicas, now.degree) {
         Next::Change { replicas, .. } => {
@@ -155,15 +156,15 @@ struct Planner<'a> {
     survey: Survey<'a>,
     open: BTreeMap<GroupId, &'a Plan>,
     intent: Intent,
-    /// Groups that lack a spare node.
+    /// Groups that need a new replica that no node can take.
     short: Vec<GroupId>,
     /// Groups without a reachable majority.
     lost: Vec<GroupId>,
 }
 
 impl Planner<'_> {
-    /// How many more groups may be changed at once. The directory is not counted: it must never wait, and is small. Nor are
-    /// splits: they copy nothing, and one may have to wait for its group.
+    /// How many more plans the concurrency limit allows. The directory's plan is exempt, because the directory is small
+    /// and must never wait. Splits are exempt, because they copy nothing and may wait a long time for their group.
     fn room(&self) -> usize {
         let most = self.survey.map.settings.max_concurrent_repairs as usize;
         let opened = self.intent.open.iter().map(|proposal| &proposal.group);
@@ -199,7 +200,8 @@ impl Planner<'_> {
         busy
     }
 
-    /// Aborts the least urgent plan, the newest among equals, to make room for a repair.
+    /// Aborts the least urgent plan, or the newest if several tie, so that `group` can be repaired within the
+    /// concurrency limit. Returns whether a plan was aborted.
     fn make_room(&mut self, group: GroupId) -> bool {
         if self.survey.avoided.contains_key(&group) {
             return false;

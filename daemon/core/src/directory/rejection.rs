@@ -1,4 +1,4 @@
-//! Why a command of the directory changes nothing.
+//! The reasons for which the directory rejects a command.
 
 use haystack_wire::message::directory::{GROUPS_LIMIT, NODES_LIMIT, REPLICAS_LIMIT};
 use haystack_wire::message::plan::PlanId;

@@ -11,7 +11,8 @@ use super::peers::Seq;
 use super::{Election, Output, State};
 use crate::mutation::mutated;
 
-/// Number of requests whose send time is kept, more than a lease spans. Responses to older ones grant no lease.
+/// The number of recent requests whose send time is kept. A response to an older request does not count as a lease
+/// grant.
 const ASKED_MAX: usize = 64;
 /// The leader uses only this many quarters of a lease, to allow for clock drift.
 const USABLE_QUARTERS: u32 = 3;
@@ -23,13 +24,14 @@ pub(super) struct Lease {
     asked: VecDeque<(Seq, Instant)>,
     /// The ballot in which this leader released its leases.
     released: Ballot,
-    /// The ballot whose leader released this replica's grant.
+    /// The ballot whose leader has told this replica that its lease is released.
     released_by_leader: Ballot,
 }
 
 impl Election {
-    /// Whether this leader holds leases from a majority, so that reads need no round. Any new leader would need a
-    /// promise from one of that majority. `now` must be sampled after the reads arrived.
+    /// Whether this leader holds leases from a majority, so that reads need no round. No new leader can be elected
+    /// meanwhile, since it would need a promise from a member of that majority. `now` must be sampled after the reads
+    /// arrived.
     pub fn has_lease(&mut self, now: Instant, state: &State) -> bool {
         self.note(now, state);
         let Some(ballot) = state.leads() else { return false };
@@ -54,8 +56,8 @@ impl Election {
         }
     }
 
-    /// The lease to request, in milliseconds. Candidates request none: rivals could each bind one replica, and none
-    /// reach a majority.
+    /// The lease to request, in milliseconds. A candidate requests no lease: competing candidates could each hold
+    /// leases from a minority, and block each other from reaching a majority.
     pub(super) fn wanted_lease(&self, state: &State) -> u16 {
         let may_ask = |ballot: &Ballot| {
             let kept = *ballot != self.lease.released || mutated!(self.config, LeaseGivenBackKept);
@@ -67,7 +69,7 @@ impl Election {
     /// Whether this replica grants the requested lease.
     pub(super) fn lends(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
         let leader = from == ask.ballot.node && ask.ballot == state.promised && ask.ballot == self.highest;
-        // A release may overtake an earlier request.
+        // Grant nothing in a ballot whose lease was released, since the release may have overtaken this request.
         ask.lease > 0 && leader && self.takeover.is_none() && self.lease.released_by_leader != ask.ballot
     }
 

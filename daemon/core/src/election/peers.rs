@@ -1,4 +1,4 @@
-//! Each peer's latest response. One is kept per `NodeId`, so duplicates never count twice.
+//! Each peer's latest response. Only one response is kept per `NodeId`, so duplicates never count twice.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
@@ -23,7 +23,8 @@ pub(super) struct Peer {
     late: (Seq, Seq),
     /// Consecutive rounds without a response.
     pub(super) silent: u8,
-    /// After a silence, the first request whose response lets this replica vouch for the peer again.
+    /// The first request sent after the peer was last suspected. Responses to earlier requests do not count when this
+    /// replica reports its health.
     pub(super) doubted: Seq,
     /// The promised ballot in the peer's latest response.
     pub(super) promised: Ballot,
@@ -74,8 +75,8 @@ impl Peer {
 
     /// Records a response to request `seq`, unless it is stale or a duplicate.
     ///
-    /// A retransmitted request can get two different responses. Promises only grow, which orders them. `happy` stays
-    /// set until the next request.
+    /// A retransmitted request can get two different responses. The response with the higher promise is the newer,
+    /// since promises only grow. Under the same promise, `happy` stays set until the peer answers a later request.
     pub(super) fn take(&mut self, seq: Seq, ack: &HeartbeatAck) -> bool {
         let position = (ack.accepted_round, ack.len, ack.decided);
         let news = seq > self.answered

@@ -52,9 +52,9 @@ impl Election {
 
     /// Skips rounds for about a second if the group is healthy. Returns whether quiescence began.
     pub(super) fn try_quiesce(&mut self, now: Instant) -> bool {
-        // A lengthened period shrinks only while rounds run.
+        // Do not quiesce with a lengthened period, because the period shrinks again only while rounds run.
         let quick = self.period < QUIESCENT_PERIOD && self.learned.0 <= self.config.round;
-        // A leader renews its lease with every round.
+        // A leader that uses leases never quiesces, because it needs the rounds to renew them.
         let renews = self.leading.is_some() && !self.config.lease.is_zero();
         let begins = !self.rests && !renews && self.content >= HEALTHY_ROUNDS && quick;
         if begins {
@@ -67,7 +67,8 @@ impl Election {
         begins
     }
 
-    /// Ends quiescence and starts a round. Does not vouch for `doubted` until it responds.
+    /// Ends quiescence and starts a round. Until the peer `doubted` responds again, it does not count when this replica
+    /// reports its health.
     pub(super) fn end_quiescence(&mut self, now: Instant, doubted: Option<NodeId>, state: &State) {
         if !self.rests {
             return;

@@ -8,7 +8,7 @@ use super::peers::{Peers, Seq};
 /// evicted, and a later round confirms its reads.
 pub(super) const READ_ROUNDS_LIMIT: usize = 1024;
 
-/// The open read rounds of one leadership, oldest first.
+/// The open read rounds in the leader's current ballot, oldest first.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     open: VecDeque<Seq>,

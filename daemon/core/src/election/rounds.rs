@@ -37,7 +37,7 @@ impl Election {
         self.end_rest_unless_well(now, state);
     }
 
-    /// Records a ballot. A higher one restarts the takeover wait, so that its candidate has time to succeed.
+    /// Records a ballot. A new highest ballot restarts the takeover wait, so that its candidate has time to succeed.
     fn learn(&mut self, ballot: Ballot) {
         if ballot <= self.highest {
             return;
@@ -107,8 +107,8 @@ impl Election {
         self.peers.iter().any(|peer| peer.answered >= since && peer.happy && peer.leader >= self.highest)
     }
 
-    /// The oldest request whose responses may back a report of being happy. Covers the previous and the current round,
-    /// unless the current one is overdue.
+    /// The oldest request whose responses count when this replica reports whether it is happy. Normally the previous
+    /// and the current round count. The more overdue the current round is, the fewer responses count.
     fn claimable(&self, now: Instant) -> Seq {
         if now > self.closes + self.period {
             Seq::MAX
@@ -126,7 +126,8 @@ impl Election {
         }
         self.learn(ask.ballot);
         if ask.nonce & WORRIED != 0 {
-            // Stop vouching for a leader whose own last round failed.
+            // The sender's last round failed. If the sender is the leader, stop reporting it as healthy until it
+            // responds again.
             self.end_quiescence(now, Some(from).filter(|from| *from == state.promised.node), state);
         }
         let since = self.claimable(now);
@@ -197,7 +198,7 @@ impl Election {
 
     fn count_for_reads(&mut self, from: NodeId, seq: Seq, promised: Ballot, state: &State) {
         let Some(ballot) = state.leads() else { return };
-        // Only a peer still promised to this ballot is known not to have helped elect a newer leader.
+        // Count only peers that are still promised to this ballot. Any other peer may have helped elect a newer leader.
         if promised != ballot {
             self.stats.drop_other_ballot += 1;
             return;
@@ -239,7 +240,7 @@ impl Election {
         }
     }
 
-    /// Whether a takeover is due by the rounds evaluated so far.
+    /// Whether the rounds evaluated so far justify a takeover.
     pub(super) fn may_take_over(&self, state: &State) -> bool {
         let hopeful = self.highest.n == 0 && self.highest.node != self.config.me;
         let patience = if hopeful { BOOTSTRAP_PATIENCE } else { PATIENCE };
@@ -315,7 +316,7 @@ impl Election {
     fn judge_leader(&mut self, now: Instant, happy: bool, state: &State) {
         let Some(ballot) = state.leads() else { return };
         let stranding = |peer: &Peer| peer.answered >= self.round && peer.promised > ballot;
-        // After a failed leadership transfer, leases require a new ballot.
+        // A leader that released its leases for a transfer that then failed needs a new ballot to obtain leases again.
         let kept = self.has_released(ballot);
         let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
@@ -394,8 +395,8 @@ impl Election {
         self.repeat = (repeated > 0 && next < self.closes).then_some(next);
     }
 
-    /// The period required by the measured round trip. It is rounded up to a quarter of the configured round, so that
-    /// groups on the same nodes stay aligned.
+    /// The period required by the measured round trip. It is rounded up to a multiple of a quarter of the configured
+    /// round length, so that the rounds of groups on the same nodes stay aligned.
     fn stretched(&self) -> Duration {
         let round = self.config.round;
         let measured = self.rtt.min(PERIOD_LIMIT) * ROUND_TRIPS;
@@ -422,7 +423,8 @@ impl Election {
     }
 }
 
-/// The multiple of `period` that is nearest to one period after `now`, so between a half and one and a half away.
+/// When a round that starts at `now` ends. The end is aligned to a multiple of `period`, so the round lasts between 0.5
+/// and 1.5 periods.
 pub(super) fn next_close(now: Instant, period: Duration) -> Instant {
     let period = u64::try_from(period.as_nanos()).unwrap_or(u64::MAX).max(1);
     let count = now.as_nanos().saturating_add(period / 2) / period;

@@ -1,4 +1,4 @@
-//! Elections among simulated replicas, over a matrix of links, in virtual time.
+//! Election tests, on a simulated network with virtual time.
 
 mod bench;
 mod faults;

@@ -8,7 +8,7 @@ use haystack_wire::rng::Rng;
 
 use crate::stats::counters;
 
-/// Most delayed messages. Beyond it the oldest is lost.
+/// The maximum number of delayed messages. Beyond that, the oldest is dropped.
 const HELD_MAX: usize = 64;
 
 /// Fault probabilities, in parts per million.
@@ -20,9 +20,9 @@ pub struct FaultRates {
     pub repeat: u32,
     /// A consensus message is delayed, so that others overtake it.
     pub hold: u32,
-    /// A delayed message is sent along with the next one.
+    /// A delayed message is released when another message is sent.
     pub release: u32,
-    /// A retried command is appended again although its reply is known, so deduplication must happen at apply.
+    /// A retried command is appended again although its reply is known, so it must be deduplicated when it is applied.
     pub forget: u32,
     /// A snapshot piece is lost.
     pub lose_piece: u32,

@@ -1,7 +1,8 @@
 //! Compares the replicas' state digests.
 //!
-//! The leader names the end of its log. Each voter sends its digest to the others when it has applied exactly that much, and
-//! judges only itself, so a leader that has diverged is found like any other replica.
+//! The leader announces its log length as the index to audit. On applying exactly that many entries, each voter sends
+//! its digest to the others. Each voter checks only its own digest against the majority's, so a diverged leader is
+//! detected like any other replica.
 
 use std::collections::BTreeMap;
 
@@ -56,7 +57,7 @@ impl Audit {
         }
     }
 
-    /// Sends and compares the digest if `applied`, the current applied index, is the one under audit.
+    /// Sends and compares this replica's digest if its applied index, `applied`, is the index being audited.
     #[inline]
     pub(super) fn audit_at(&mut self, replica: &Replica, applied: LogIndex, sink: &mut Sink) -> bool {
         if self.pending && self.index == applied {

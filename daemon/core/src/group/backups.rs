@@ -1,7 +1,8 @@
 //! A replica's part in point-in-time backups (docs/internals/storage.md#backups).
 //!
-//! A leader that *holds* keeps appending and replicating, but decides nothing. No client and no other partition can learn of
-//! an undecided entry, so the applied state stays current unless another leader takes over. The release rules that out.
+//! During a *hold*, a leader keeps appending and replicating, but decides nothing. No client and no other partition can
+//! learn of an undecided entry, so the applied state stays current unless another leader takes over. When the client
+//! releases the hold, a read round confirms that no other leader has.
 
 use std::time::Duration;
 
@@ -19,13 +20,14 @@ use super::transfer::Transfer;
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// The maximum number of backup attempts that a replica tracks. A further attempt replaces an ended one, or else is
-/// refused.
+/// The maximum number of backup attempts that a replica tracks. At the limit, a new attempt evicts an ended attempt, or
+/// is refused if none has ended.
 const ATTEMPTS_MAX: usize = 16;
-/// After a backup has paused writes, they run undisturbed for this many times the length of the pause. Backups thus
+/// After a backup has paused writes, a cool-down follows that lasts this many times as long as the pause. Backups thus
 /// block writes at most a fifth of the time.
 const COOLDOWN_FACTOR: u32 = 4;
-/// A backup's probe is refused while more than this remains of the cool-down, since its hold would be cut short.
+/// A backup's probe is refused while the remaining cool-down is longer than this, since the hold that follows would be
+/// cut short.
 const COOLDOWN_LEFT_MAX: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,5 +1,5 @@
 //! Requests that wait at the leader for a key to be unlocked, or for a tick (a log entry that advances the partition's
-//! clock). None has had any effect, so each can still be refused.
+//! clock). A waiting request has had no effect yet, so it can still be refused.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -16,11 +16,13 @@ use super::serve::{Unserved, evaluate};
 use super::{Out, ReplyTo};
 use crate::store::Obstacle;
 
-/// How long after its arrival a read may wait for a tick. A retry would need a later tick, and might never be served.
+/// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
+/// would need a newer tick, and might never be served.
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long after its arrival a request may wait for a lock. Clients resend after 100 ms of silence.
+/// How long after its arrival a request may wait for a lock. Shorter than the 100 ms after which clients resend.
 const WAIT_MAX: Duration = Duration::from_millis(50);
-/// Most requests that wait in one group. Each is checked after every batch of entries.
+/// The maximum number of waiting requests per group. This bounds the cost of checking them all after every batch of
+/// entries.
 const WAITERS_MAX: usize = 1024;
 /// The maximum total bytes of one group's waiting requests.
 const BYTES_MAX: usize = 16 << 20;
@@ -99,7 +101,8 @@ impl Blocked {
             return;
         }
         self.checked = applied;
-        // Keys that a resumed transaction is about to lock again. More writes of them would only fill the log.
+        // Keys that a resumed transaction is about to lock. Other writes to these keys keep waiting, since they would
+        // only be appended and then blocked again.
         let mut claimed = BTreeSet::new();
         for waiter in self.take() {
             let Some(store) = cx.replica.store() else { return };
@@ -129,7 +132,8 @@ impl Blocked {
         }
     }
 
-    /// Serves a confirmed read, or queues it. One that had to wait needs no new round, since any later decided state is as linearizable.
+    /// Serves a confirmed read, or queues it if it is blocked. A queued read needs no new read round, since reading any
+    /// later decided state is still linearizable.
     pub(super) fn serve_read(&mut self, cx: &mut Context<'_>, read: Read, time: u64) {
         let Read { reply_to, id, target } = read;
         // Once the view has ended, the next view may accept writes, so this store may be stale.

@@ -13,11 +13,11 @@ use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
 use crate::store::Store;
 
-/// The partition's clock runs slow by one part in this many, since a host's clock may run 500 ppm fast: the most that
-/// NTP adjusts it by.
+/// The partition's clock is slowed by 1/2000 (500 ppm), so that it never runs ahead of real time. NTP speeds up a
+/// host's clock by at most that much.
 const DRIFT_DIVISOR: u64 = 2000;
-/// While any state depends on the clock, a leader appends a time stamp at least this often. This bounds the time that a
-/// restart loses.
+/// While any state depends on the clock, a leader appends a time stamp at least this often. This bounds how far a
+/// restart sets the clock estimate back.
 const TICK_PERIOD: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
@@ -101,7 +101,8 @@ impl Clock {
         self.stamped >= time || self.propose_call(now, replica, &Call::Tick { free: 0 }).is_some()
     }
 
-    /// Proposes to trim the watch history when memory is short. Returns whether some of it is about to be freed.
+    /// Proposes to trim the watch history. Called when memory is short. Returns whether any history is about to be
+    /// freed.
     pub(super) fn trim_history(&mut self, now: Instant, replica: &mut Replica) -> bool {
         if !replica.timed_store().is_some_and(Store::can_trim_history) {
             return false;
@@ -146,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_is_slower_than_real_time_and_reaches_a_deadline_at_its_instant() {
+    fn clock_runs_slower_than_real_time_and_instant_of_is_the_inverse_of_estimate() {
         let start = Instant::from_nanos(123_456_789);
         let clock = Clock { base: 777, ..Clock::new(start, None) };
         for ahead in [0, 1, 1998, 1999, 2000, 1_000_000, 86_400_000_000, 315_360_000_000_000] {

@@ -31,9 +31,9 @@ impl Image {
         self.apply(0, |_, _| {});
     }
 
-    /// Applies the decided entries, and passes the groups that they split off to `split`. The newest entries stay in
-    /// the log, up to a size of `tail`. An unknown command and the current view's stop-sign are left to the running
-    /// replica.
+    /// Applies the decided entries, and calls `split` for each group that a split creates. The newest `tail` bytes of
+    /// entries stay in the log. Stops at an unknown command or the current view's stop-sign, which the replica handles
+    /// once it is running.
     pub fn apply(&mut self, tail: u64, mut split: impl FnMut(GroupId, Store)) {
         self.log.apply(tail, |index, entry| match (entry.kind, &mut self.machine) {
             (EntryKind::Command, Machine::Data(store)) => {

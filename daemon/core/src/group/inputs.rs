@@ -75,7 +75,8 @@ impl Group {
         let Machine::Data(store) = &self.replica.machine else {
             return self.replica.refuse(reply_to, id, Refusal::Malformed, sink);
         };
-        // A replica that is still catching up would report long-existing keys as absent.
+        // Serve stale reads only if this replica has the state of earlier views. A replica that is still catching up
+        // would report existing keys as absent.
         if let RequestBody::Get { key, stale: true } = &request.body
             && self.replica.broadcast.can_lead()
             && !self.is_halted()
@@ -166,14 +167,14 @@ impl Group {
         self.backups.take_if(|backups| backups.is_empty());
     }
 
-    /// Drops a backup's frozen state. Its client is told `loss`.
+    /// Drops a backup's frozen state. Further requests for the backup fail with the reason `loss`.
     pub fn end_backup(&mut self, id: u64, loss: Loss) {
         if let Some(backups) = &mut self.backups {
             backups.end(&mut self.replica, &mut self.transfer, id, loss);
         }
     }
 
-    /// Another partition has answered an [`Out::Call`](super::Out::Call).
+    /// Handles another partition's response to an [`Out::Call`](super::Out::Call).
     pub fn handle_response(&mut self, now: Instant, response: Response) {
         if let Some(call) = self.resolver.handle_response(&self.replica, response) {
             self.clock.propose_call(now, &mut self.replica, &call);
@@ -225,15 +226,15 @@ impl Group {
                     self.pump(now, sink);
                 }
             }
-            // Report a view mismatch only for heartbeat requests, so once per round.
+            // Report a view mismatch only for heartbeat requests, which limits the reports to one per round.
             (_, HeartbeatBody::Ask(_)) => {}
             _ => return Heard::Taken,
         }
         heard
     }
 
-    /// Ends the election's quiescence because `node` has gone silent. Returns false if it was not quiescent or `node`
-    /// is no voter.
+    /// Ends the election's quiescence because `node` has gone silent. Returns false if the election was not quiescent
+    /// or `node` is not a voter.
     pub fn doubt(&mut self, now: Instant, node: NodeId, sink: &mut Sink) -> bool {
         let woke = self.replica.doubt(now, node);
         if woke {
@@ -242,7 +243,7 @@ impl Group {
         woke
     }
 
-    /// A vote that this replica had in `view` is on disk.
+    /// Reports that `vote`, this replica's ballots and log length in `view`, has reached the disk.
     pub fn handle_synced(&mut self, now: Instant, view: ViewId, vote: Vote, sink: &mut Sink) {
         if view == self.view() || mutated!(self.replica, StaleCompletion) {
             self.replica.broadcast.handle_synced(now, vote);
@@ -328,7 +329,8 @@ impl Group {
         self.backups.as_ref().map_or(next, |backups| earliest([next, backups.poll_timeout()]))
     }
 
-    /// Gives up leadership permanently and asks a reachable voter to take over. `turn` rotates through the candidates.
+    /// Gives up leadership permanently and asks a reachable voter to take over. Successive values of `turn` pick
+    /// different voters.
     pub fn hand_over(&mut self, now: Instant, turn: usize, sink: &mut Sink) {
         self.replica.forbid_leading();
         let mut able = self.replica.peers();
@@ -353,13 +355,15 @@ impl Group {
         self.pump(now, sink);
     }
 
-    /// Handles the leader's request to freeze the same snapshot and help serve it. Returns false if `from` is no voter.
+    /// Handles the leader's request to freeze `snapshot` here too and help serve it. Returns false if `from` is not a
+    /// voter.
     pub fn on_share(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId) -> bool {
         self.transfer.on_share(now, &mut self.replica, from, snapshot)
     }
 
-    /// Handles a snapshot transfer message. Returns false if the sender is not in the group. Any node that knows the
-    /// snapshot's ID may pull, because only the leader knows the learners.
+    /// Handles a snapshot transfer message. Returns false if it is rejected because the sender is not in the group.
+    /// Pull requests are accepted from any node that knows the snapshot's ID, because followers do not know who the
+    /// learners are.
     pub fn on_bulk(&mut self, now: Instant, from: NodeId, message: PeerMessage, sink: &mut Sink) -> bool {
         let asks = matches!(message, PeerMessage::SnapshotPull { .. });
         if !asks && !self.replica.takes_part(from) {

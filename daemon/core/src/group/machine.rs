@@ -97,7 +97,8 @@ impl Machine {
         }
     }
 
-    /// Whether this state is still frozen: a partition drops it when too much has changed since.
+    /// Whether `snapshot` is still frozen in a partition's store, which drops a snapshot once too much data has
+    /// changed. Always false for the directory.
     pub(super) fn is_frozen(&self, snapshot: SnapshotId) -> bool {
         match self {
             Self::Directory { .. } => false,
@@ -118,7 +119,8 @@ impl Machine {
         }
     }
 
-    /// Freezes the state for a checkpoint. A directory needs no freezing: it is one piece, which must be read at once.
+    /// Freezes the state for a checkpoint. The directory is not frozen: its checkpoint is a single piece, which the
+    /// caller must read immediately.
     pub(crate) fn begin_checkpoint(&mut self, index: LogIndex) {
         if let Self::Data(store) = self {
             store.begin_checkpoint(index);
@@ -142,7 +144,8 @@ impl Machine {
     /// An exclusive upper bound on the log indexes that have modified the state.
     pub(super) const fn touched(&self) -> LogIndex {
         match self {
-            // The directory is small, so followers never share in serving its snapshot.
+            // The maximum keeps followers from helping to serve the directory's snapshot, which is too small to
+            // benefit.
             Self::Directory { .. } => LogIndex(u64::MAX),
             Self::Data(store) => store.applied(),
         }
@@ -156,7 +159,7 @@ impl Machine {
         }
     }
 
-    /// Digest of the whole state: equal at equal positions on every replica.
+    /// A digest of the whole state. Replicas with the same applied index have the same digest.
     pub fn digest(&self) -> u128 {
         match self {
             Self::Directory { machine, .. } => machine.digest(),

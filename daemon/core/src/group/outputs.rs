@@ -71,7 +71,7 @@ impl Group {
         }
     }
 
-    /// Fetches a snapshot from `from`, and from the other voters, which may have frozen the same one.
+    /// Fetches `snapshot` from the peer `from`, and also from any other voters that have frozen it.
     fn fetch(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId, sink: &mut Sink) -> bool {
         let others = if self.id() == GroupId::DIRECTORY { Vec::new() } else { self.replica.peers() };
         self.transfer.fetch(now, &self.shape, from, &others, snapshot, sink)
@@ -149,7 +149,8 @@ impl Group {
         }
     }
 
-    /// As directory leader, proposes the first map once all inherited entries are decided and none contained a map.
+    /// As directory leader, proposes the first map once all entries of earlier leaders are decided, unless they
+    /// contained a map.
     pub(super) fn propose_initial_map(&mut self) {
         let Some((map, mode)) = self.initial_map.as_deref() else { return };
         if self.map().is_some() {

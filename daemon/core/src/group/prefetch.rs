@@ -1,7 +1,7 @@
-//! Loads what a replica is about to need into the processor's cache. Nothing here changes what it does.
+//! Prefetches the data that a replica is about to need into the CPU cache. This affects only speed, never behavior.
 //!
-//! A replica interleaves the lookups of a long batch itself. With many partitions most batches are short, so the worker
-//! interleaves those of all groups in a datagram.
+//! Key lookups are interleaved so that their cache misses overlap. A replica does this itself for a long batch. With
+//! many partitions most batches are short, so the worker interleaves the lookups of all groups in a datagram.
 
 use std::collections::VecDeque;
 

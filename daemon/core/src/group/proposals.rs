@@ -1,4 +1,4 @@
-//! A leader's client commands between admission and apply, and its tracking of idle sessions.
+//! Tracks the client commands that a leader has appended but not yet applied, and finds idle sessions.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use crate::store::{Activity, Admission, Pending, Store};
 
 /// How often a leader looks for idle sessions.
 const EXPIRY_PERIOD: Duration = Duration::from_secs(1);
-/// Sessions checked for idleness per period: tens of microseconds of work, and all 100,000 within two minutes.
+/// The number of sessions checked for idleness per period. This takes tens of microseconds, and covers the maximum of
+/// 100,000 sessions within two minutes.
 const EXPIRY_BUDGET: usize = 1_000;
 
 /// An appended command whose client waits for the outcome.
@@ -27,7 +28,7 @@ pub(super) struct Proposal {
 pub(super) struct Proposals {
     /// The proposals that are not applied yet, in log order.
     queue: VecDeque<Proposal>,
-    /// The resources that `queue` has reserved, entry for entry.
+    /// The resources reserved by each proposal in `queue`, in the same order.
     reserved: Pending,
     activity: Activity,
     session_ttl: Duration,
@@ -45,7 +46,7 @@ impl Proposals {
         }
     }
 
-    /// The reservations that the store admits the next command against.
+    /// The resources reserved by pending proposals, which the store takes into account when it admits the next command.
     pub(super) const fn reservations(&mut self) -> &mut Pending {
         &mut self.reserved
     }

@@ -1,8 +1,8 @@
 //! Linearizable reads without an entry in the log.
 //!
-//! A read waits for a heartbeat round whose nonce was drawn after the read arrived. If a majority replies that it has
-//! promised this leader's ballot, no newer leader can have decided anything before the round began. Many reads share a
-//! round. A leader with a lease skips it, and serves pending reads at the end of the loop iteration.
+//! A read waits for a heartbeat round that started after the read arrived. If a majority replies that it has promised
+//! this leader's ballot, no newer leader can have decided anything before the round began. Many reads share a round. A
+//! leader with a lease skips the round, and serves pending reads at the end of the loop iteration.
 
 use std::collections::VecDeque;
 
@@ -29,7 +29,7 @@ pub(super) enum Target {
     Get(Bytes),
     /// Several keys.
     Items(Vec<Wanted>),
-    /// Several keys, with a log position for each absent key since which it has not been set.
+    /// Several keys. For each absent key, the result also gives a log position since which the key has not been set.
     Observe(Vec<Wanted>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
@@ -101,7 +101,8 @@ pub(super) struct Reads {
 }
 
 impl Reads {
-    /// Queues a read. `late` is a mutation: the read wrongly joins the round in progress.
+    /// Queues a read. `late` enables a deliberate bug for mutation tests, in which the read joins the round already in
+    /// progress.
     ///
     /// # Errors
     /// If the queue is full.
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_reads_are_limited_in_bytes_until_served() {
+    fn reads_beyond_the_byte_limit_are_refused_until_pending_reads_are_removed() {
         let mut reads = Reads::default();
         let long = READS_BYTES / 4;
         (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn pending_scans_are_charged_their_page_size() {
+    fn pending_scans_count_their_page_size_towards_the_byte_limit() {
         let mut reads = Reads::default();
         let slots = SlotRange { first: Slot(0), last: Slot(1) };
         let scan = |id, limit| Read {

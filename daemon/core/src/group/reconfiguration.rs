@@ -30,15 +30,16 @@ const LEARNER_TIMEOUT: Duration = Duration::from_secs(5);
 const LEARNER_ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// How often a learner whose log ends in a stop-sign asks for the next view while the leader is silent.
 const LEARNER_ASK_PERIOD: Duration = Duration::from_secs(1);
-/// A proposal expires unless the coordinator repeats it within this time. It does so five times a second, and electing a new
-/// coordinator takes less than this.
+/// A proposed view change expires unless the coordinator resends it within this time. The coordinator resends five
+/// times a second, and the limit leaves time to elect a new coordinator.
 const PROPOSAL_TTL: Duration = Duration::from_secs(5);
-/// A learner counts as caught up if it lacks at most this many bytes of the log. Writes pause until it has the rest, so
-/// this is what a link carries in a few milliseconds.
+/// A learner counts as caught up if it lacks at most this many bytes of the log. Writes pause until the learner has the
+/// remainder, so the limit is what a link carries in a few milliseconds.
 const LAG_BYTES_MAX: u64 = 256 << 10;
 /// A learner also counts as caught up if it has all entries decided this long ago, which allows for high latency.
 const LAG_MAX: Duration = Duration::from_millis(100);
-/// A replica counts as caught up only if it was heard from this recently, since closing the view depends on it.
+/// A replica counts as caught up only if it has responded within this time, since closing the view needs its
+/// acknowledgement.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
 /// A group's view and slots, as the map records them.
@@ -58,7 +59,7 @@ pub(super) struct Reconfiguration {
     mapped: Option<Placement>,
     /// What this replica, as leader, last reported to the coordinator.
     reported: Option<Placement>,
-    /// When a leader repeats its messages, or a learner its request for the next view.
+    /// When a leader next resends its messages, or a learner next asks for the new view.
     next_resend: Instant,
 }
 
@@ -123,10 +124,11 @@ impl Reconfiguration {
         });
     }
 
-    /// The stop-sign, once all learners and a majority of the next view are close to the end of the log.
+    /// The stop-sign to append, once all learners and a majority of the next view are close to the end of the log.
     ///
-    /// It waits until the map has the previous split, which means that a majority of the new group has its state. A replica
-    /// that missed that split may hold the state only in a log that a later view removes.
+    /// Also waits until the map records the group's previous split, which proves that a majority of the split-off group
+    /// has its state. Until then, a replica that missed the split may hold that state only in this group's log, which a
+    /// view change could remove.
     fn poll_stop_sign(
         &mut self,
         now: Instant,
@@ -156,8 +158,8 @@ impl Reconfiguration {
         self.mapped = mapped;
     }
 
-    /// The placement to report to the coordinator, if any. Until a majority holds the current one (`is_held`), progress is
-    /// reported under the placement that the map already has.
+    /// The placement to report to the coordinator, if any. `is_held` says whether a majority has the current view's
+    /// initial state. Until it does, progress is reported under the placement that the map already has.
     fn poll_report(&mut self, current: Placement, is_held: bool) -> Option<Placement> {
         if !is_held {
             return self.mapped.filter(|_| self.proposed.is_some());
@@ -213,7 +215,8 @@ impl Reconfiguration {
         self.proposed_voters().is_some() || replica.broadcast.stopped()
     }
 
-    /// Takes the next step of a view change, if one is due. Returns true if the log has a stop-sign, so that [`close`] is next.
+    /// Takes the next step of a view change, if one is due. Returns true if the log has a stop-sign, in which case the
+    /// caller should try [`close`].
     #[inline]
     pub(super) fn change_view(
         &mut self,
@@ -227,7 +230,8 @@ impl Reconfiguration {
             return false;
         }
         let current = placement(replica);
-        // Report at once: clients of split slots wait for the map.
+        // Report a new placement at once, because after a split, clients cannot reach the moved slots until the map is
+        // updated.
         if self.reported != Some(current) && is_held(replica) {
             self.report(now, replica, transfer, sink);
         }
@@ -235,13 +239,14 @@ impl Reconfiguration {
             return true;
         }
         if let Some(sign) = self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast) {
-            // A leader can always append its first stop-sign, even to a full log.
+            // This cannot fail: a leader can always append its first stop-sign, even to a full log.
             let _ = replica.broadcast.propose(Entry { kind: EntryKind::StopSign, body: encode_whole(&sign) });
         }
         false
     }
 
-    /// Replicates the log to the next view's new voters, and tells them which view it belongs to.
+    /// Adds the next view's new voters as learners, and sends the current view's description to those that have not
+    /// acknowledged anything yet.
     pub(super) fn sync_learners(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         let next = match replica.stop_sign() {
             Some((_, sign)) => sign.replicas,
@@ -292,8 +297,8 @@ impl Reconfiguration {
 
     /// Returns true if this learner is abandoned and must retire.
     ///
-    /// If its log ends in a stop-sign, the next view may depend on this copy and the
-    /// announcement may have been lost, so the learner asks the voters instead.
+    /// A learner whose log ends in a stop-sign does not retire, since the next view may depend on its copy. It asks the
+    /// voters for that view, whose announcement may have been lost.
     pub(super) fn learner_timeout(&mut self, now: Instant, replica: &Replica, sink: &mut Sink) -> bool {
         if self.learner_deadline(replica).is_none_or(|at| at > now) {
             return false;
@@ -354,7 +359,8 @@ impl Pace {
         Self { old: LogIndex(u64::MAX), new: decided, since: now }
     }
 
-    /// The decided index of one to two [`LAG_MAX`] ago, or the maximum until there is a sample that old.
+    /// Samples the decided index every [`LAG_MAX`], and returns the sample before the latest. Returns the maximum index
+    /// until there are two samples.
     fn old(&mut self, now: Instant, decided: LogIndex) -> LogIndex {
         if now.saturating_since(self.since) >= LAG_MAX {
             *self = Self { old: self.new, new: decided, since: now };
@@ -381,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn concurrent_writes_do_not_count_as_progress() {
+    fn store_growth_during_snapshot_transfer_does_not_change_reported_progress() {
         let change =
             Change { plan: PlanId(1), group: GroupId(1), view: ViewId(0), replicas: vec![], division: None };
         let mut state = Reconfiguration::default();

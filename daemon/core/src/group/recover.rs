@@ -1,8 +1,9 @@
 //! Forced recovery: after the permanent loss of a majority, one replica continues alone in a new history.
 //!
-//! Only an administrator starts it. The replica treats its whole log as decided, which may be less or more than clients
-//! saw acknowledged. The new history's log indexes are therefore far above any of the old one. Clients of the old
-//! history are refused, and its surviving replicas retire when they learn of the new one.
+//! Only an administrator starts a forced recovery. The replica treats its whole log as decided, although the log may
+//! lack acknowledged writes or contain unacknowledged ones. The new history's log indexes therefore start far above the
+//! old history's. Clients of the old history are refused, and its surviving replicas retire when they learn of the new
+//! history.
 
 use haystack_wire::ids::{HistoryId, LogIndex, NodeId};
 use haystack_wire::message::directory::PartitionMap;

@@ -21,7 +21,8 @@ use crate::election::{self, Election};
 use crate::mutation::{Mutations, mutated};
 use crate::store::Store;
 
-/// A new view is reported as leaderless after this time. It usually has a leader within a few round trips.
+/// A new view that still has no leader after this time is reported as leaderless. Electing a leader usually takes a few
+/// round trips.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
@@ -48,7 +49,7 @@ pub(super) struct Replica {
     /// When the last message from a member of the view arrived.
     heard: Instant,
     may_lead: bool,
-    /// Set by a decided command that this release does not know. The replica then takes no further part.
+    /// Set when a decided command cannot be decoded by this release. The replica then stops taking part in the group.
     halted: bool,
 }
 
@@ -141,7 +142,7 @@ impl Replica {
         matches!(self.broadcast.role(), Role::Leader { ready: true, .. })
     }
 
-    /// The leader, if it is another replica. The election may still name this one just after it has stepped down.
+    /// The leader, unless it is this replica. The election may still name this replica just after it has stepped down.
     pub(super) fn leader_elsewhere(&self) -> Option<NodeId> {
         self.leader.map(|ballot| ballot.node).or_else(|| self.successor()).filter(|leader| *leader != self.me)
     }
@@ -173,7 +174,7 @@ impl Replica {
         }
     }
 
-    /// Whether `node` votes in the view, or learns from this replica.
+    /// Whether `node` is a voter in the view, or one of this leader's learners.
     pub(super) fn takes_part(&self, node: NodeId) -> bool {
         self.replicas().contains(&node) || self.broadcast.learners().contains(&node)
     }
@@ -405,8 +406,8 @@ impl Replica {
         true
     }
 
-    /// Halts the replica at a command that it cannot decode. Leaders append only valid commands, so it is from a newer
-    /// release, and skipping it would make the state diverge.
+    /// Halts the replica at a command that it cannot decode. Leaders append only valid commands, so the command must
+    /// come from a newer release, and skipping it would make the state diverge.
     pub(super) fn halt(&mut self, now: Instant, index: LogIndex, sink: &mut Sink) {
         (self.halted, self.may_lead) = (true, false);
         self.broadcast.step_down(now);
@@ -447,8 +448,8 @@ impl Replica {
     }
 }
 
-/// Creates the election for a view of `replicas`, with the other settings from `before`. Earlier replicas have higher
-/// priority. Returns `None` for a learner.
+/// Creates the election for a view of `replicas`, with the other settings from `before`. Replicas listed earlier have
+/// higher priority. Returns `None` for a learner.
 fn election(before: &election::Config, replicas: &[NodeId], now: Instant, rng: &mut Rng) -> Option<Election> {
     let rank = replicas.iter().position(|replica| *replica == before.me)?;
     let priority = (replicas.len() - rank) as u32;

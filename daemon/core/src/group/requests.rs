@@ -41,7 +41,8 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
     }
 }
 
-/// Whether a call returns stored data, beyond what any conditional write or counter reveals.
+/// Whether a call returns stored data, and so needs read rights. The result of a condition or of a counter update does
+/// not count.
 fn returns_values(call: &Bytes) -> bool {
     match decode_whole(call, "call") {
         Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
@@ -201,7 +202,8 @@ impl Requests {
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
         let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
-        // A key was locked after the command was admitted. The entry had no effect, so the command waits like any other.
+        // `Overloaded` here means that a key was locked after the command was admitted. The entry had no effect, so
+        // queue the command for a retry.
         if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
@@ -262,7 +264,8 @@ impl Requests {
         }
     }
 
-    /// Serves reads whose round proved that this leader was the leader after they arrived.
+    /// Serves reads for which a read round or a lease has proved that this replica was still the leader after they
+    /// arrived.
     fn serve(&mut self, cx: &mut Context<'_>, asked: Asked) {
         assert!(
             cx.replica.is_over() || cx.replica.broadcast.applied() >= asked.at,
@@ -333,7 +336,7 @@ impl Requests {
     }
 }
 
-/// Whether a command's result may depend on the time. That of a plain PUT never does.
+/// Whether a command needs a time stamp because its result may depend on the time. A plain PUT never does.
 fn needs_stamp(replica: &Replica, command: &Bytes) -> bool {
     let is_conditional = || {
         BorrowedWrite::of(command).is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))

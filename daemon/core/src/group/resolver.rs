@@ -26,7 +26,7 @@ const CALLS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(super) struct Resolver {
     next: Instant,
-    /// Round-robin cursors, so that one unreachable partition does not block the others.
+    /// Round-robin cursors, so that calls to one unreachable partition do not starve the calls to other partitions.
     last_transaction: Option<TransactionId>,
     last_session: Option<SessionId>,
     /// The overdue transactions and their keys, as of the last round.

@@ -43,7 +43,6 @@ fn rule_6_heartbeat_does_not_count_as_ack() {
 
 /// Replica 0 leads a group of five, and replica 1's acknowledgement of three entries is delayed. Replica 2 takes over
 /// and replaces those entries. The acknowledgement arrives once replica 0 leads again, with an equally long log.
-/// 1. 0 leads again, with as many entries. The old acknowledgement arrives.
 fn an_old_acknowledgement_arrives(mutations: Mutations) -> BroadcastSim {
     let mut sim = BroadcastSim::new(1, 5, tiny(), mutations);
     let settle = Duration::from_millis(500);
@@ -114,7 +113,7 @@ fn rule_7_entry_is_decided_once_majority_acks_in_current_ballot() {
 }
 
 #[test]
-fn rule_7_entries_of_earlier_rounds_are_decided_by_this_ballots_acknowledgements() {
+fn rule_7_entries_of_earlier_rounds_are_decided_only_by_acks_in_current_ballot() {
     // An old entry is decided only by acknowledgements in this ballot, even if a majority holds it.
     let mut solo = Solo::follower(3, &[1, 2]);
     solo.lead(5);
@@ -139,7 +138,7 @@ fn rule_8_replica_cannot_lead_with_reused_or_foreign_ballot() {
 }
 
 #[test]
-fn rule_9_nothing_follows_a_stop_sign() {
+fn rule_9_proposals_after_a_stop_sign_are_rejected() {
     let stop = || Entry { kind: EntryKind::StopSign, body: Bytes::from_static(b"stop") };
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.core.propose(entry(1)).unwrap();

@@ -91,7 +91,7 @@ fn full_window_blocks_only_the_slow_follower() {
 }
 
 #[test]
-fn a_followers_credit_narrows_its_window() {
+fn leader_sends_no_more_entries_once_follower_credit_is_used_up() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.hear(2, Message::Accepted { ballot: MINE, len: at(0), missing: None, credit: 2200 });
     (0..10).for_each(|_| assert!(solo.core.propose(big(936)).is_ok()));
@@ -157,7 +157,7 @@ fn follower_resends_ack_only_after_drop_on_link_to_leader() {
 }
 
 #[test]
-fn a_heartbeat_repairs_a_lost_tail_a_lost_sync_and_a_lost_promise() {
+fn heartbeat_triggers_retransmission_after_lost_promise_sync_or_last_accept() {
     let mut solo = Solo::new(3);
     solo.lead(1);
     let pause = Duration::from_millis(150);
@@ -180,7 +180,7 @@ fn a_heartbeat_repairs_a_lost_tail_a_lost_sync_and_a_lost_promise() {
 }
 
 #[test]
-fn follower_detects_loss_from_leader_heartbeat() {
+fn follower_reports_gap_or_resends_promise_after_two_heartbeats_without_progress() {
     let mut solo = Solo::follower(3, &[1, 2]);
     let one = ballot(1, 1);
     assert!(solo.observe(1, one, one, 4).is_empty(), "the entries may still be in flight");
@@ -193,7 +193,7 @@ fn follower_detects_loss_from_leader_heartbeat() {
 }
 
 #[test]
-fn writable_link_triggers_immediate_repair() {
+fn leader_probes_follower_at_once_when_full_link_becomes_writable() {
     let mut solo = Solo::leader(3, 1, Limits::default());
     solo.propose(&[1, 2]);
     solo.hear(1, accepted(MINE, 2));
@@ -402,7 +402,7 @@ fn unknown_senders_and_invalid_messages_are_counted_and_ignored() {
 }
 
 #[test]
-fn only_higher_nack_deposes_leader_and_no_campaign_follows() {
+fn leader_steps_down_only_on_nack_with_higher_ballot_and_does_not_campaign_again() {
     let mut solo = Solo::leader(3, 5, Limits::default());
     solo.hear(1, Message::Nack { promised: ballot(4, 1) });
     solo.hear(1, Message::Nack { promised: ballot(5, 0) });
@@ -413,7 +413,7 @@ fn only_higher_nack_deposes_leader_and_no_campaign_follows() {
 }
 
 #[test]
-fn test_and_default_limits_are_consistent() {
+fn preset_limits_make_staging_and_gap_buffers_large_enough() {
     let limits = tiny();
     assert!(limits.stage > limits.tail_transfer + limits.inflight);
     let limits = Limits::default();

@@ -19,7 +19,7 @@ use crate::mutation::Mutations;
 pub(super) const HEALTHY: Faults =
     Faults { delay: Duration::from_micros(1), jitter: Duration::from_millis(1), fifo: true, ..Faults::NONE };
 
-/// Limits so small that chunks, windows, gaps, compaction and snapshots happen within a few entries.
+/// Limits so small that a few entries trigger chunking, full windows, full gap buffers, compaction and snapshots.
 pub(super) fn tiny() -> Limits {
     let entries = |count: u64| count * (ENTRY_OVERHEAD + 8);
     Limits {
@@ -56,7 +56,7 @@ pub(super) enum Event {
     Fetched(NodeId, SnapshotId),
 }
 
-/// All replicas, what is in flight between them, and the one history that all must agree on.
+/// A simulated group: its replicas, the messages in flight, and the reference log that every replica must match.
 pub(super) struct BroadcastSim {
     pub(super) rng: Rng,
     pub(super) now: Instant,
@@ -174,7 +174,7 @@ impl BroadcastSim {
         sum
     }
 
-    /// Delivers an event after `hops` network delays, outside the order of the link.
+    /// Delivers an event after `hops` network delays, bypassing the link's FIFO order.
     fn schedule(&mut self, hops: u32, from: usize, to: usize, event: Event) {
         let Faults { delay, jitter, .. } = self.network.faults;
         let hop = delay + Duration::from_nanos(self.rng.below(jitter.as_nanos() as u64));
@@ -235,7 +235,8 @@ impl BroadcastSim {
         }
     }
 
-    /// Checks UTOB2-5: every applied value was proposed, is applied once, and has the same index on all replicas.
+    /// Checks the safety properties of uniform total order broadcast: every applied value was proposed, is applied
+    /// once, and has the same index on all replicas.
     fn agree(&mut self, node: usize, from: usize) {
         let state = &self.nodes[node].as_ref().expect("a live node").state;
         for (index, value) in state.iter().enumerate().skip(from) {
@@ -413,7 +414,7 @@ impl BroadcastSim {
         self.now = until;
     }
 
-    /// The ready leader with the highest ballot, if it is also the highest promise anywhere.
+    /// The ready leader, provided that no live replica has promised a higher ballot.
     pub(super) fn leader(&self) -> Option<usize> {
         let live = self.live();
         let top = live.iter().map(|node| self.core(*node).promised()).max()?;

@@ -22,7 +22,7 @@ fn lease_grantor() -> Solo {
 }
 
 #[test]
-fn lease_defers_prepares_and_highest_is_promised_at_expiry() {
+fn follower_defers_prepares_during_lease_and_promises_highest_ballot_at_expiry() {
     let mut solo = lease_grantor();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
     assert!(solo.hear(0, prepare(ballot(4, 0))).is_empty());

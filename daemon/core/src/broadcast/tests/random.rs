@@ -9,7 +9,7 @@ use super::super::Role;
 use super::harness::{BroadcastSim, Counted, HEALTHY, STOP, tiny};
 use crate::mutation::Mutations;
 
-/// Faults and actions other than link faults. The numbers are probabilities per step.
+/// The mix of faults and actions in one run. The `f64` fields are probabilities.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Chaos {
     pub(super) count: usize,
@@ -203,7 +203,8 @@ fn utob_holds(seeds: std::ops::Range<u64>) {
     }
     println!("{count} seeds, {decided} entries decided, {sum:#?}");
     assert!(decided as u64 > 20 * count, "too few entries were decided");
-    // Counters that correct peers cannot reach with these limits. Directed tests cover them.
+    // These counters may stay at zero, since correct peers do not trigger them with these limits. Directed tests cover
+    // them.
     let excluded = [
         "drop_stranger",
         "drop_misrouted",

@@ -25,7 +25,7 @@ fn rule_1_lower_prepare_is_nacked_and_duplicate_gets_same_promise() {
 }
 
 #[test]
-fn rule_1_a_candidate_promises_itself_first() {
+fn rule_1_candidate_promises_its_own_ballot_and_nacks_lower_prepares() {
     let mut solo = Solo::new(3);
     solo.lead(3);
     assert_eq!(solo.core.promised(), ballot(3, 0));

@@ -90,7 +90,7 @@ fn repeated_pull_is_ignored_while_reply_is_in_flight() {
 }
 
 #[test]
-fn single_reply_to_chunk_and_probe_triggers_another_probe() {
+fn leader_probes_again_before_resending_if_sync_reply_shows_progress() {
     let mut solo = Solo::with(3, Limits { chunk: 70, ..Limits::default() });
     solo.follows(ballot(1, 1), &[]);
     solo.follows(ballot(2, 2), &[1, 2, 3, 4]);

@@ -12,7 +12,7 @@ use super::super::{Broadcast, Config, Limits, Observed, Output, Role};
 use super::harness::{ballot, entry, id};
 use crate::digest;
 
-/// Replica 0 of a view.
+/// The replica under test, which is always node 0, with its clock and recorded outputs.
 pub(super) struct Solo {
     pub(super) core: Broadcast,
     pub(super) now: Instant,

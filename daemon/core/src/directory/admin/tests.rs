@@ -57,7 +57,7 @@ fn refusals_state_the_reason_and_the_remedy() {
 }
 
 #[test]
-fn a_drain_is_refused_where_no_node_is_spare() {
+fn drain_is_refused_if_too_few_nodes_remain_to_take_over_the_replicas() {
     let (directory, mut health) = cluster();
     let drain = Order::Drain { node: node(1) };
     assert!(action_for(&drain, &directory, &health).is_ok());
@@ -68,7 +68,7 @@ fn a_drain_is_refused_where_no_node_is_spare() {
 }
 
 #[test]
-fn removal_that_costs_a_majority_requires_accepting_data_loss() {
+fn removing_node_from_partitions_without_majority_requires_accepting_data_loss() {
     let (directory, mut health) = cluster();
     let remove = |accept_data_loss| Order::Remove { node: node(1), accept_data_loss };
     health.insert(node(1), Health::Doubtful);

@@ -14,8 +14,8 @@ impl Bootstrap {
         matches!(self.phase, Phase::Granted { .. } | Phase::Standby { .. })
     }
 
-    /// Whether this process withdrew its grant for `cluster`. It may have reported the proposal as aborted, so it must
-    /// not vote even if the map lists it. Only a new process can join.
+    /// Whether this process withdrew its grant for `cluster`. If so, it may have reported the proposal as aborted, and
+    /// must not vote even if the map lists it. The daemon must restart with a new ID to join.
     pub fn gave_up(&self, cluster: ClusterId) -> bool {
         self.given_up.contains(&cluster)
     }
@@ -44,7 +44,8 @@ impl Bootstrap {
         true
     }
 
-    /// Stops treating `old` as a predecessor: it is alive, so this process runs in a copy of its state directory.
+    /// Stops treating `old` as a predecessor. Called when `old` turns out to be alive, which means that this process
+    /// runs in a copy of the state directory of `old`.
     pub fn disown(&mut self, old: NodeId) {
         if old == self.me.node || !self.life.knows(old) {
             return;

@@ -5,7 +5,7 @@
 //!
 //! 1. it has listened for [`Config::bootstrap_delay`], during which surviving members probe its address;
 //! 2. every seed and every remembered member has answered, or [`SEED_TIMEOUT`] has passed;
-//! 3. no daemon that it hears belongs to a cluster.
+//! 3. no daemon that it has heard from belongs to a cluster.
 //!
 //! [`Config::bootstrap_delay`]: crate::config::Config::bootstrap_delay
 
@@ -25,7 +25,7 @@ use crate::directory::life::MEMBERS_LIMIT;
 pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one gossip message blocks a bootstrap. Longer than the 10 s between SWIM's requests to a seed.
 const CONTACT_TTL: Duration = Duration::from_secs(15);
-/// Maximum number of gossip senders that are dialled. One that answers is enough.
+/// Maximum number of gossip senders to connect to. A single answer is enough to find the cluster.
 const CONTACTS_MAX: usize = 16;
 /// Number of member addresses that are never forgotten. The earliest ones are kept, as those are likely the founders'.
 const EARLIEST_MEMBERS: usize = MEMBERS_LIMIT / 2;
@@ -35,7 +35,7 @@ const EARLIEST_MEMBERS: usize = MEMBERS_LIMIT / 2;
 pub(super) struct Discovery {
     /// Time spent listening while all founders were reachable.
     elapsed: Duration,
-    /// Up to when `elapsed` is counted; `None` while a founder is missing.
+    /// The time up to which `elapsed` has been accumulated. `None` while an initial member is unreachable or not ready.
     counted_until: Option<Instant>,
     contacts: BTreeMap<SocketAddr, Contact>,
 }
@@ -82,7 +82,7 @@ impl Bootstrap {
         self.discovery.contacts.values().filter_map(|contact| contact.advertised)
     }
 
-    /// Replaces the seed addresses. A new one gets at least the bootstrap delay to answer.
+    /// Replaces the seed addresses. A newly added seed gets at least the bootstrap delay to answer.
     pub fn set_seeds(&mut self, seeds: &[SocketAddr]) {
         if seeds.iter().any(|seed| !self.config.seeds.contains(seed)) {
             let latest = SEED_TIMEOUT.saturating_sub(self.config.bootstrap_delay);
@@ -96,7 +96,7 @@ impl Bootstrap {
         let counted_until = self.all_founders_ready().then_some(now);
         let discovery = &mut self.discovery;
         if let Some(since) = core::mem::replace(&mut discovery.counted_until, counted_until) {
-            // A longer gap means that the process was paused, and could not hear anything.
+            // Cap the increment: a longer gap means that the process was paused and was not listening.
             discovery.elapsed += now.saturating_since(since).min(2 * QUERY_PERIOD);
         }
         if discovery.contacts.extract_if(.., |_, contact| contact.expires <= now).count() > 0 {
@@ -122,7 +122,8 @@ impl Bootstrap {
     pub(super) fn existing_cluster(&self) -> Option<(ClusterId, SocketAddr)> {
         let linked = self.seen.values().filter(|seen| seen.up);
         let linked = linked.filter_map(|seen| Some((seen.cluster?, seen.info.addr)));
-        // The introduction of a linked peer overrides its gossip: it may have abandoned the cluster since.
+        // For a connected peer, trust its introduction over its gossip: the peer may have abandoned the cluster since
+        // it sent the gossip.
         let contacts = self.discovery.contacts.iter();
         let unlinked =
             contacts.filter(|(_, contact)| !self.seen.get(&contact.node).is_some_and(|seen| seen.up));
@@ -158,7 +159,7 @@ impl Bootstrap {
         }
         if members != self.life.members {
             self.life.members = members;
-            // Not awaited: a failing disk must not stop a running daemon.
+            // Save without making outputs wait for the write, so that a failing disk cannot stop a running daemon.
             self.unsaved = true;
         }
     }

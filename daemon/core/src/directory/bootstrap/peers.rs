@@ -24,7 +24,7 @@ pub(super) struct Seen {
     pub(super) terms: (u32, u32),
     /// The peer's predecessors, whose messages may still be in flight.
     pub(super) succeeds: Vec<NodeId>,
-    /// Whether it is linked and answers.
+    /// Whether the peer is connected and responding.
     pub(super) up: bool,
 }
 
@@ -66,7 +66,7 @@ impl Bootstrap {
         self.seen.values().filter(|seen| seen.up).map(|seen| &seen.info)
     }
 
-    /// The process last seen at a founder's address, with whether its link is up.
+    /// The process last seen at an initial member's address, and whether its link is up.
     pub fn process_at(&self, addr: SocketAddr) -> Option<(&NodeInfo, bool)> {
         self.seen_at(addr).map(|seen| (&seen.info, seen.up))
     }
@@ -83,7 +83,7 @@ impl Bootstrap {
         self.seen.values().find(|seen| seen.at == addr || seen.info.addr == addr)
     }
 
-    /// A peer has introduced itself over a link from `at`.
+    /// Handles the introduction of the peer `from`, received from the address `at`.
     pub fn on_introduce(&mut self, now: Instant, from: NodeId, at: SocketAddr, message: &DirectoryMessage) {
         let DirectoryMessage::Introduce {
             info,
@@ -100,8 +100,8 @@ impl Bootstrap {
         if info.node != from || from == self.me.node {
             return;
         }
-        // Ignore a delayed introduction from a replaced process. A successor at another address does not count: it runs
-        // in a copy of the state directory.
+        // Ignore a delayed introduction from a process that a successor has replaced. A claimed successor at another
+        // address replaces nothing, since it runs in a copy of the state directory.
         let succeeded = |seen: &Seen| seen.succeeds.contains(&from) && seen.info.addr == info.addr;
         if self.seen.values().any(succeeded) {
             return;

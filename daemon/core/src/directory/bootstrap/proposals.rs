@@ -7,7 +7,8 @@ use haystack_wire::message::directory::{DirectoryMessage, FoundingList, ListId, 
 use super::super::life::{Grant, Intent, list_id};
 use super::{Bootstrap, Discovery, Phase};
 
-/// Maximum abandoned bootstraps per process. Each takes an administrator's command.
+/// How many bootstraps one process may abandon. Each requires an administrator's command, so the limit is rarely
+/// reached.
 const GIVEN_UP_MAX: usize = 64;
 
 impl Bootstrap {
@@ -23,7 +24,8 @@ impl Bootstrap {
             }
             Grant::Granted { list, by } if list_id(list) == id => {
                 if subject == proposer {
-                    // Inherited proposals were aborted at startup, so this process made this one.
+                    // Proposals from before a restart were aborted at startup, so the running process made this
+                    // proposal and is still collecting grants.
                     Testimony::Counting
                 } else if *by == subject {
                     Testimony::Granted
@@ -33,7 +35,8 @@ impl Bootstrap {
             }
             _ if subject == self.me.node && self.may_still_grant(id, proposer) => Testimony::Unknown,
             _ => {
-                // Never granted, or abandoned. Persist the refusal so that the answer stays true.
+                // The proposal was never granted here, or was abandoned. Persist a refusal, so that it cannot be
+                // granted after being reported as dead.
                 if !self.life.refused.contains(&id) {
                     self.life.refuse(id);
                     self.save();

@@ -76,7 +76,7 @@ impl BootstrapSim {
         }
     }
 
-    /// Connects two hosts, if possible, and exchanges their introductions.
+    /// Sends the introduction of host `from` to host `to`, if both are running.
     fn introduce(&mut self, from: usize, to: usize) {
         if from == to {
             return;
@@ -90,7 +90,7 @@ impl BootstrapSim {
 
     fn crash(&mut self, at: usize) {
         let Some(process) = self.hosts[at].process.take() else { return };
-        // The record may have reached the disk or not; the process never learned.
+        // An unconfirmed write may or may not survive the crash.
         if let Some((_, bytes)) = self.hosts[at].writing.take()
             && self.rng.chance(0.5)
         {
@@ -118,7 +118,7 @@ impl BootstrapSim {
         }
     }
 
-    /// A message may outlive its sender, but never reaches a successor of its receiver.
+    /// Delivers a message even if its sender has crashed, but drops it if its receiver has crashed or restarted.
     fn deliver(
         &mut self,
         Envelope { from: sender, to: at, message: (from, to, message) }: Envelope<Message>,
@@ -319,7 +319,7 @@ fn abandon_is_refused_while_a_member_is_reachable() {
 }
 
 #[test]
-fn persisting_member_addresses_is_not_awaited() {
+fn node_does_not_wait_for_the_disk_when_saving_member_addresses() {
     let mut sim = BootstrapSim::new(5, 3);
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
@@ -332,7 +332,7 @@ fn persisting_member_addresses_is_not_awaited() {
 }
 
 #[test]
-fn random_faults_yield_exactly_one_cluster() {
+fn bootstrap_under_random_faults_forms_exactly_one_cluster() {
     for seed in 0..2_000 {
         let mut sim = BootstrapSim::new(seed, if seed % 2 == 0 { 3 } else { 5 });
         let count = sim.hosts.len();

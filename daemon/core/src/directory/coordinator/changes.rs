@@ -18,9 +18,10 @@ use super::{Health, PROPOSED_AGAIN};
 const CALM_AFTER: Duration = Duration::from_secs(5);
 /// A node missing for this long is not expected back. Long enough for a reboot.
 const SETTLED_AFTER: Duration = Duration::from_secs(60);
-/// A plan that copies nothing for this long is stuck. Failures are detected within seconds.
+/// A plan that copies nothing for this long counts as stuck. Node failures are detected much sooner, within seconds.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
-/// A copy that restarts this often is reported. Fewer restarts are normal during leader changes.
+/// A snapshot transfer that has restarted this many times causes a warning. Fewer restarts are normal during leader
+/// changes.
 const ANEW_MAX: u32 = 3;
 /// How long a group avoids the target nodes of a stuck plan.
 const AVOIDED_FOR: Duration = Duration::from_secs(300);
@@ -71,13 +72,13 @@ impl Changes {
             if progress.copied > followed.copied || is_copied {
                 followed.moved = now;
             }
-            // A small decrease is only a reordered report.
+            // Count a restart only if progress fell by more than half. A smaller decrease comes from reordered reports.
             followed.anew += u32::from(progress.copied < followed.copied / 2);
             (followed.copied, followed.total) = (progress.copied, progress.total);
         }
         let age = |report: &GroupReport| (report.history, report.view);
         let known = self.reports.get(&report.group);
-        // A report of the same view may announce a split.
+        // Also accept a report of the same view, since it may announce a split.
         let newer = known.is_none_or(|known| age(known) <= age(&report));
         if newer && (known.is_some() || self.reports.len() <= GROUPS_LIMIT) {
             self.reports.insert(report.group, GroupReport { progress: None, ..report });
@@ -89,7 +90,7 @@ impl Changes {
         self.hurried = true;
     }
 
-    /// Commands that record reported views which the map lacks.
+    /// Commands that record the reported views that are not in the map yet.
     pub(super) fn views(&mut self, directory: &DirectoryMachine) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         self.reports.retain(|group, report| {
@@ -174,7 +175,8 @@ impl Changes {
             avoided: &basis.avoided,
             calm: basis.calm,
         });
-        // A requested rebalance lasts until no plan is open, since finished plans can lead to more.
+        // A manually requested rebalance stays active until no plan is open, since completing one plan can lead to
+        // further plans.
         if basis.calm >= Calm::Short && intent.open.is_empty() && basis.plans.is_empty() {
             self.hurried = false;
         }
@@ -184,7 +186,7 @@ impl Changes {
         commands
     }
 
-    /// Tracks the open plans. Returns the stuck ones, whose target nodes are then avoided.
+    /// Tracks the progress of the open plans. Returns the stuck plans, and makes their groups avoid the target nodes.
     fn follow(&mut self, now: Instant, directory: &DirectoryMachine) -> BTreeSet<PlanId> {
         let open: BTreeMap<PlanId, &Plan> = directory.plans().values().map(|plan| (plan.id, plan)).collect();
         self.followed.retain(|plan, _| open.contains_key(plan));

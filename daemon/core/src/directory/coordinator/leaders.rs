@@ -1,7 +1,8 @@
 //! Rebalances leaders after a failure or a replica move, once the cluster is stable again.
 //!
-//! The coordinator does not know who leads each partition. It names the intended leaders a few times after each disturbance
-//! and then stays silent, so a stable cluster carries no traffic for this and a manual transfer lasts.
+//! The coordinator does not know which replica leads each partition. After each disturbance (a change of node health or
+//! of a view), it requests the intended leaders in a few rounds and then stops. A stable cluster thus has no
+//! rebalancing traffic, and manual transfers are not undone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use super::{Health, MemberStatus};
 
 /// How long the cluster must be stable before the first round. Each further round waits twice as long.
 const FIRST_ROUND_AFTER: Duration = Duration::from_secs(3);
-/// Rounds per disturbance. Later ones cover lost messages and replicas that were still catching up.
+/// The number of rounds of transfer requests after a disturbance. The repeats cover lost messages and replicas that
+/// were still catching up.
 const ROUNDS: u32 = 6;
 
 /// Schedules leader transfers.
@@ -30,8 +32,8 @@ pub(super) struct LeaderBalancer {
 }
 
 impl LeaderBalancer {
-    /// Keeps an administrator's choice until the next disturbance. The rounds start again, because a leader ignores a
-    /// transfer to a replica that is still catching up.
+    /// Keeps an administrator's choice of leader until the next disturbance. Also restarts the rounds so that the
+    /// request is repeated, because a leader ignores a transfer to a replica that is still catching up.
     pub(super) fn pin(&mut self, now: Instant, group: GroupId, leader: NodeId) {
         self.pinned.insert(group, leader);
         (self.stable_since, self.rounds) = (now, 0);
@@ -55,7 +57,8 @@ impl LeaderBalancer {
         }
         let due = self.stable_since + FIRST_ROUND_AFTER * (1 << self.rounds);
         let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);
-        // A degraded group has no replica to spare for an election that goes wrong.
+        // Transfer nothing while any replica is unhealthy, since a degraded group may not tolerate another failure
+        // during the election.
         if self.rounds == ROUNDS
             || now < due
             || replicas.any(|node| self.healthy.binary_search(node).is_err())

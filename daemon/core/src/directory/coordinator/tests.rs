@@ -72,7 +72,7 @@ fn stable_cluster_causes_no_proposals() {
 }
 
 #[test]
-fn silent_node_becomes_suspect_then_down_and_up_on_return() {
+fn silent_node_becomes_suspect_then_down_and_is_marked_up_when_it_responds_again() {
     let mut fixture = Fixture::new();
     fixture.see(2, Health::Silent);
     fixture.pass(STEADY);
@@ -124,7 +124,7 @@ fn node_proven_dead_is_removed_without_hold_down() {
 }
 
 #[test]
-fn removal_is_announced_again_unless_the_directorys_history_is_outdated() {
+fn removed_node_seen_alive_is_listed_for_notification_unless_directory_is_outdated() {
     let mut fixture = Fixture::new();
     fixture.see(4, Health::Alive);
     fixture.pass(TICK);
@@ -207,7 +207,7 @@ fn address_change_is_recorded() {
 }
 
 #[test]
-fn address_is_updated_while_the_new_name_is_taken() {
+fn node_that_moves_and_requests_a_taken_name_gets_new_address_but_keeps_old_name() {
     let mut fixture = Fixture::new();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), name: "n1".to_owned(), ..info(2) };
     fixture.members.insert(moved.node, member(moved.clone(), Health::Alive));
@@ -239,7 +239,7 @@ fn command_that_would_be_rejected_is_not_proposed() {
 }
 
 #[test]
-fn two_changes_to_one_node_are_both_proposed() {
+fn pending_state_and_address_changes_of_one_node_are_both_rate_limited() {
     let mut fixture = Fixture::new();
     fixture.decides = false;
     fixture.see(2, Health::Silent);
@@ -254,7 +254,7 @@ fn two_changes_to_one_node_are_both_proposed() {
     assert!(fixture.proposed.len() <= 10, "{}", fixture.proposed.len());
 }
 
-/// Five founders, four partitions of three replicas each.
+/// A cluster of three initial members and two empty spare nodes, with four partitions of three replicas each.
 fn spare() -> Fixture {
     let mut fixture = Fixture::new();
     for number in [4, 5] {
@@ -351,7 +351,7 @@ fn tried(progress: impl Fn(u64) -> (u64, u64)) -> usize {
 }
 
 #[test]
-fn client_writes_do_not_count_as_copy_progress() {
+fn plan_counts_as_stuck_if_total_size_grows_but_nothing_is_copied() {
     let once = tried(|second| (second, 100));
     assert!(tried(|second| (0, 100 + second)) > once);
 }
@@ -405,7 +405,7 @@ fn pending_split_does_not_block_repairs() {
 }
 
 #[test]
-fn silence_of_half_the_nodes_blocks_moves_with_a_reason() {
+fn coordinator_moves_no_replicas_and_explains_why_if_most_nodes_are_silent() {
     let mut fixture = spare();
     fixture.pass(HOLD_DOWN);
     for _ in 0..100 {

@@ -51,7 +51,7 @@ impl DirectoryMachine {
         if record.state != NodeState::Draining {
             return Err(Rejection::Unchanged);
         }
-        // If the node is silent, the coordinator will mark it again.
+        // Assume that the node is up. If it is silent, the coordinator will mark it suspect.
         record.state = NodeState::Up;
         self.heirs.remove(&node);
         Ok(())
@@ -227,7 +227,7 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    /// Skips IDs after a forced recovery, since the lost directory may have issued them.
+    /// Skips a range of group IDs after a forced recovery, since the lost directory may already have issued them.
     pub(super) const fn pass_numbers(&mut self) {
         self.last_group = self.last_group.saturating_add(GROUPS_LIMIT as u32);
     }
@@ -286,8 +286,9 @@ fn take_view(map: &mut PartitionMap, report: &GroupReport) {
     }
 }
 
-/// A placeholder row for a voter that is missing from the node table. Unless it is known to be removed, a lost
-/// directory admitted it, and it may hold the group's only copy.
+/// A placeholder row for a voter that is missing from the node table. The row is `Gone` only if the node is known to be
+/// removed. Otherwise the node was admitted by a directory that has since been lost, and may hold its group's only
+/// copy.
 fn nameless(node: NodeId, is_gone: bool) -> NodeRecord {
     let state = if is_gone { NodeState::Gone } else { NodeState::Suspect };
     NodeRecord { info: NodeInfo::new(node, &node.short(), NodeInfo::UNLOCATED), state }

@@ -37,7 +37,7 @@ fn state(machine: &DirectoryMachine, number: u8) -> Option<NodeState> {
 }
 
 #[test]
-fn first_map_must_come_first_and_only_once() {
+fn commands_before_first_map_and_a_second_first_map_are_rejected() {
     let mut machine = DirectoryMachine::default();
     assert!(!apply(&mut machine, DirectoryCommand::Admit(info(4))));
     assert!(!decide(&mut machine, 1, NodeState::Down));
@@ -91,7 +91,7 @@ fn list_of_removed_nodes_is_bounded() {
 }
 
 #[test]
-fn describe_updates_a_moved_node() {
+fn describe_command_updates_node_address_and_rejects_a_repeat() {
     let mut machine = founded();
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), ..info(2) };
     assert!(apply(&mut machine, DirectoryCommand::Describe(moved.clone())));

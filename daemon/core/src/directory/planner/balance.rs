@@ -40,7 +40,7 @@ pub(super) fn moves<'a>(
     moves
 }
 
-/// The move that brings a group's replicas farther apart than they are, if there is one.
+/// The move that most improves a group's spread over failure domains, if any move does.
 fn farther<'a>(survey: &Survey<'_>, fit: &[usize], now: &'a Present) -> Option<(&'a Present, usize, usize)> {
     let near = |from: usize, to: usize| nearness(&survey.infos, &now.replicas, from, to);
     let close = now.replicas.iter().copied().filter(|at| near(*at, *at) > 0);

@@ -17,9 +17,9 @@ pub(super) struct Standing {
     pub(super) answers: bool,
     /// Declared dead by gossip, or proven to have ended.
     pub(super) silent: bool,
-    /// Its replicas must be rebuilt from other nodes.
+    /// Whether the node's replicas must be rebuilt from other nodes.
     pub(super) lost: bool,
-    /// Its replicas must move, but still work.
+    /// Whether the node is draining: its replicas still work, but must move.
     pub(super) leaves: bool,
 }
 
@@ -29,7 +29,7 @@ impl Standing {
         let silent = gone || matches!(health, Health::Silent | Health::Ended);
         let lost = gone
             || (state == NodeState::Down && !paused)
-            // No hold-down applies, since an administrator is already removing the node.
+            // A silent draining node counts as lost without a hold-down, since an administrator is already removing it.
             || (state == NodeState::Draining && silent);
         Self {
             state,
@@ -149,8 +149,8 @@ impl<'a> Survey<'a> {
         self.infos.binary_search_by_key(&node, |info| info.node).ok()
     }
 
-    /// The number of nodes available to the directory now or soon. While repairs are paused, a down node keeps its
-    /// replica but gets no new one.
+    /// The number of nodes that can hold a directory replica now or soon. While repairs are paused, a down node counts
+    /// only if it already holds such a replica.
     pub(super) fn partners(&self, directory: &[usize]) -> usize {
         let counts = |at: &usize| {
             let node = &self.nodes[*at];
@@ -181,7 +181,8 @@ impl<'a> Survey<'a> {
         (if replicas.iter().any(|at| self.nodes[*at].leaves) { 1 } else { 2 }, 0)
     }
 
-    /// Whether reachable current voters form a majority of `next`, so that it survives the failure of all learners.
+    /// Whether the reachable current voters form a majority of `next`, so that the new view keeps its quorum even if
+    /// all new replicas fail.
     fn is_sound(&self, current: &[usize], next: &[usize]) -> bool {
         let known = next.iter().filter(|at| current.contains(at) && self.nodes[**at].answers).count();
         2 * known > next.len()
@@ -205,7 +206,8 @@ impl<'a> Survey<'a> {
                 next = trial;
                 continue;
             }
-            // The views would overlap too little, so add a voter now and remove one later.
+            // After this step, the reachable current voters would not be a majority. Try only adding the new voter, and
+            // leave the removal to a later plan.
             if let (Step::Swap(_, new) | Step::Add(new), true) = (step, next == current) {
                 let grown = put(&next, None, Some(new));
                 if current.len() == 1 || self.is_sound(current, &grown) {
@@ -252,7 +254,7 @@ impl<'a> Survey<'a> {
         }
         if next.len() > degree {
             let out = lost.or(leaver).or_else(|| self.surplus(group, next))?;
-            // Keep a reachable replica while the group needs it to make up for a silent one.
+            // Drop a reachable replica only if at least `degree` reachable replicas remain.
             let spare = !self.nodes[out].answers || self.answering(next) > degree;
             return spare.then_some(Step::Drop(out));
         }
@@ -269,8 +271,8 @@ impl<'a> Survey<'a> {
             && (self.nodes[at].state == NodeState::Gone || majority(next.len() - lost) < majority(next.len()))
     }
 
-    /// The node that replaces `out`: the administrator's choice, or else the least loaded of those farthest from the
-    /// other replicas.
+    /// The node that replaces `out`. This is the administrator's choice, if any. Otherwise it is the node that shares
+    /// the fewest failure domains with the other replicas, with ties going to the least loaded.
     fn pick_target(&self, group: GroupId, next: &[usize], out: Option<usize>) -> Option<usize> {
         let avoided = self.avoided.get(&group);
         let may = |at: &usize| {
@@ -296,8 +298,8 @@ impl<'a> Survey<'a> {
             .min_by_key(|at| (near(*at), load(*at), shuffle(group.0 as usize, self.infos[*at])))
     }
 
-    /// The replica to drop from an oversized group: an unreachable one, or else the most loaded of those closest to the
-    /// others.
+    /// The replica to drop from an oversized group. Prefers an unreachable replica, then the replica that shares the
+    /// most failure domains with the others, then the most loaded node.
     fn surplus(&self, group: GroupId, next: &[usize]) -> Option<usize> {
         let near = |at: usize| nearness(&self.infos, next, at, at);
         let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.loads[at] };
@@ -307,14 +309,15 @@ impl<'a> Survey<'a> {
             .map(|(_, at)| at)
     }
 
-    /// The view with `to` in place of `from`, or with both if the views would otherwise overlap too little.
+    /// The voters with `to` in place of `from`. Keeps `from` as well if the reachable current voters would otherwise
+    /// not be a majority.
     pub(super) fn swap(&self, current: &[usize], from: usize, to: usize) -> Vec<usize> {
         let swapped = put(current, Some(from), Some(to));
         if self.is_sound(current, &swapped) { swapped } else { put(current, None, Some(to)) }
     }
 
-    /// Orders voters by leader preference: current voters before new ones, headed by the one with the fewest
-    /// leaderships.
+    /// Orders voters by leader preference. For a partition, the available node with the fewest preferred leaderships
+    /// comes first. The rest follow with healthy nodes first, and current voters before new voters.
     pub(super) fn arrange(&self, group: GroupId, current: &[usize], next: &[usize]) -> Vec<usize> {
         let mut order: Vec<usize> = next.to_vec();
         order.sort_by_key(|at| {

@@ -259,7 +259,7 @@ fn placement_converges_after_random_disturbances() {
     }
 }
 
-/// Applies a random node event that costs no current or planned view its majority.
+/// Applies a random node event, provided that every current and planned view keeps a live majority.
 fn disturb(model: &mut Model, rng: &mut Rng) {
     let nodes: Vec<NodeId> = model.map().nodes.iter().map(|row| row.info.node).collect();
     let node = nodes[rng.below(nodes.len() as u64) as usize];
@@ -325,7 +325,7 @@ fn restarted_node_takes_over_its_predecessors_replicas() {
 }
 
 #[test]
-fn repairs_preempt_rebalancing_and_the_directory_never_waits() {
+fn repairs_preempt_rebalancing_and_directory_is_exempt_from_concurrency_limit() {
     let mut model = Model::new(5, 0, 32, 3);
     model.join();
     model.join();
@@ -341,7 +341,7 @@ fn repairs_preempt_rebalancing_and_the_directory_never_waits() {
 }
 
 #[test]
-fn mass_silence_or_paused_repairs_block_moves_with_a_reason() {
+fn planner_moves_nothing_and_explains_why_if_repairs_are_paused_or_most_nodes_are_silent() {
     let mut model = Model::new(4, 0, 8, 3);
     model.join();
     model.settle();
@@ -398,7 +398,7 @@ fn chosen_replacement_gets_the_drained_nodes_replicas() {
 }
 
 #[test]
-fn drained_node_leaves_the_directory_without_a_replacement() {
+fn draining_node_loses_its_directory_replica_even_if_no_replacement_is_available() {
     let mut model = Model::new(5, 0, 1, 1);
     model.join();
     model.join();

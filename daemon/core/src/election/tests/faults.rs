@@ -1,5 +1,5 @@
-//! After every fault that leaves one quorum-connected replica: a leader that can decide within four election
-//! timeouts, and then no further change.
+//! Recovery from faults. If at least one replica can reach a quorum, a working leader must emerge within four election
+//! timeouts and then remain leader.
 
 use haystack_wire::time::Duration;
 
@@ -20,7 +20,7 @@ fn assert_recovers(sim: &mut ElectionSim, name: &str) -> Duration {
     took
 }
 
-/// Only links of `hub` work.
+/// A star topology: only the links to and from `hub` work.
 fn star(hub: usize) -> impl Fn(usize, usize) -> bool {
     move |a, b| a == hub || b == hub
 }
@@ -84,7 +84,8 @@ fn star_hub_wins_election_with_outdated_log() {
         let mut sim = ElectionSim::start(seed, 5);
         let leader = sim.settle();
         let hub = (leader + 1) % 5;
-        // The hub misses entries while isolated. Then only its links work, except the one to the leader.
+        // The hub misses entries while isolated. Then the network becomes a star around the hub, with the old leader
+        // cut off.
         sim.connect(|a, b| a != hub && b != hub);
         sim.run(ms(2000));
         for (index, replica) in sim.nodes.iter_mut().enumerate() {
@@ -139,9 +140,9 @@ fn five_replica_chain_elects_one_leader() {
 }
 
 #[test]
-fn only_replica_bridging_three_network_partitions_leads() {
+fn bridge_between_network_partitions_takes_over_only_if_no_other_replica_has_quorum() {
     for seed in 0..40 {
-        // Three pairs and one bridge: only the bridge has a majority of seven.
+        // Three isolated pairs, each connected to one bridge replica. Only the bridge reaches a majority of the seven.
         let mut sim = ElectionSim::start(seed, 7);
         let leader = sim.settle();
         let bridge = (leader + 3) % 7;
@@ -161,7 +162,7 @@ fn only_replica_bridging_three_network_partitions_leads() {
 }
 
 #[test]
-fn one_way_cuts_around_the_leader_move_the_leadership() {
+fn leader_that_can_only_send_or_only_receive_is_replaced() {
     for outgoing in [true, false] {
         for count in [3, 5] {
             for seed in 0..60 {
@@ -371,7 +372,7 @@ fn leader_emerges_after_random_cuts_stalls_and_crashes_end() {
 }
 
 #[test]
-fn period_recovers_within_seconds_after_high_latency() {
+fn failover_is_fast_again_after_a_period_of_high_latency() {
     for seed in 0..20 {
         let mut sim = ElectionSim::start(seed, 3);
         sim.settle();

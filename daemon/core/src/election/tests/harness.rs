@@ -1,4 +1,5 @@
-//! Replicas that promise and accept like Sequence Paxos does, without a log, over links that can be cut one way.
+//! Simulated replicas that exchange Sequence Paxos promises but keep no log. Their links can be cut in either
+//! direction.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,7 @@ pub(super) struct Replica {
     /// How long a new leader takes to adopt the log.
     pub(super) adoption: Duration,
     promises: BTreeSet<usize>,
-    /// Handled in `drain`, where the model of Paxos can see all replicas.
+    /// The last received message. It is handled in `drain`, which has access to all replicas.
     received: Option<(usize, Message)>,
     pub(super) confirmed: Vec<u64>,
 }
@@ -114,7 +115,7 @@ impl Process for Replica {
 pub(super) trait Harness {
     /// `count` replicas on a good local network; the last has the highest priority. All start within 5 ms.
     fn start(seed: u64, count: usize) -> Self;
-    /// One replica per start time.
+    /// Creates one replica for each start delay in `starts`.
     fn with_starts(seed: u64, starts: &[Duration]) -> Self;
     fn majority(&self) -> usize;
     /// Sets which directed links work. Held reliable messages are then delivered with a delay.
@@ -236,7 +237,8 @@ impl Harness for ElectionSim {
     }
 }
 
-/// Models the failure detectors: each checks every 100 ms, at its own phase, and doubts after 125 ms of silence.
+/// Schedules each replica's failure detector. The random delay models a detector that checks every 100 ms and suspects
+/// a peer after 125 ms of silence.
 fn detect_soon(sim: &mut ElectionSim) {
     for index in 0..sim.nodes.len() {
         let after = ms(25 + sim.shared.rng.below(200));

@@ -49,7 +49,7 @@ fn quiescent_replica_runs_one_round_per_second() {
 }
 
 #[test]
-fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
+fn follower_polls_suspected_leader_and_reports_unhappy_until_it_responds() {
     let mut bench = quiescent(1);
     bench.election.doubt(bench.now, node(1), &bench.state);
     bench.drain();
@@ -61,7 +61,7 @@ fn silent_leader_is_polled_and_not_vouched_for_until_it_responds() {
 }
 
 #[test]
-fn only_requests_flagged_with_failed_round_end_quiescence() {
+fn heartbeat_request_ends_quiescence_only_if_its_sender_reports_a_failed_round() {
     for (nonce, rests) in [(0b100, true), (0b110, false)] {
         let mut bench = quiescent(1);
         let ask =
@@ -72,7 +72,7 @@ fn only_requests_flagged_with_failed_round_end_quiescence() {
 }
 
 #[test]
-fn stalled_leader_is_not_quiescent() {
+fn leader_leaves_quiescence_when_it_stops_making_progress() {
     let mut bench = quiescent(0);
     bench.state.progressing = false;
     bench.election.look(bench.now, &bench.state);
@@ -96,7 +96,7 @@ fn read_with_lost_responses_is_retried_during_quiescence() {
 }
 
 #[test]
-fn read_lost_before_quiescence_is_retried_during_it() {
+fn unconfirmed_read_is_still_retried_after_quiescence_begins() {
     let mut bench = quiescent(0);
     bench.now = bench.election.poll_timeout().unwrap();
     bench.tick();
@@ -113,7 +113,7 @@ fn read_lost_before_quiescence_is_retried_during_it() {
 }
 
 #[test]
-fn read_is_retried_after_minority_response() {
+fn quiescent_leader_keeps_read_retry_timer_if_only_a_minority_responded() {
     let mut bench = quiescent_among(5, 0);
     let nonce = bench.election.read_round(bench.now, &bench.state);
     let ack = HeartbeatAck {

@@ -1,4 +1,5 @@
-//! Read rounds: confirmed only by answers made after the read, from a majority that still follows.
+//! A read round is confirmed only by answers sent after the read arrived, from a majority that still follows the
+//! leader.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ fn many_read_rounds_are_confirmed_once_each_and_in_order() {
     assert_eq!(nonces.len(), 1000);
 }
 
-/// The request is lost with its link, and high latency has put the next round 10 s away.
+/// The read's request is lost, as after a link reset, while high latency has lengthened the round to 10 s.
 #[test]
 fn lost_read_request_is_retransmitted_before_round_ends() {
     let mut bench = Bench::new(3).follows(3, 0);
@@ -167,7 +168,7 @@ fn confirmations(election: &mut Election) -> Vec<u64> {
 }
 
 #[test]
-fn late_answers_never_confirm_a_later_round() {
+fn responses_to_earlier_read_round_do_not_confirm_a_later_round() {
     let (mut sim, leader, others) = led();
     let (now, state) = (sim.now, sim.nodes[leader].state);
     let ballot = state.promised;
@@ -307,6 +308,7 @@ fn read_rounds_complete_despite_packet_loss() {
         let took = sim.run_until(ms(2000), |sim| sim.nodes[leader].confirmed.contains(&nonce));
         worst = worst.max(took.expect("a read round was lost"));
     }
-    // Each retransmission of the simulated reliable link costs 50 ms; a heartbeat round may help out sooner.
+    // Each retransmission on the simulated reliable link takes 50 ms. A regular heartbeat round may confirm the read
+    // sooner.
     assert!(worst <= ms(250), "{worst:?}");
 }

@@ -115,7 +115,7 @@ fn higher_ballot_during_jitter_postpones_takeover() {
     assert!(bench.now >= risen + 2 * ROUND, "{:?}", bench.now - risen);
 }
 
-/// A replica of three that would take over at the end of its jitter.
+/// A replica in a group of three that has scheduled a takeover and is waiting out its jitter.
 fn about_to_take_over() -> Bench {
     let mut bench = Bench::new(3).follows(3, 1);
     while bench.election.takeover.is_none() {
@@ -126,7 +126,7 @@ fn about_to_take_over() -> Bench {
 }
 
 #[test]
-fn messages_during_jitter_can_cancel_takeover() {
+fn scheduled_takeover_is_cancelled_by_happy_response_or_loss_of_eligibility() {
     let finish = |mut bench: Bench| {
         bench.now = bench.election.takeover.unwrap();
         bench.tick();
@@ -199,7 +199,7 @@ fn ineligible_replica_does_not_lead_at_bootstrap() {
 }
 
 #[test]
-fn leader_outbids_higher_promise_after_two_rounds_unless_standing_down() {
+fn leader_raises_ballot_two_rounds_after_peer_promised_higher_unless_ineligible() {
     for may_lead in [true, false] {
         let mut bench = Bench::new(3).follows(3, 0);
         bench.state.leading = Some(ballot(3, 0));
@@ -216,7 +216,7 @@ fn leader_outbids_higher_promise_after_two_rounds_unless_standing_down() {
 }
 
 #[test]
-fn leader_role_is_ignored_after_higher_promise() {
+fn leader_that_promised_a_higher_ballot_confirms_no_reads() {
     let mut bench = Bench::new(3).follows(5, 1);
     bench.state.leading = Some(ballot(3, 0));
     let nonce = bench.election.read_round(bench.now, &bench.state);
@@ -242,7 +242,7 @@ fn replica_does_not_take_over_without_quorum_or_while_ineligible() {
 }
 
 #[test]
-fn answers_count_once_per_replica() {
+fn duplicate_responses_from_one_peer_do_not_keep_leader_from_stepping_down() {
     let mut bench = Bench::new(5).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     for _ in 0..10 {
@@ -315,7 +315,7 @@ fn replica_with_overdue_round_does_not_report_happy() {
     bench.ack(1, ballot(3, 0), true);
     bench.end_round();
     assert!(bench.answer_to(1, Ballot::default()).happy);
-    // A stall: the request is answered before the timeout is evaluated.
+    // Simulate a process stall: the replica answers a request before it handles its overdue timer.
     bench.now = bench.election.closes + ROUND;
     let answer = bench.answer_to(1, Ballot::default());
     assert!(!answer.happy && !answer.quorum_connected);
@@ -327,7 +327,7 @@ fn replica_with_overdue_round_does_not_report_happy() {
 }
 
 #[test]
-fn responses_from_before_long_stall_expire() {
+fn replica_does_not_report_happy_based_on_responses_from_before_a_long_stall() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     bench.ack(1, ballot(3, 0), true);
@@ -339,7 +339,7 @@ fn responses_from_before_long_stall_expire() {
 }
 
 #[test]
-fn consecutive_late_rounds_are_still_evaluated() {
+fn leader_without_quorum_steps_down_even_if_every_round_ends_late() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     for _ in 0..8 {
@@ -432,7 +432,7 @@ fn stale_response_updates_highest_ballot_but_not_liveness() {
 }
 
 #[test]
-fn highest_promise_in_round_wins_regardless_of_arrival_order() {
+fn delayed_response_with_lower_promise_does_not_override_higher_promise() {
     let led = || {
         let mut bench = Bench::new(3).follows(3, 0);
         bench.state.leading = Some(ballot(3, 0));
@@ -448,7 +448,7 @@ fn highest_promise_in_round_wins_regardless_of_arrival_order() {
 }
 
 #[test]
-fn happy_response_holds_for_whole_round() {
+fn unhappy_response_does_not_override_happy_response_in_the_same_round() {
     let mut bench = Bench::new(3).follows(3, 1);
     bench.ack(1, ballot(3, 1), true);
     let mut later = ack(bench.nonce(), ballot(3, 1), false);
@@ -504,7 +504,7 @@ fn random_input_causes_no_panic_or_unbounded_growth() {
 }
 
 #[test]
-fn counters_have_names() {
+fn stats_list_round_counter_with_name_description_and_count() {
     let bench = Bench::new(3);
     let rounds = bench.election.stats().iter().find(|counter| counter.name == "rounds");
     assert_eq!(rounds, Some(Counter { name: "rounds", about: "Election rounds started.", count: 1 }));

@@ -21,14 +21,14 @@ fn assert_no_churn(mut sim: ElectionSim, name: &str) {
 }
 
 #[test]
-fn one_leader_stays_for_ten_minutes_of_good_links() {
+fn leader_does_not_change_in_ten_minutes_on_healthy_network() {
     for count in [1, 2, 3, 5] {
         assert_no_churn(ElectionSim::start(count as u64, count), &format!("{count} replicas"));
     }
 }
 
 #[test]
-fn one_leader_stays_for_ten_minutes_of_five_percent_loss() {
+fn leader_does_not_change_in_ten_minutes_with_five_percent_loss() {
     for count in [2, 3, 5] {
         for seed in 0..3 {
             let mut sim = ElectionSim::start(seed, count);
@@ -50,7 +50,7 @@ fn duplicated_and_reordered_heartbeats_cause_no_leader_change() {
 }
 
 #[test]
-fn period_grows_with_round_trip_time() {
+fn leader_is_stable_on_high_latency_links_when_round_trip_time_is_known() {
     for (count, half) in [(3, 40), (5, 120)] {
         let mut sim = ElectionSim::start(half, count);
         sim.network.faults.set_delay(ms(half), ms(half + half / 8));
@@ -98,7 +98,7 @@ fn lengthened_round_ends_early_when_latency_drops() {
 }
 
 #[test]
-fn leader_steps_down_if_responses_exceed_maximum_period() {
+fn leader_steps_down_if_responses_take_longer_than_the_maximum_period() {
     let mut bench = Bench::new(3).follows(3, 0);
     bench.state.leading = Some(ballot(3, 0));
     for round in 0..12 {
@@ -156,7 +156,7 @@ fn bootstrap_takes_few_round_trips_if_all_replicas_respond() {
 }
 
 #[test]
-fn next_priority_leads_when_preferred_replica_is_down() {
+fn replica_with_next_highest_priority_leads_when_preferred_replica_is_down() {
     for seed in 0..50 {
         let mut sim = ElectionSim::start(seed, 3);
         sim.kill(2);
@@ -167,7 +167,7 @@ fn next_priority_leads_when_preferred_replica_is_down() {
 }
 
 #[test]
-fn staggered_start_elects_at_majority_and_late_replicas_follow() {
+fn leader_is_elected_once_a_majority_has_started_and_late_replicas_follow_it() {
     for seed in 0..50 {
         let mut sim = ElectionSim::with_starts(seed, &[ms(0), ms(700 + seed), ms(3000), ms(3900), ms(9000)]);
         sim.run(ms(2900));
@@ -231,7 +231,7 @@ fn short_stalls_of_the_leader_do_not_depose_it() {
 }
 
 #[test]
-fn idle_replica_sends_two_messages_per_peer_and_second_without_memory_growth() {
+fn idle_replica_sends_each_peer_two_messages_per_second_without_memory_growth() {
     let mut sim = ElectionSim::start(1, 3);
     sim.settle();
     let capacities = |sim: &ElectionSim| -> Vec<usize> {
@@ -246,7 +246,7 @@ fn idle_replica_sends_two_messages_per_peer_and_second_without_memory_growth() {
 }
 
 #[test]
-fn lasting_outage_costs_one_request_per_peer_and_round() {
+fn heartbeat_retransmissions_stop_during_a_long_outage() {
     // Covers an outage with a quorum (one of three dead) and without one (three of five).
     for (count, dead) in [(3, 1), (5, 3)] {
         let mut sim = ElectionSim::start(1, count);
@@ -265,7 +265,7 @@ fn lasting_outage_costs_one_request_per_peer_and_round() {
 }
 
 #[test]
-fn rounds_of_groups_on_one_node_are_aligned() {
+fn rounds_end_on_multiples_of_the_period() {
     let mut sim = ElectionSim::start(3, 3);
     sim.run(ms(1000));
     for replica in &sim.nodes {

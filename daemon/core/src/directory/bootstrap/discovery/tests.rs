@@ -34,14 +34,14 @@ fn bootstraps_after(founder: &mut Bootstrap) -> Option<Duration> {
 }
 
 #[test]
-fn seeds_without_a_cluster_add_no_delay() {
+fn responding_seed_without_a_cluster_does_not_extend_the_bootstrap_delay() {
     let mut founder = process(1, |config, _| config.seeds = vec![addr(1), addr(2)]);
     introduce(&process(2, |_, _| {}), &mut founder);
     assert_eq!(bootstraps_after(&mut founder), Some(BOOTSTRAP_DELAY));
 }
 
 #[test]
-fn silent_and_unresolved_seeds_are_named_and_awaited() {
+fn silent_or_unresolved_seed_delays_bootstrap_until_timeout_and_is_named_in_status() {
     let silent = process(1, |config, _| config.seeds = vec![addr(2)]);
     let unresolved = process(1, |config, _| config.unresolved_seeds = vec!["n2".to_owned()]);
     for (mut founder, name) in [(silent, "10.0.0.2:7400"), (unresolved, "n2 (unresolved)")] {
@@ -58,7 +58,7 @@ fn process_pause_does_not_count_towards_the_bootstrap_delay() {
 }
 
 #[test]
-fn gossip_blocks_the_bootstrap_until_it_expires() {
+fn gossip_from_existing_cluster_delays_bootstrap_until_the_contact_expires() {
     let mut founder = process(1, |_, _| {});
     let (from, beacon) = (NodeId([2; 16]), Beacon::default());
     let gossip = Gossip { cluster: Some(OLD), from, beacon, body: GossipBody::Delta, updates: Vec::new() };
@@ -76,7 +76,7 @@ fn a_standby_daemon_blocks_the_bootstrap() {
 }
 
 #[test]
-fn members_of_an_abandoned_cluster_get_time_to_answer() {
+fn bootstrap_after_abandoning_a_cluster_waits_for_its_members_until_seed_timeout() {
     let mut founder =
         process(1, |_, life| (life.grant, life.members) = (Grant::Joined { cluster: OLD }, vec![addr(2)]));
     founder.abandon(START).unwrap();

@@ -127,7 +127,7 @@ fn removed_node_stays_in_the_table_while_a_view_lists_it() {
     }
     assert_eq!(state(&machine, 1), None);
     assert!(machine.is_gone(NodeId([1; 16])));
-    // The group completed a plan that had been aborted because its learner died.
+    // A view lists the removed node again, as when a group completes a plan that was aborted because its learner died.
     assert!(record(&mut machine, 2, &[1, 2, 3]).is_ok());
     assert_eq!(state(&machine, 1), Some(NodeState::Gone));
 }
@@ -135,7 +135,7 @@ fn removed_node_stays_in_the_table_while_a_view_lists_it() {
 #[test]
 fn unknown_voter_is_recorded_as_suspect() {
     let mut machine = five();
-    // It was admitted by a directory that was lost.
+    // The view lists unknown node 9, as if a directory that was since lost had admitted it.
     assert!(record(&mut machine, 1, &[1, 2, 9]).is_ok());
     assert_eq!(state(&machine, 9), Some(NodeState::Suspect));
     assert!(decide(&mut machine, 9, NodeState::Up));
@@ -158,7 +158,7 @@ fn split(machine: &mut DirectoryMachine, at: u16) -> Result<Option<PlanId>, Reje
 }
 
 #[test]
-fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
+fn split_is_recorded_atomically_even_if_its_plan_was_aborted() {
     for abort in [false, true] {
         let mut machine = five();
         let old = machine.map().unwrap().partition(GROUP).unwrap().clone();
@@ -170,7 +170,7 @@ fn a_split_is_recorded_in_one_step_though_its_plan_was_aborted() {
         assert_eq!((new.group, new.first, new.last), (GroupId(5), Slot(at), old.last));
         if abort {
             assert!(apply(&mut machine, DirectoryCommand::Abort { plan }));
-            // The group may have received the first split, so it is reused in this view.
+            // The group may have received the aborted split, so a new plan in this view reuses its slot and group ID.
             assert!(split(&mut machine, at + 50).is_ok());
             assert_eq!(machine.plans()[&GROUP].split.as_ref(), Some(&new));
         }
