@@ -31,8 +31,8 @@
 //! looked up before the slot is checked. After a split ([`Store::divide`]), the new group has the replies for its
 //! slots. The caller fills in the epoch of `WrongGroup`.
 //!
-//! A fence for `seq` also raises `ack_below` to `seq - 63`, since the client could use `seq` only after receiving all
-//! replies below that. The fence thus always falls inside the window.
+//! A fence for `seq` also advances the session's window until it includes `seq`. This is safe because a client uses
+//! `seq` only after it has received all replies below `seq - 63`.
 //!
 //! By closing a session, a client asserts that it has all replies. If an unacknowledged reply is still cached, the
 //! close is refused, so that the operation can still be resolved. Attempts that arrive after a close find no session.
@@ -209,7 +209,7 @@ pub struct Store {
     applied: LogIndex,
     records: Records,
     sessions: Sessions,
-    /// See [`Self::clock`]. While it is 0, the tables and subscriptions are empty.
+    /// See [`Self::clock`]. While the clock is 0, the tables and subscriptions are empty.
     clock: u64,
     /// Indexed by [`Table`].
     tables: Box<[Records; 4]>,
@@ -220,7 +220,7 @@ pub struct Store {
     /// The log index of the last change in the watch history, and its ordinal within that entry. Only used while that
     /// entry is applied.
     last_change: (LogIndex, u16),
-    /// The running digest of the slot range, records and tables. Sessions have their own.
+    /// The running digest of the slot range, records and tables. Sessions have a separate digest.
     digest: Digest,
     overlays: Overlays,
     stats: StoreStats,
@@ -273,8 +273,8 @@ impl Store {
         self.applied
     }
 
-    /// Digest of the whole state: keys, values, versions, sessions, cached replies. Hashes the sessions that changed
-    /// last, at most a thousand, and the subscriptions.
+    /// The digest of the whole state: keys, values, versions, sessions and cached replies. Each call hashes only the
+    /// subscriptions and up to about a thousand recently changed sessions.
     pub fn digest(&self) -> u128 {
         let digest = self.digest.with(self.sessions.digest());
         if self.clock == 0 {

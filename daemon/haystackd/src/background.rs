@@ -1,12 +1,13 @@
-//! Blocking output, kept off the event loop and bounded at exit. Pipes, terminals, the journal and systemd can all
-//! stop reading.
+//! Runs blocking output on background threads, and limits how long an exiting process waits for it. Any write can
+//! block, because pipes, terminals, the journal and systemd can all stop reading.
 
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-/// How long an exiting process waits for each output. The sum stays below the unit's stop timeout.
+/// How long an exiting process waits to flush each output. The total for all outputs stays below the systemd unit's
+/// stop timeout.
 pub(crate) const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Writes that may wait in a [`Queue`]; more are dropped.
 const QUEUE_MAX: usize = 1024;
@@ -27,7 +28,7 @@ pub(crate) fn with_timeout(write: impl FnOnce() + Clone + Send + 'static) {
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// Writes that one thread performs in order. The first write starts the thread.
+/// A queue of writes that one background thread performs in order. The first write starts the thread.
 pub(crate) struct Queue(OnceLock<SyncSender<Job>>);
 
 impl Queue {
@@ -39,7 +40,7 @@ impl Queue {
     pub(crate) fn push(&self, write: impl FnOnce() + Send + 'static) {
         let sender = self.0.get_or_init(|| {
             let (sender, jobs) = mpsc::sync_channel::<Job>(QUEUE_MAX);
-            // Without a thread the output is lost, which is no reason to stop serving.
+            // If the thread cannot start, drop the output and keep serving.
             let _ = thread::Builder::new()
                 .name("report".to_owned())
                 .spawn(move || jobs.iter().for_each(|job| job()));

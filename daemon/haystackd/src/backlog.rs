@@ -10,9 +10,9 @@ use haystack_socket::SOCKET_BUFFER;
 const BYTES_MAX: usize = SOCKET_BUFFER;
 /// The bookkeeping bytes charged per datagram.
 const OVERHEAD: usize = 64;
-/// Under load, unknown senders get one in this many datagrams, so that new clients can still connect.
+/// Under load, one in this many dequeued datagrams is from an unknown sender, so that new clients can still connect.
 const UNKNOWN_SHARE: u32 = 4;
-/// Queues that senders are hashed to: a flooding sender shares its queue with 1 in 64 of the others.
+/// The number of queues that senders are hashed to. A flooding sender delays only the senders that hash to its queue.
 const BUCKETS: usize = 64;
 
 /// Datagrams in the order in which they came.
@@ -39,7 +39,8 @@ impl Queue {
     }
 }
 
-/// Stochastic fair queuing: buckets are served in turn, so a sender waits behind its own datagrams only.
+/// Stochastic fair queuing: senders are hashed to buckets that are served round-robin, so a flood delays only its own
+/// bucket.
 #[derive(Debug)]
 struct FairQueue {
     buckets: [Queue; BUCKETS],
@@ -81,7 +82,8 @@ impl FairQueue {
     }
 }
 
-/// Queued datagrams. A sender that completes its handshake changes queues, and its link treats the reordering as loss.
+/// The queued datagrams of connected clients and of unknown senders. When a sender completes its handshake, its new
+/// datagrams may overtake the queued ones, which its link handles like packet loss.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     clients: FairQueue,

@@ -87,7 +87,8 @@ pub(crate) enum User {
     },
 }
 
-// A doc comment would replace the description above in `storage --help`.
+// This enum has no doc comment, because structopt would show it in `storage --help` instead of the text on
+// `Cli::Storage`.
 #[derive(Debug, StructOpt)]
 pub(crate) enum Storage {
     /// Verify stored data and list its replicas, without changing anything. Exits with 65 if it is damaged
@@ -218,7 +219,7 @@ pub(crate) enum Asked {
 /// Reads the command line.
 ///
 /// # Errors
-/// [`Failure::Usage`]: clap by itself would exit with 1.
+/// [`Failure::Usage`] if the arguments are invalid. It replaces clap's own exit, which would use status 1.
 pub(crate) fn parse() -> Result<Asked, Failure> {
     let Checked::Args(args) = args::check(&Cli::clap(), std::env::args_os()).map_err(Failure::Usage)? else {
         return print_help(concat!("haystackd ", env!("CARGO_PKG_VERSION")));
@@ -240,7 +241,7 @@ pub(crate) fn print_completions(shell: Shell) -> Result<(), Failure> {
     print_help(&completions::script(Cli::clap(), shell)).map(|_| ())
 }
 
-/// Prints help or the version. A pager may close the pipe early.
+/// Prints help or the version. Ignores a broken pipe, since a pager may exit early.
 fn print_help(text: &str) -> Result<Asked, Failure> {
     match crate::report::try_print(text) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

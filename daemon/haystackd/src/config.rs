@@ -68,7 +68,7 @@ pub(crate) const NOT_ALL_PRESENT: &str =
 const RELOADED: [&str; 2] = ["seeds", "log_level"];
 
 impl Resolved {
-    /// The keys that differ from the running configuration, `shown`, and need a restart.
+    /// The config keys whose change needs a restart. `shown` is the running configuration, as formatted by `Display`.
     pub(crate) fn keys_needing_restart(&self, shown: &str) -> Vec<String> {
         // Both texts were written by `Display`, so they are valid TOML.
         let read = |text: &str| text.parse::<toml::Table>().unwrap_or_default();

@@ -235,7 +235,8 @@ impl Cluster {
     /// Prints changes in readiness, and why the cluster is not ready.
     fn follow(&mut self) -> Result<(), Failure> {
         let now = self.clock.now();
-        // A durable node keeps its id, so the map names it before it has caught up.
+        // A restarted durable node keeps its ID, so the partition map lists it before it has caught up. Wait until it
+        // reports ready.
         let has_caught_up = |at: &usize| !self.home.is_kept() || self.members[*at].was_ready;
         if !self.returning.is_empty()
             && self.returning.iter().all(has_caught_up)
@@ -291,7 +292,7 @@ impl Cluster {
         )
     }
 
-    /// Ends all daemons; none is left when this returns, and neither are temporary files.
+    /// Stops all daemons, and kills those that do not exit within [`END_LIMIT`].
     fn end(&mut self) -> Result<(), Failure> {
         self.stop_requested = true;
         self.members.iter_mut().for_each(Member::end);
@@ -309,7 +310,8 @@ impl Cluster {
     }
 }
 
-/// How to call haystackctl from here: by its path if it lies beside this program and not on the search path.
+/// The command to suggest for running haystackctl: its path if it is next to this executable and not on `PATH`,
+/// otherwise its name.
 fn ctl() -> String {
     let plain = "haystackctl".to_owned();
     let Ok(exe) = std::env::current_exe() else { return plain };

@@ -116,7 +116,7 @@ pub(crate) enum Failure {
     /// Peers have shown the state directory to be a copy.
     #[error("{} is a copy: {evidence}. {}", .dir.display(), advice::for_copy(.dir))]
     Copy { dir: PathBuf, evidence: Evidence },
-    /// The place of a new node's data directory is taken by a mount point or a link.
+    /// A new node cannot create its data directory, because `data` is a mount point or a symbolic link.
     #[error("cannot create {}. {}", .dir.join("data").display(), advice::for_mounted_data(.dir))]
     MountedData { dir: PathBuf },
     /// The cluster rejects the node again and again.

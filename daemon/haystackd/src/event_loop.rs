@@ -1,4 +1,5 @@
-//! The event loop: one thread at a time, one socket, one deadline.
+//! The event loop. It runs on one thread at a time, and waits for input on the UDP socket or for the node's next
+//! deadline.
 //!
 //! Each iteration reads a bounded amount of input, fires the node's timers, submits its disk writes, and sends its
 //! output. No output waits for a batching timer, and datagrams need no allocation except during a flood.
@@ -114,7 +115,7 @@ pub(crate) struct Parts {
     /// The bound socket.
     pub(crate) socket: Socket,
     pub(crate) busy_poll: BusyPoll,
-    /// The signals that end the daemon, caught since before the node began.
+    /// The stop and reload signals. Their handlers are installed before the node starts.
     pub(crate) signals: Signals,
     /// The identity file.
     pub(crate) life: Arc<IdentityFile>,
@@ -126,7 +127,7 @@ pub(crate) struct Parts {
     pub(crate) metrics: Option<(SocketAddr, metrics::Access)>,
     /// The Redis port, if there is one.
     pub(crate) redis: Option<RedisPort>,
-    /// Whether the cluster has no other founder.
+    /// Whether this node is the cluster's only initial member.
     pub(crate) alone: bool,
     /// The time limit for moving replicas away before a stop. `None` unless `leave_on_stop` is set.
     pub(crate) leave_within: Option<Duration>,
@@ -137,7 +138,7 @@ pub(crate) struct Parts {
     pub(crate) log: Logger,
 }
 
-/// The signals to catch: those that stop a daemon.
+/// The signals to catch: SIGTERM and SIGINT stop the daemon, and SIGHUP reloads its configuration.
 pub(crate) const CAUGHT: [i32; 3] = [SIGTERM, SIGINT, SIGHUP];
 
 pub(crate) struct EventLoop {
@@ -153,7 +154,7 @@ pub(crate) struct EventLoop {
     inflow: Inflow,
     /// Whether output remains because the send budget ran out.
     unsent: bool,
-    /// Whether every partition has a leader, as last heard.
+    /// Whether every partition has a leader, according to the node's latest readiness event.
     ready: bool,
     outflow: Outflow,
     /// When the next send error may be logged.
@@ -166,7 +167,7 @@ pub(crate) struct EventLoop {
     is_writing_in_loop: bool,
     /// The node's reason to exit, until the loop handles it.
     exit: Option<Exit>,
-    /// When the node was recently replaced.
+    /// The times of recent rejoins, used to detect a rejoin loop.
     rejoins: Vec<Instant>,
     counters: Counters,
     /// How long iterations took.
@@ -258,7 +259,7 @@ impl EventLoop {
     fn iterate(&mut self, has_work: bool) -> Result<Option<(Job, Placement)>, Failure> {
         let next = self.parts.node.poll_wakeup(self.now);
         if next.is_some_and(|(_, why)| why == Wakeup::Snapshots) {
-            // Let other daemons and clients on this core run, since requests may be waiting for them.
+            // Snapshot work keeps the loop from sleeping, so yield to other daemons and clients that share this core.
             std::thread::yield_now();
         }
         let due = next.map(|(at, _)| at);
@@ -364,7 +365,8 @@ impl EventLoop {
         self.persist(now)?;
         let jobs = self.poll_disk(self.phase != Phase::Over);
         self.transmit();
-        // A disk thread may take this core, and would hold up the Accepts that start the followers' syncs.
+        // Start disk jobs only after sending. A disk thread may preempt this one, which would delay the Accept messages
+        // and hence the followers' syncs.
         let log_job = self.start_background_jobs(jobs);
         // Report events after sending, to keep logging off the request path.
         self.report_events();
@@ -407,7 +409,7 @@ impl EventLoop {
         // Update the node's own address first: the list of initial members is accepted only if it contains that
         // address.
         let before = self.parts.config.advertise;
-        // While DNS is down, nss-myhostname or /etc/hosts may answer with loopback.
+        // Ignore a change to a loopback address, which nss-myhostname or `/etc/hosts` may return while DNS is down.
         let is_usable = |addr: &SocketAddr| !addr.ip().is_loopback() || before.ip().is_loopback();
         if let Some(addr) = looked.advertise.filter(|addr| *addr != before && is_usable(addr)) {
             info!(self.parts.log, "advertised address changed"; "from" => %before, "to" => %addr);

@@ -9,7 +9,7 @@ use crate::config::file::parse;
 use crate::config::resolve::{Host, resolve_on};
 use crate::error::{Failure, Problems};
 
-/// A host that has the same names and addresses everywhere.
+/// A fake host with fixed DNS records and addresses, so that results do not depend on the machine.
 fn host() -> Host {
     Host {
         lookup: |name, port| match name {

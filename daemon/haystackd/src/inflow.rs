@@ -19,8 +19,8 @@ use haystack_socket::{Intake, Socket};
 pub(crate) const BATCH: usize = 16;
 /// Datagrams that one iteration takes before it sends (docs/internals/architecture.md#the-path-of-a-put): about 2 ms.
 const READ_BUDGET: usize = 32 * BATCH;
-/// Extra datagrams that an iteration reads to find those of peers: about 4 ms of work, and more than arrive in that
-/// time.
+/// The most datagrams that an iteration reads beyond [`READ_BUDGET`] in search of peer datagrams. Reading them takes
+/// about 4 ms, during which fewer new ones arrive.
 const AHEAD: usize = 4096;
 /// The read budget after a stall. It exceeds what the socket buffer holds (16 MiB at 768 B per datagram), but keeps a
 /// flood from delaying timers forever.
@@ -119,11 +119,13 @@ impl Inflow {
                 now = clock();
             }
         }
-        // Limit peer datagrams too: peers that send this much are waiting for acknowledgements.
+        // Limit peer datagrams too, so that the loop soon sends the acknowledgements that such busy peers are waiting
+        // for.
         self.read_ahead(socket, clock, (AHEAD, READ_BUDGET), to)
     }
 
-    /// Reads within the limits on all datagrams and on peer datagrams. Delivers those of peers and queues the rest.
+    /// Reads up to `most` datagrams, or until `most_of_peers` have come from peers. Delivers the peer datagrams and
+    /// queues the rest.
     fn read_ahead(
         &mut self,
         socket: &Socket,
@@ -223,7 +225,7 @@ mod tests {
             Self { socket, inflow: Inflow::new(), client, peer, ears, time: Cell::new(0) }
         }
 
-        /// On loopback a datagram is in the receiver's queue when `send` returns.
+        /// Sends one datagram per number. On loopback, each is in the receiver's queue when `send` returns.
         fn say(&self, numbers: std::ops::Range<u32>) {
             for number in numbers {
                 let sender = if number < PEER { &self.client } else { &self.peer };
@@ -250,10 +252,9 @@ mod tests {
         }
     }
 
-    /// With an earlier timestamp, a stall before the read would shorten the time to live of a key that the datagram
-    /// sets.
+    /// If a datagram were handled with a time from before it was sent, a key that it sets would expire too early.
     #[test]
-    fn a_datagram_is_handled_at_a_time_after_it_was_sent() {
+    fn datagram_is_handled_with_a_clock_reading_taken_after_it_was_sent() {
         for (late, first) in [(false, 0), (true, PEER)] {
             let mut rig = Fixture::new();
             let sender = if late { &rig.peer } else { &rig.client };

@@ -54,8 +54,8 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Keeps keys and data out of core dumps. `RLIMIT_CORE` cannot: the kernel ignores it when dumps are piped to a
-/// program such as systemd-coredump (core(5)).
+/// Disables core dumps, which would contain keys and data. Setting `RLIMIT_CORE` is not enough: the kernel ignores it
+/// when dumps are piped to a program such as systemd-coredump (core(5)).
 fn disable_core_dumps() {
     if std::env::var_os("HAYSTACK_DUMPABLE").is_none_or(|value| value != "1")
         && let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable)
@@ -68,7 +68,8 @@ fn start(asked: Asked) -> Result<(), Failure> {
     let Asked::Command(command) = asked else { return Ok(()) };
     haystack_signals::emulate_defaults().map_err(Failure::system("install signal handlers"))?;
     if matches!(command, Cli::Run(_) | Cli::Dev(_)) {
-        // Log rotation scripts send these on all hosts at once, and their default action would erase a memory cluster.
+        // Log rotation scripts may send these signals on all hosts at once. By default they would kill every daemon,
+        // and a cluster in memory mode would lose its data.
         haystack_signals::discard(&[SIGUSR1, SIGUSR2]).map_err(Failure::system("install signal handlers"))?;
     }
     match command {

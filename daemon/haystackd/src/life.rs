@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn one_state_directory_serves_one_daemon() {
+    fn state_directory_cannot_be_opened_while_another_daemon_holds_its_lock() {
         let dir = tempfile::tempdir().unwrap();
         let (file, life) = IdentityFile::open(dir.path(), "n1").unwrap();
         file.begin(life).unwrap();

@@ -1,8 +1,8 @@
-//! Logs to standard error: for a terminal or as JSON lines, with a level per component; or to systemd's journal, if that is
-//! where standard error goes.
+//! Logs to standard error, as text or as JSON lines, with a level per component. If standard error is connected to
+//! systemd's journal, text logs use the journal's native protocol.
 //!
-//! A thread of its own writes them, so that a slow terminal or journal never holds up the event loop; what it cannot
-//! take is dropped, and the drops are reported.
+//! A separate thread writes the records, so that a slow terminal or journal never blocks the event loop. If its queue
+//! is full, records are dropped and the number of drops is logged.
 
 mod journal;
 
@@ -20,7 +20,7 @@ use slog_async::{AsyncGuard, AsyncRecord, OverflowStrategy};
 use crate::background::{self, FLUSH_TIMEOUT};
 use journal::Journal;
 
-/// Log records that may wait for the writing thread (a burst of a second at one per millisecond).
+/// The capacity of the log thread's queue: one second of records at 1,000 per second.
 const QUEUE_RECORDS: usize = 1024;
 /// The memory of the record queue, including each slot's sequence number.
 pub(crate) const QUEUE_BYTES: usize = QUEUE_RECORDS * (size_of::<AsyncRecord>() + size_of::<usize>());
@@ -61,7 +61,7 @@ impl fmt::Display for Format {
     }
 }
 
-/// How much to log: a level for all, and other levels for some components.
+/// A default log level, with overrides for some components.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Levels {
     all: Level,
@@ -279,12 +279,12 @@ pub(crate) fn flush() {
 fn flush_on_panic(log: Logger) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        // The writing thread cannot wait for itself.
+        // Skip the flush if the log thread itself panicked, since it would wait for itself.
         if std::thread::current().name() != Some(THREAD) {
             slog::crit!(log, "internal error; please report this bug with the log"; "panic" => %panic);
             flush();
         }
-        // The default hook writes to standard error, which may block forever.
+        // The default hook writes to standard error, which may block forever, so abort after a timeout.
         let (done, wait) = mpsc::sync_channel::<()>(0);
         let _ = std::thread::Builder::new().spawn(move || {
             if wait.recv_timeout(FLUSH_TIMEOUT) == Err(RecvTimeoutError::Timeout) {

@@ -1,6 +1,6 @@
 //! The `haystackd` executable.
 
-/// Stores a million small records in a tenth less memory than glibc's allocator, which fragments more.
+/// With a million small records, mimalloc uses 10% less memory than glibc's allocator, which fragments more.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

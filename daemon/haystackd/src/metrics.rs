@@ -1,7 +1,7 @@
 //! The HTTP port: `/metrics` for Prometheus, `/healthz` and `/readyz` for probes, and the status page.
 //!
-//! A thread of its own serves them, and asks the event loop for the numbers. The loop answers between two iterations and
-//! never blocks; `/healthz` reports that it answers at all.
+//! A separate thread serves HTTP and requests the metrics from the event loop, which answers between iterations without
+//! blocking. `/healthz` checks only that the loop answers.
 
 mod exposition;
 mod http;
@@ -72,7 +72,7 @@ impl Questions {
     }
 }
 
-/// Listens at `addr` and starts the thread, which wakes the event loop when it asks.
+/// Listens at `addr` and starts the HTTP thread, which wakes the event loop whenever it requests a snapshot.
 ///
 /// # Errors
 /// If the address cannot be bound, or a thread cannot be started.

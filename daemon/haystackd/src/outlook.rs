@@ -27,7 +27,7 @@ struct Count {
     last: usize,
 }
 
-/// Whether a majority is left, and whether one more loss leaves none.
+/// Returns whether a majority of `replicas` is running, and whether one more failure would end that majority.
 fn stands(replicas: &[String], running: &BTreeSet<&str>) -> (bool, bool) {
     let live = replicas.iter().filter(|name| running.contains(name.as_str())).count();
     let lasts = |live: usize| live * 2 > replicas.len();
@@ -60,7 +60,7 @@ impl Replicas {
         count
     }
 
-    /// Whether no replica is missing with these daemons running.
+    /// Whether every replica is on one of the `running` daemons.
     pub(crate) fn are_all_in(&self, running: &BTreeSet<&str>) -> bool {
         let mut replicas = self.directory.iter().chain(self.partitions.keys().flatten());
         replicas.all(|process| running.contains(process.as_str()))
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn some_partitions_lose_quorum_with_three_of_five_daemons() {
+    fn outlook_counts_partitions_with_a_lost_or_bare_majority_as_daemons_fail() {
         let five = "1 n1,n2,n3,n4,n5 2:n1,n2,n3 2:n2,n3,n4 4:n3,n4,n5";
         let one = outlook(five, &["n1", "n2", "n3", "n4"]);
         assert!(

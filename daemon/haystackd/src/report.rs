@@ -105,8 +105,8 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// The daemon listens: systemd counts it as started, whether it has a quorum or not, since units ordered after it
-    /// may be what brings the quorum.
+    /// Reports that the daemon is listening. systemd then counts it as started even without a quorum, because the
+    /// quorum may depend on units that start after this one.
     pub(crate) fn listening(self, addr: SocketAddr, process: NodeId) {
         notify(&[NotifyState::Ready, NotifyState::Status(&format!("listening on {addr}"))]);
         self.identity(addr, process);
@@ -148,7 +148,7 @@ impl Reporter {
         notify(&[NotifyState::Stopping, NotifyState::Status(&one_line(text))]);
     }
 
-    /// The configuration is being read again.
+    /// Reports that a configuration reload has begun.
     pub(crate) fn reloading(self) {
         // systemd needs the timestamp to match the notification to its reload request (sd_notify(3)).
         match NotifyState::monotonic_usec_now() {
@@ -205,7 +205,7 @@ impl Watchdog {
     }
 }
 
-/// Queues a notification, if systemd asked for them. A busy systemd gets it late, and the caller never waits.
+/// Queues a notification for systemd if `NOTIFY_SOCKET` is set. Never blocks, even if systemd is busy.
 fn notify(states: &[NotifyState<'_>]) {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else { return };
     let text: String = states.iter().map(|state| format!("{state}\n")).collect();
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_one_line_and_reads_back() {
+    fn report_is_formatted_as_one_line_and_round_trips() {
         let addr = SocketAddr::from(([127, 0, 0, 1], 7400));
         for report in [
             Report::Listening(addr, "0102aabb".into()),

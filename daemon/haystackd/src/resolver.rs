@@ -11,7 +11,8 @@ use mio::Waker;
 
 use crate::config::{Addresses, Names};
 
-/// The first pause between lookups. DNS often follows a host's new address within seconds of its start.
+/// The initial pause between lookups. It is short because a host's DNS record is often updated seconds after the host
+/// starts.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest pause between lookups, equal to the probe period for dead members and seeds
 /// (docs/internals/membership.md#failure-detection).
@@ -55,7 +56,8 @@ impl Resolver {
         if now >= self.next && (self.may_move || is_isolated()) {
             self.next = now + self.pause;
             self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
-            // If a request is pending or the thread has ended, only a DNS refresh is skipped.
+            // Sending fails if a request is pending or the thread has ended. That only skips a DNS refresh, so ignore
+            // it.
             if let Err(TrySendError::Full(()) | TrySendError::Disconnected(())) = self.requests.try_send(()) {
             }
         }

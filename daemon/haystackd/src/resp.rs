@@ -91,7 +91,8 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     Ok(socket.into())
 }
 
-/// Raises the limit on open files, and returns how many connections fit. More could leave the log without a descriptor.
+/// Raises the limit on open files, and returns the maximum number of Redis connections that leaves descriptors for the
+/// write-ahead log and other files.
 fn connection_limit(log: &Logger) -> usize {
     let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + RESERVED_FILES);
     if limit.current.is_some_and(|current| current < wanted) {
@@ -186,8 +187,8 @@ impl RedisPort {
         Report { stats, expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry) }
     }
 
-    /// Takes up new keys, users and certificates. An open port never loses its users or its TLS: that needs a restart,
-    /// because the new config was checked for its own addresses.
+    /// Applies reloaded keys, users and certificates. Turning off authentication or TLS needs a restart, because the
+    /// new config may be safe only for its own listen addresses, and the old ones are still bound.
     pub(crate) fn reload(&mut self, keys: KeyRing, new: Option<Resp>) {
         if let Some(new) = new {
             self.config.users = new.users.or(self.config.users.take());

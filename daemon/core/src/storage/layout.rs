@@ -1,4 +1,4 @@
-//! The names in a state directory.
+//! The names of the files and subdirectories in a state directory.
 
 use std::collections::BTreeSet;
 

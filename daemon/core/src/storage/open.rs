@@ -35,13 +35,13 @@ const IDENTITY_MAX: u64 = 1 << 20;
 pub struct Opened {
     /// The node's id.
     pub node: NodeId,
-    /// This run of the node.
+    /// The boot number of this run of the node.
     pub boot: Boot,
     /// The identity file.
     pub life: Life,
     /// The replicas and the log.
     pub stored: Stored,
-    /// What the operator should know.
+    /// The repairs and identity changes to report to the operator.
     pub notices: Vec<Notice>,
 }
 
@@ -52,9 +52,9 @@ pub struct Stored {
     pub replicas: Vec<Image>,
     /// The last views of replicas whose checkpoints are damaged.
     pub lost: Vec<ViewStart>,
-    /// What the node does if it has no cluster.
+    /// Whether the node, if it belongs to no cluster, may bootstrap one, must rejoin, or must bootstrap a fork.
     pub intent: Intent,
-    /// The replicas in the inventory of a fork.
+    /// The copied replicas that this node contributes to a pending fork.
     pub(crate) forked: Vec<Quarantined>,
     /// Whether peers must confirm the files before the node may vote.
     pub(super) is_restored: bool,
@@ -101,8 +101,8 @@ pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
 
 /// Opens a state directory, or initializes it. It is safe to interrupt at any point.
 ///
-/// The new boot is above the previous one, and above `unix_millis`. The clock only helps peers to prefer the latest run of a
-/// directory that was rolled back.
+/// The new boot number is higher than both the previous one and `unix_millis`. The clock is used only so that peers
+/// prefer the latest run even if the directory was rolled back.
 ///
 /// # Errors
 /// If the disk fails, the directory was relocated, a file is of a newer release, or there is damage that no peer can repair.
@@ -178,7 +178,7 @@ impl Opener<'_> {
         if let Some(reason) = data.contents.manifest.revoked {
             self.notices.push(Notice::Revoked(reason));
             if reason != Revocation::Removed {
-                // The original may still run, so the new node must not claim to succeed it.
+                // The node with the old ID may still run elsewhere, so do not list that ID as a predecessor.
                 life.nodes.clear();
             }
             return self.renew(life, is_empty);
@@ -186,7 +186,8 @@ impl Opener<'_> {
         if is_empty && !needs_id(&life, &data.contents) {
             return self.renew(life, true);
         }
-        // Starting would drop the replica's log, although the checkpoint may yet be put back.
+        // Refuse to start if a group's only replica is damaged. Starting would drop its log, although the operator may
+        // still restore the checkpoint.
         if let Some((_, error)) =
             data.contents.irreplaceable().find(|(view, _)| !discarded.contains(&view.group))
         {
@@ -236,7 +237,8 @@ impl Opener<'_> {
         sync_dir(self.disk, "")
     }
 
-    /// Rebuilds a damaged identity file, with the node's ID from the manifest and the cluster's from the stored map.
+    /// Rebuilds a damaged identity file. The node ID comes from the manifest, and the cluster ID from the stored
+    /// partition map.
     fn rebuild_identity(&mut self, damage: Error) -> Result<(Life, Replayed), Error> {
         let data = self
             .read_data()
@@ -275,7 +277,8 @@ impl Opener<'_> {
         self.renew(life, false)
     }
 
-    /// Reads the markers that restrict a bootstrap, and the replicas for a fork.
+    /// Determines from the marker files whether the node must fork or rejoin a cluster. For a fork, also reads the
+    /// copied replicas.
     fn read_intent(&mut self) -> Result<(Intent, Vec<Quarantined>), Error> {
         if let Some(origin) = pending_fork(self.disk)? {
             let forked = quarantine::read(self.disk, origin, None, self.config)?;
@@ -334,9 +337,11 @@ impl Opener<'_> {
     /// Puts the new data directory in the place of the old one, which goes into quarantine.
     fn switch_directory(&mut self, life: &Life) -> Result<(), Error> {
         if self.exists(DATA)? {
-            // A `data` entry without a node's files gets no cluster lineage, so it is never deleted from quarantine.
+            // If `data` holds none of a node's files, quarantine it without the cluster's lineage, so that it is never
+            // deleted automatically.
             let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
-            // A node's first cluster is written to the identity file shortly before it is written to the manifest.
+            // If the manifest names no cluster, use the cluster in the identity file, which is updated first when a
+            // node joins.
             let lineage = manifest::read(self.disk, DATA)
                 .map(|old| old.lineage)
                 .ok()

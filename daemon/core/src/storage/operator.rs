@@ -1,4 +1,5 @@
-//! An operator's statements about a stopped node's state directory. The next start acts on them.
+//! Records an operator's decisions (claim, discard, fork) in a stopped node's state directory. The next start acts on
+//! them.
 
 use haystack_wire::ids::{ClusterId, GroupId};
 use haystack_wire::storage::Revocation;

@@ -71,7 +71,7 @@ impl Quarantined {
             len: vote.len,
             voters: if is_voter && is_intact { start.replicas.len() as u32 } else { 0 },
         };
-        // Only an intact voter proves that a partition was empty.
+        // Ignore an empty replica unless it is an undamaged voter: otherwise the partition may have had data.
         (position.voters > 0 || !store.is_empty()).then_some(Self { position, store })
     }
 }

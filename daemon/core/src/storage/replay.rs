@@ -64,7 +64,7 @@ pub fn inspect(disk: &mut dyn Disk, dir: &str, config: &Config) -> Result<Conten
     inspect_slots(disk, dir, None, config)
 }
 
-/// Like [`inspect`]. If `slots` are given, it reads only the replicas that have some of them.
+/// Like [`inspect`], but reads only the replicas that overlap `slots`, if given.
 pub(super) fn inspect_slots(
     disk: &mut dyn Disk,
     dir: &str,
@@ -112,7 +112,7 @@ pub(super) fn replay(
     catalog.last_number =
         manifest.extents.iter().map(|extent| extent.file).fold(catalog.last_number, u64::max);
 
-    // A split's child is replayed with its parent.
+    // A group created by a split gets its state from its parent, so both must be replayed in the same shard.
     let root = |stream: &u64| catalog.ancestry(*stream).last();
     let roots: BTreeSet<Option<u64>> = catalog.bases.keys().map(root).collect();
     let shards = Mutex::new(BTreeMap::new());
@@ -173,7 +173,8 @@ struct Replay<'a> {
     /// The numbers of the bases to start from.
     bases: BTreeSet<u64>,
     backlog: u64,
-    /// The replica of each stream. If it cannot be rebuilt, its latest view is still tracked, for its tombstone.
+    /// The replica of each stream. For a replica that cannot be rebuilt, holds the error and the latest view, which its
+    /// tombstone needs.
     streams: BTreeMap<u64, Result<Image, (ViewStart, Error)>>,
     /// States that were split off, by parent stream and new group.
     halves: BTreeMap<(u64, GroupId), Store>,

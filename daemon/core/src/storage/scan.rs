@@ -74,7 +74,8 @@ impl Log<'_> {
                 if batch.header.begins {
                     transaction = Some((tail.next_batch, Vec::new()));
                 }
-                // The log may begin inside a transaction that nothing needs any more.
+                // The log may begin in the middle of an obsolete transaction. Skip batches until a new transaction
+                // begins.
                 if let Some((_, records)) = &mut transaction {
                     records.extend_from_slice(&batch.payload);
                 }
@@ -161,8 +162,8 @@ impl Segment<'_> {
         Some(Batch { header, payload: payload.into() })
     }
 
-    /// Whether the batch that follows `tail` was certainly never synced. Only one batch is ever unsynced, so a later one
-    /// disproves that.
+    /// Whether the batch that follows `tail` was certainly never synced. Only the last batch can be unsynced, so this
+    /// is false if a sector of a later batch exists.
     fn is_unwritten(&self, tail: &Tail) -> bool {
         let is_own = |header: &Header| header.salt == self.extent.salt;
         let mut len = 0;

@@ -1,7 +1,8 @@
 //! The sectors of the log.
 //!
-//! A disk writes each sector atomically, but those of one batch in any order. Every sector is therefore valid on its own, even
-//! before it is used. A torn batch then has an intact sector with older contents, and a damaged one does not.
+//! A disk writes each sector atomically, but may write the sectors of a batch in any order. Every sector, even a blank
+//! one, therefore has its own checksum. This distinguishes a torn write from damage: only a torn batch contains a valid
+//! sector with older contents.
 
 use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};

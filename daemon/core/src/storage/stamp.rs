@@ -42,7 +42,7 @@ pub(super) fn check(disk: &mut dyn Disk) -> Result<Provenance, Error> {
     })
 }
 
-/// Replaces the stamp with a new file, so that older contents written over it do not match.
+/// Replaces the stamp with a new file. Its new inode and birth time expose an older stamp that is later copied over it.
 pub(super) fn write(disk: &mut dyn Disk, is_restored: bool) -> Result<(), Error> {
     let next = format!("{STAMP}.next");
     disk.create(&next).map_err(Error::io("create", &next))?;

@@ -106,7 +106,7 @@ impl Wal {
         Some(Work::Append { file, offset, batch })
     }
 
-    /// The write in progress has succeeded. Returns whether it completed the transaction.
+    /// Records that the write in progress has succeeded. Returns whether it completed the transaction.
     pub(super) fn handle_written(&mut self) -> bool {
         if self.writing == Some(Writing::Manifest) {
             self.spares.append(&mut self.released);
@@ -115,8 +115,9 @@ impl Wal {
         self.writing.take() == Some(Writing::Batch) && self.unwritten.is_empty()
     }
 
-    /// Repeats the write in progress after a failure. Unlike a repeated sync this is safe, since every byte is written again:
-    /// the manifest as a new file, and a batch in the same place, where any mixture of attempts is a torn or a whole batch.
+    /// Repeats the write in progress after a failure. Unlike retrying only the sync, this is safe because every byte is
+    /// written again. The manifest goes to a new file. A batch goes to the same offset, so any mix of sectors from
+    /// several attempts reads as either torn or complete.
     pub(super) fn retry(&mut self) {
         self.manifest_changed |= self.writing.take() == Some(Writing::Manifest);
     }
@@ -185,7 +186,7 @@ impl Wal {
         self.manifest.segment_bytes - self.offset
     }
 
-    /// The bytes that a restart would read.
+    /// The size of the log in bytes, which a restart would have to replay.
     pub(super) fn bytes(&self) -> u64 {
         self.manifest.extents.chunk_by(|a, b| a.file == b.file).count() as u64 * self.manifest.segment_bytes
             - self.room()

@@ -37,9 +37,9 @@ impl Activity {
         }
     }
 
-    /// Scans up to `budget` sessions round-robin, and returns and forgets the idle ones (at most [`EXPIRE_LIMIT`] fit
-    /// in one command). If their expiry fails, they are found again one idle period later. Called once a second with 1
-    /// % of the sessions as budget, it finds an idle session within 100 s.
+    /// Scans up to `budget` sessions round-robin, returns the idle ones and stops tracking them. At most
+    /// [`EXPIRE_LIMIT`] fit in one command. A session that then fails to expire is returned again one idle period
+    /// later. With one call per second and a budget of 1% of the sessions, a full scan takes 100 s.
     pub fn idle(&mut self, now: Instant, store: &Store, budget: usize) -> Vec<SessionId> {
         let mut idle = Vec::new();
         let mut seen = 0;

@@ -41,7 +41,7 @@ struct Request<'s> {
 impl Request<'_> {
     /// The sequence number below which applying this write is guaranteed to free the cached replies.
     fn forgets_below(&self, pending: &mut Pending) -> u64 {
-        // A pending entry of this session may be the same operation, in which case this duplicate frees nothing.
+        // If the session has a pending entry, this write may be a duplicate of it, and a duplicate frees no replies.
         if pending.index().user(self.id).entries == 0 { self.ack_below } else { 0 }
     }
 }
@@ -209,7 +209,7 @@ impl Store {
         }
     }
 
-    /// Enforces the per-session limit on retained values. A single value is always allowed.
+    /// Enforces the limit on the bytes of values in a session's cached replies. A single value may exceed it.
     fn check_pins(&self, request: &Request<'_>, pins: u64, pending: &mut Pending) -> Result<(), Refusal> {
         let held = request.session.map_or(0, |session| session.pinned_from(request.forgets_below(pending)));
         let held = held + pending.index().user(request.id).pins;

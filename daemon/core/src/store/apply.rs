@@ -34,7 +34,7 @@ impl Store {
             Some(write) => self.write(index, &write),
             None => self.apply_other(index, body).unwrap_or_else(|| {
                 self.stats.malformed += 1;
-                // A newer release may know the command, so a checkpoint must not cover it.
+                // Leave the entry unapplied, so that no checkpoint skips it: a newer release may be able to decode it.
                 self.applied = index;
                 Outcome::Refused(Refusal::Malformed)
             }),
@@ -43,12 +43,12 @@ impl Store {
         outcome
     }
 
-    /// The lookups that applying these commands will need. Also starts loading their sessions.
+    /// The tree lookups to prefetch before these commands are applied. Also prefetches their sessions.
     pub fn write_lookups<'a>(
         &'a self,
         bodies: impl Iterator<Item = &'a [u8]>,
     ) -> impl Iterator<Item = Lookup<'a>> {
-        // Writes in key order find their leaves in the cache.
+        // Skip prefetching while writes come in key order, since their leaves are already in the CPU cache.
         bodies.take_while(|_| !self.records.is_sequential()).filter_map(BorrowedWrite::of).map(|write| {
             self.sessions.get(write.session).into_iter().for_each(prefetch);
             let value_len = match write.change {
@@ -160,7 +160,8 @@ impl Store {
             Err(refusal) => return self.refuse_slot(refusal),
         };
         self.stats.fences += 1;
-        // A client uses `seq` only after it has all replies more than a window below it.
+        // Advance the window to include `seq`. The client could only use `seq` after receiving all replies below that
+        // window.
         let ack_below = (seq + 1).saturating_sub(SESSION_WINDOW);
         self.remember(id, ack_below, CachedReply { seq, slot, answer: Answer::NeverApplies })
     }
@@ -185,8 +186,8 @@ impl Store {
         Outcome::SessionExpired
     }
 
-    /// The outcome for a `seq` outside the session's window. Below it the reply is forgotten, so the operation may have
-    /// been applied.
+    /// The outcome for a `seq` outside the session's window. Below the window it is `SessionExpired` instead of a
+    /// refusal, because the operation may have been applied and its reply dropped.
     pub(super) fn outside_window(&mut self, ack_below: u64, seq: u64) -> Outcome {
         if seq >= ack_below {
             return self.refuse_window();

@@ -1,7 +1,8 @@
 //! The frozen state of a backup (docs/internals/storage.md#backups).
 //!
-//! Unlike a snapshot, it is read once in key order, so it keeps old values only for keys that the client has yet to receive.
-//! Of the sessions it keeps only the decisions that other partitions may lack.
+//! Unlike a snapshot, a backup is read once in key order, so it keeps old values only for keys that the client has yet
+//! to receive. From the sessions, it keeps only the transaction decisions that other partitions may not have applied
+//! yet.
 
 use std::collections::BTreeMap;
 
@@ -129,7 +130,7 @@ impl Backup {
             packed.split().freeze()
         };
         let mut spent = 0;
-        // A locked key may have no record yet.
+        // Merge the keys of records and locks, because a locked key may have no record yet.
         while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| row.key).min() {
             let record = records.next_if(|row| row.key == key).filter(|row| self.includes(row));
             let lock = locks.next_if(|row| row.key == key).filter(|row| self.includes(row));
@@ -219,7 +220,7 @@ impl Store {
         }
     }
 
-    /// The updates for `locks` that a transaction had committed when the backup was frozen.
+    /// The transaction's updates to the keys in `locks`, if it had committed when the backup was frozen.
     pub fn backup_updates(
         &self,
         id: u64,
@@ -251,7 +252,8 @@ impl Store {
         trees.iter().any(|tree| tree.len() > 0).then(|| Remains(tree::Remains::of(trees)))
     }
 
-    /// Ends the backups that this split would otherwise free all at once, and returns their old values.
+    /// Ends all backups before a valid split, and returns their saved values for incremental freeing. The split would
+    /// free them all at once.
     pub fn end_backups_for_split(&mut self, at: Slot, new: GroupId) -> Option<Remains> {
         (self.can_split(at, new) && !self.overlays.backups.is_empty())
             .then(|| Remains(tree::Remains::of(self.overlays.backups.drain(..).flat_map(Backup::into_trees))))

@@ -99,7 +99,7 @@ impl Store {
         })
     }
 
-    /// A plain PUT, CAS or DELETE, in a partition that may have deadlines, locks or watchers.
+    /// Applies a plain PUT, CAS or DELETE in a partition that may have deadlines, locks or watchers.
     pub(super) fn write_tracked(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let key = write.change.key();
         let is_new =
@@ -165,7 +165,7 @@ impl Store {
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
     fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
-        // Counters and writes with a time to live need no map of changes, which is costly to allocate.
+        // Fast path for a single local operation, such as an increment: it avoids allocating a map of changes.
         if let Some(op) = transaction.as_single().filter(|_| remotes.is_empty()) {
             let (verdict, change) = match op.perform(self.item(&op.key, op.action.needs_value(), self.clock))
             {
@@ -192,7 +192,8 @@ impl Store {
         self.decide(&Decision { updates: updates.collect(), verdict }, changes)
     }
 
-    /// Applies a decision's local changes and encodes it, unless it is too large.
+    /// Applies a decision's local changes and returns the encoded decision. An oversized decision changes nothing and
+    /// becomes a `TooLarge` failure.
     fn decide<'k>(
         &mut self,
         decision: &Decision,
@@ -236,7 +237,8 @@ impl Store {
 
     /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.
     ///
-    /// A forgotten reply counts as an abort. That is right because a reply with updates is forgotten only after they are applied.
+    /// A transaction whose reply is no longer cached is treated as aborted. This is safe because a reply is dropped
+    /// only after all its updates are applied.
     fn recover(&mut self, id: TransactionId) -> Outcome {
         let home = self.owned(id.home);
         let outcome = match home {
@@ -272,7 +274,8 @@ impl Store {
         keys.try_for_each(|key| self.owned_slot(key).map(drop))
     }
 
-    /// Checks that the partition has exactly these slots. A request for more would silently miss the keys that have moved.
+    /// Checks that the partition has exactly these slots. A request for the wider range before a split would silently
+    /// miss the keys that have moved.
     ///
     /// # Errors
     /// [`Refusal::WrongGroup`] with epoch 0.

@@ -1,4 +1,5 @@
-//! The frozen state of a checkpoint. Unlike a snapshot, it is read once in order, and a full overlay does not end it.
+//! The frozen state of a checkpoint. Unlike a snapshot, it is read once in order, and is not discarded when its overlay
+//! exceeds the limit.
 
 use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
@@ -12,8 +13,8 @@ impl Store {
         self.overlays.checkpoint = Some(self.capture(index));
     }
 
-    /// About `limit` bytes from the start of `part`, and the part to read next. The first is [`Part::Contents`]. Returns `None`
-    /// if a split has ended the checkpoint.
+    /// Returns about `limit` bytes from the start of `part`, and the part to read next. Start with [`Part::Contents`].
+    /// Returns `None` if a split has ended the checkpoint.
     pub fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
         let frozen = self.overlays.checkpoint.as_deref()?;
         Some(match part {

@@ -30,7 +30,7 @@ const FOUND: u64 = 8 << 56;
 const EXECUTED: u64 = 9 << 56;
 const BYTES: u64 = 10 << 56;
 
-/// The hash of an element, which is a row of words. The number of words follows from the kind.
+/// Hashes an element that is encoded as 64-bit words. Each kind of element has a fixed number of words.
 fn element<const N: usize>(words: [u64; N]) -> u128 {
     xxh3_128(words.map(u64::to_le_bytes).as_flattened())
 }

@@ -8,9 +8,10 @@ use super::tables::{Table, leading_number};
 
 /// The maximum number of rows that one log entry frees, even if it requests more.
 const FREE_MAX: usize = 1024;
-/// An entry frees no more keys once it has freed this many bytes of them, so that its changes fit in one reply to a watcher.
+/// A log entry stops freeing expired keys once their total length reaches this, so that its changes fit in one reply to
+/// a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
-/// Maximum expired keys that [`Store::count`] scans to exclude them.
+/// The maximum number of expired keys that [`Store::count`] subtracts, which bounds its scan.
 const UNCOUNTED_MAX: usize = 4096;
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
@@ -45,7 +46,7 @@ impl Store {
         keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
     }
 
-    /// How many keys exist at `time`. Beyond `UNCOUNTED_MAX`, expired keys count until they are freed.
+    /// How many keys exist at `time`. Too high if more than `UNCOUNTED_MAX` expired keys are waiting to be freed.
     pub fn count(&self, time: u64) -> u64 {
         let expired = self.key_deadlines().take_while(|deadline| *deadline <= time).take(UNCOUNTED_MAX);
         self.len() - expired.count() as u64
@@ -66,7 +67,7 @@ impl Store {
         self.row(Table::Deadlines, key).map(|row| leading_number(row.value))
     }
 
-    /// Whether a key that may still be stored counts as absent.
+    /// Whether the key has expired, even if its record is not freed yet. A locked key does not expire.
     pub(super) fn is_expired(&self, key: &[u8]) -> bool {
         self.deadline(key).is_some_and(|deadline| deadline <= self.clock && !self.is_locked(key))
     }

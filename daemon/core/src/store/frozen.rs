@@ -5,16 +5,16 @@
 //! Numbers are varints unless noted. The encoding of a state's sessions, and of any key range, is the same on every
 //! replica and for every piece size.
 //!
-//! Contents: format (1 byte, 2), group, first slot and last slot (2 bytes each), number of sessions, number of records,
-//! then to the end keys that divide the records (length and key), in order. Only these may differ between replicas.
-//! A partition whose clock has started has format 3, with more before those keys: the clock, the number of rows of each
-//! table, and the subscriptions.
+//! Table of contents: format (1 byte, value 2), group, first slot and last slot (2 bytes each), number of sessions,
+//! number of records. The rest is the sorted boundary keys (length and key) that divide the records into parts. Only
+//! the boundary keys may differ between replicas. A partition whose clock has started uses format 3, which inserts the
+//! clock, each table's row count and the subscriptions before the boundary keys.
 //!
-//! Sessions in the order of ids: group, index, `ack_below`, number of replies, then the
-//! replies in the order of seq: `seq - ack_below`, slot (2 bytes), kind (1 byte), version (unless never applied), of
-//! kinds 3 and 5 the version (group, index) of what was found, of kind 5 also length and bytes of the value. Kinds:
-//! 0 never applies, 1 written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value,
-//! 6 a transaction, with length and bytes of its decision.
+//! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is `seq
+//! - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
+//! written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value, 6 transaction.
+//! Kinds 3 and 5 add the version (group, index) of the record that was found. Kind 5 then adds its value, and kind 6
+//! adds the decision, each as length and bytes.
 //!
 //! Records in key order: length of the key, version (group, index), length of the value, key, value. The rows of
 //! a table look the same.
@@ -70,7 +70,7 @@ pub enum Chunk {
         /// What is left of the part.
         rest: Option<Part>,
     },
-    /// This snapshot is not frozen here (any more).
+    /// This replica has discarded the snapshot, or never had it.
     Gone,
 }
 
@@ -291,9 +291,9 @@ fn write_record(record: &Record<'_>, out: &mut Vec<u8>) {
 }
 
 impl Store {
-    /// Freezes the state as it is: the snapshot at `index`, below which everything is applied. If a snapshot is frozen
-    /// already, that one stays and is returned, whatever its index; [`Self::thaw`] it first to get a newer one. Takes as long as
-    /// [`Self::digest`].
+    /// Freezes the current state as the snapshot at `index`. All entries below `index` must be applied. If a snapshot
+    /// is already frozen, returns its ID instead, whatever its index: call [`Self::thaw`] first to get a newer one.
+    /// Takes as long as [`Self::digest`].
     ///
     /// # Panics
     /// If an entry at or after `index` was applied.
@@ -308,7 +308,7 @@ impl Store {
 
     pub(super) fn capture(&mut self, index: LogIndex) -> Box<Frozen> {
         assert!(index >= self.applied, "the state is at {}, not at {index}", self.applied);
-        // Whatever is applied from now on has a position at or after the snapshot's.
+        // Advance the applied index, so that no later change can have a position inside the snapshot.
         self.applied = index;
         let mut header = vec![if self.clock == 0 { FORMAT } else { FORMAT_TABLES }];
         self.group.encode(&mut header);

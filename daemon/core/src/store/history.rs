@@ -19,8 +19,8 @@ const TRIMMED_BYTES: u64 = 64 << 10;
 const TRIM_LIMIT: usize = 1024;
 /// How long the history keeps a change, in microseconds, unless a size limit evicts it earlier.
 const AGE_MAX: u64 = 300_000_000;
-/// Changes within this many microseconds are dropped together, so that steady writes do not need a constant stream of
-/// tick entries.
+/// The times at which changes are dropped are rounded up to a multiple of this many microseconds, so that steady writes
+/// do not need a constant stream of tick entries.
 const AGE_STEP: u64 = 10_000_000;
 /// One request looks at about this many changes: a few hundred microseconds of work.
 const WALK_LIMIT: usize = 4096;
@@ -141,7 +141,8 @@ impl Store {
         let row_value = [&self.clock.to_be_bytes()[..], &[kind], value].concat();
         let before = self.history_bytes();
         self.set_row(Some(Table::History), &row_key, Some(&row_value));
-        // A split can leave the history far above its limit. It then shrinks by as much as each change adds.
+        // A split can leave the history far above its limit. To bound the work per entry, shrink it only by the size of
+        // the new change.
         let target = self.history_limit().max((2 * before).saturating_sub(self.history_bytes()));
         while self.history_bytes() > target {
             self.drop_oldest_change();

@@ -58,8 +58,8 @@ impl Store {
     }
 
     /// Builds the `Finish` call that applies an overdue transaction's decision and releases its locks in this
-    /// partition. `updates` covers all partitions, and `keys` lists the keys that it may have locked here. Returns
-    /// `None` if it holds none of these locks.
+    /// partition. `updates` covers all partitions, and `keys` lists the keys that the transaction may have locked here.
+    /// Returns `None` if the transaction holds none of these locks.
     pub fn finish_call(&self, id: TransactionId, mut updates: Vec<Update>, keys: Vec<Bytes>) -> Option<Call> {
         updates.retain(|update| self.lock_of(id, &update.key).is_some());
         let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();

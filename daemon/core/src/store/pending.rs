@@ -11,17 +11,17 @@ use super::sessions::{BySession, PositionHasher};
 /// The worst-case resource use of an admitted command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Admission {
-    /// The slot of its key, if it has one.
+    /// The slot of the command's key, if it has a key.
     pub slot: Option<Slot>,
     /// The session to record as active, if any.
     pub session: Option<SessionId>,
-    /// Bytes that the state grows by at most when it is applied.
+    /// The maximum bytes by which applying the command grows the state.
     pub growth: u64,
     /// The part of `growth` that is a value retained by the cached reply.
     pub pins: u64,
     /// Bytes of the value that a write may set; `None` for other commands.
     pub sets: Option<u64>,
-    /// Whether it opens a session.
+    /// Whether the command opens a session.
     pub opens: bool,
 }
 

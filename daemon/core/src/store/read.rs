@@ -1,4 +1,5 @@
-//! Reading keys and pages. A `time` is the leader's estimate of the partition's clock, which is never behind the decided one.
+//! Reads keys and pages. Each `time` parameter is the leader's estimate of the partition's clock, and is never behind
+//! the clock of the applied state.
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::message::client::{Pair, Versioned};
@@ -35,7 +36,7 @@ pub enum Page {
     Skipped(Bytes),
 }
 
-/// A page to read.
+/// The parameters of a request for one page of keys.
 #[derive(Clone, Copy, Debug)]
 pub struct Listing<'a> {
     /// Lists only the keys that start with this prefix.
@@ -60,14 +61,14 @@ impl Store {
         Some(Versioned { value: record.share(), version: record.version })
     }
 
-    /// The lookup that reading a key will need.
+    /// The tree lookup to prefetch before `key` is read.
     pub fn read_lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
-        /// The hardware prefetcher handles the rest of a longer value.
+        /// Bytes of the value to prefetch. The hardware prefetcher handles the rest of a longer value.
         const VALUE_BYTES: usize = 100;
         self.records.lookup(key, VALUE_BYTES)
     }
 
-    /// Like [`Self::get`], with its time to live at `time`.
+    /// Like [`Self::get`], but also returns the key's remaining time to live at `time`.
     pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
         let record = self.records.get(key)?;
         let deadline = self.deadline(key);

@@ -100,7 +100,7 @@ impl Records {
         }
     }
 
-    /// Whether writes come in key order, and find their leaves in the cache.
+    /// Whether recent writes came in key order, so that their leaves are already in the CPU cache.
     pub(super) const fn is_sequential(&self) -> bool {
         self.tree.is_sequential()
     }
@@ -161,8 +161,8 @@ impl Records {
         outgoing.unwrap_or(&self.tree).dividers(most, longest)
     }
 
-    /// Moves records of slots `at` and above to the tree for group `new`. Each costs 1 of `budget`, plus 1 per KiB.
-    /// Returns whether all are moved.
+    /// Moves records of slots `at` and above to the tree for group `new`. Each scanned record and each moved KiB uses
+    /// one unit of `budget`. Returns whether all are moved.
     pub(super) fn gather(&mut self, at: Slot, new: GroupId, budget: usize) -> bool {
         let mut left = budget;
         while left > 0 {
@@ -210,7 +210,7 @@ impl Records {
         cost
     }
 
-    /// Moves one batch of an abandoned split back and returns its cost.
+    /// Moves one batch of records back to the main tree after an abandoned split, and returns the cost.
     fn put_back(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
         let (mut moved, mut cost) = (Keys::default(), 0);

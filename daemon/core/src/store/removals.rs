@@ -1,4 +1,5 @@
-//! Evidence of removed records, so that a reader who finds a key absent twice can tell whether it existed in between.
+//! Tracks when removed records were written, so that a reader that finds a key absent twice can tell whether it existed
+//! in between.
 //!
 //! This is not replicated state. A replica restored from a snapshot conservatively reports the snapshot's index as the
 //! bound.

@@ -39,8 +39,8 @@ pub enum RestoreError {
     Digest,
 }
 
-/// Builds a store from snapshot pieces as they arrive, with parts in any order. It needs about the memory of the final
-/// store, which is released only when it is complete and its digest matches.
+/// Builds a store from snapshot pieces as they arrive, with parts in any order. It needs about as much memory as the
+/// final store. The store is returned only when it is complete and its digest matches.
 #[derive(Debug)]
 pub struct Restore {
     id: FrozenId,
@@ -64,7 +64,7 @@ pub struct Restore {
 
 impl Restore {
     /// Starts restoring snapshot `id` of a group with the slots `first..=last`. After a split, the snapshot may cover
-    /// fewer.
+    /// fewer slots.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
         (store.applied, store.removals) = (id.index, Removals::starting_at(id.index));
@@ -94,7 +94,8 @@ impl Restore {
     }
 
     /// Adds a piece from the start of `part`; `left` says whether more of the part follows. The table of contents must
-    /// come first. It returns the other parts, which may arrive in any order. No piece may be added twice.
+    /// come first. Adding it returns the list of the other parts, which may arrive in any order. No piece may be added
+    /// twice.
     ///
     /// # Errors
     /// If the piece is invalid for this group. All later calls, and [`Self::finish`], then fail the same way.
@@ -131,7 +132,8 @@ impl Restore {
             return Err(RestoreError::Digest);
         }
         let mut runs = core::mem::take(&mut self.runs);
-        // All records have arrived, so a part that is still open has an empty tail. End it where the next begins.
+        // All records have arrived, so an unfinished part lacks only an empty last piece. End each part where the next
+        // begins.
         let ends: Vec<Bytes> = runs.keys().skip(1).cloned().collect();
         for (run, end) in runs.values_mut().zip(&ends) {
             run.end(Some(end));
@@ -324,7 +326,7 @@ impl Restore {
     }
 }
 
-/// The key, version and value of a record of `store`, or of a row of one of its tables.
+/// Decodes and validates the key, version and value of a record, or of a row of `table`.
 fn read_record<'a>(
     reader: &mut Reader<'a>,
     store: &Store,

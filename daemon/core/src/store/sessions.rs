@@ -70,7 +70,7 @@ impl Answer {
 pub(super) struct CachedReply {
     /// The operation's sequence number.
     pub(super) seq: u64,
-    /// The slot of its key, by which a split knows which replies move.
+    /// The slot of the operation's key. It determines which group keeps the reply after a split.
     pub(super) slot: Slot,
     /// The reply.
     pub(super) answer: Answer,
@@ -168,7 +168,8 @@ impl Hasher for PositionHasher {
         self.write_u64(u64::from(number));
     }
     fn write_u64(&mut self, number: u64) {
-        // 2^64 divided by the golden ratio; the map takes its bits from both ends of the hash.
+        // The multiplier is 2^64 divided by the golden ratio. The halves are then mixed, because `HashMap` uses both
+        // the high and the low bits.
         let product = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         self.0 = product ^ product.rotate_right(32);
     }
@@ -372,7 +373,8 @@ impl Open<'_> {
         let at = session.place(reply.seq).expect_err("an operation is answered once");
         let replies = &mut session.replies;
         if replies.len() == replies.capacity() {
-            // One outstanding operation is the common case: the window is not reserved in advance.
+            // Grow in small steps instead of reserving a whole window, since most sessions have one outstanding
+            // operation.
             replies.reserve_exact(replies.len().clamp(2, 16));
         }
         if at == replies.len() { replies.push(reply) } else { replies.insert(at, reply) }

@@ -14,7 +14,7 @@ const LIFETIME: u64 = 360_000_000;
 const RENEW_AFTER: u64 = 60_000_000;
 /// Expired subscriptions are removed whenever the clock passes a multiple of this many microseconds.
 const SWEEP_PERIOD: u64 = 4_000_000;
-/// Memory of a subscription beside its pattern.
+/// Bytes of memory per subscription, excluding its pattern.
 const OVERHEAD: usize = 96;
 
 /// A map by pattern that finds the patterns which match a key.
@@ -39,7 +39,7 @@ impl<T> ByPattern<T> {
         }
     }
 
-    /// The value of a pattern. If it has none, `new` makes one from a copy of the pattern.
+    /// The value for `pattern`. If there is none, inserts the result of calling `new` with a copy of the pattern.
     pub fn get_or_insert_with(&mut self, pattern: &Pattern, new: impl FnOnce(Pattern) -> T) -> &mut T {
         // A copy, so that a short pattern does not keep a receive buffer alive.
         let bytes = Bytes::copy_from_slice(pattern.bytes());
@@ -164,7 +164,7 @@ impl Subscriptions {
         });
     }
 
-    /// Appends their canonical encoding: the count, then pattern, `since` and `until` of each.
+    /// Appends the canonical encoding: the number of subscriptions, then the pattern, `since` and `until` of each.
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.len());
         for (pattern, subscription) in self.map.iter() {

@@ -1,4 +1,4 @@
-//! The tables beside a store's records (docs/internals/operations.md).
+//! A store's auxiliary tables: deadlines, expiry schedule, locks and watch history (docs/internals/operations.md).
 //!
 //! A row's key is a prefix of fixed length and then a user's key, whose slot decides where the row goes in a split. Its
 //! version is the entry that wrote it. Numbers are big-endian, so that rows sort by them.
@@ -20,7 +20,8 @@ pub(super) enum Table {
     Deadlines,
     /// The set of (deadline, key), in expiry order. Locked keys have no row, since they do not expire.
     Schedule,
-    /// Maps a locked key to its recovery time, the bytes reserved for its update, and its transaction.
+    /// Maps a locked key to the time at which the lock becomes overdue, the bytes reserved for its update, and its
+    /// transaction.
     Locks,
     /// Maps (log index, ordinal, key) to the change's time, kind and value.
     History,

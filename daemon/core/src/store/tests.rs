@@ -40,7 +40,7 @@ fn bytes(string: &str) -> Bytes {
     Bytes::copy_from_slice(string.as_bytes())
 }
 
-/// The `n`th key that the group owns, or does not own.
+/// The `n`th key inside the test group's slots if `own` is set, or else the `n`th key outside them.
 fn key(own: bool, n: usize) -> Bytes {
     let is_own = |key: &String| (FIRST..=LAST).contains(&slot_of(key.as_bytes()));
     let key = (0..).map(|n| format!("key-{n}")).filter(|key| is_own(key) == own).nth(n);

@@ -113,8 +113,8 @@ pub(super) struct Shape {
 }
 
 impl Shape {
-    /// Measured with 1M records of 16 B keys and 100 B values that came in random order (`examples/store_figures.rs`):
-    /// leaves of 4 KiB take 5 % more memory, and no less time.
+    /// The production sizes. Leaves of 4 KiB use 5% more memory and are no faster, as measured by
+    /// `examples/store_figures.rs` with 1M randomly ordered records (16 B keys, 100 B values).
     pub(super) const DEFAULT: Self = Self { leaf: 8192, fanout: 64 };
 
     /// Largest record (with its header) that is packed into a leaf.
@@ -133,7 +133,7 @@ pub(super) struct Tree {
 /// State shared by all nodes of a tree.
 #[derive(Debug)]
 struct Context {
-    /// The owning group. Records with its versions omit the group ID.
+    /// The group that owns the tree. Versions written by this group are stored without the group ID.
     home: GroupId,
     shape: Shape,
     len: u64,
@@ -152,7 +152,7 @@ enum Node {
     Inner(Box<Inner>),
 }
 
-/// A node's new right neighbour, and the least key that belongs there.
+/// The result of splitting a node: the separator key and the new right sibling.
 type Split = (Box<[u8]>, Node);
 
 /// A node's key bounds: the lower one is inclusive, the upper one exclusive.
@@ -210,7 +210,8 @@ impl Tree {
         answer
     }
 
-    /// Splits or merges nodes on the path to `key`. This is rare, so it takes a separate descent.
+    /// Splits or merges nodes on the path to `key`. It descends from the root again, which is acceptable because
+    /// rebalancing is rare.
     fn rebalance(&mut self, key: &[u8]) {
         let context = &self.context;
         if let Some((separator, right)) = self.root.rebalance(key, (None, None), context) {
@@ -226,7 +227,7 @@ impl Tree {
         self.update(key, |_| (Change::Put(version, contents), ()));
     }
 
-    /// The sizes of its nodes.
+    /// The tree's node size limits.
     pub(super) const fn shape(&self) -> Shape {
         self.context.shape
     }
@@ -289,8 +290,8 @@ fn head(key: &[u8], skip: usize) -> u32 {
     }
 }
 
-/// The range of sorted `heads` that equal `head`. Scans every eighth, then one group of eight. Unlike in a binary
-/// search the loads are independent, so an uncached node costs one miss.
+/// The index range of the sorted `heads` that equal `head`. Scans every eighth element, then one group of eight. Unlike
+/// in a binary search, the memory loads are independent, so their cache misses overlap.
 fn below<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> (usize, usize) {
     let is_below = |other: &&T| value(other) < *head;
     let (eights, rest) = heads.as_chunks::<8>();

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant};
 use haystack_wire::address::{Address, canonical};
 use haystack_wire::message::directory::FOUNDERS_LIMIT;
 
-/// Deadline for all names of a configuration. It leaves the resolver time to fail over between servers (5 s each), and
-/// the two rounds of `systemctl reload` fit systemd's default timeout of 90 s.
+/// The time limit for resolving all names of a configuration. It lets the resolver fail over between servers (5 s
+/// each). `systemctl reload` resolves the names twice, which still fits systemd's default timeout of 90 s.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
-/// Most lookup threads in the process: two rounds of the largest configuration. A lookup cannot be cancelled, so its
-/// thread may outlive the deadline.
+/// The maximum number of lookup threads, enough to resolve the largest configuration twice at once. A lookup cannot be
+/// cancelled, so its thread may outlive the deadline.
 const THREADS_MAX: usize = 2 * (2 * FOUNDERS_LIMIT + 1);
 
-/// Every lookup thread holds a clone, so the reference count bounds them.
+/// Counts the running lookup threads: each holds a clone of this `Arc`.
 static THREADS: LazyLock<Arc<()>> = LazyLock::new(Arc::default);
 
 /// Looks up the addresses of a name. May block.

@@ -165,7 +165,7 @@ fn line_of(text: &str, offset: usize) -> usize {
     text.as_bytes().iter().take(offset).filter(|&&byte| byte == b'\n').count() + 1
 }
 
-/// The parser's message without its continuation lines.
+/// Joins the lines of the parser's message into one.
 fn first_line(message: &str) -> String {
     message.lines().collect::<Vec<_>>().join(", ")
 }

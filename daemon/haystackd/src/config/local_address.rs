@@ -11,8 +11,8 @@ use haystack_wire::address::DEFAULT_PORT;
 /// that covers local ranges such as 127.0.0.0/8 and needs no netlink socket, which the systemd units deny.
 pub(super) fn is_local(ip: IpAddr) -> bool {
     let source = || -> io::Result<IpAddr> {
-        // IPv4 refuses to route from a foreign source. IPv6 allows it, but selects a local destination as its own source
-        // when none is bound (RFC 6724, section 5, rule 1).
+        // With IPv4, `connect` fails if the bound address is not local. With IPv6 it succeeds, so let the kernel pick
+        // the source instead: it picks `ip` only if `ip` is local (RFC 6724, section 5, rule 1).
         let bound = if ip.is_ipv4() { ip } else { Ipv6Addr::UNSPECIFIED.into() };
         let socket = UdpSocket::bind((bound, 0))?;
         socket.connect((ip, DEFAULT_PORT))?;

@@ -3,13 +3,14 @@
 use std::path::{Path, PathBuf};
 
 const MIB: u64 = 1 << 20;
-/// Largest default limit. A large host often runs other services or several daemons, so more must be configured.
+/// The largest default limit. A large host often runs other services or several daemons, so a higher limit must be set
+/// explicitly.
 const DEFAULT_MAX: u64 = 4 << 30;
 /// Memory needed regardless of the data: the program, buffers, and the log tails of 64 partitions.
 const BASE_BYTES: u64 = 32 * MIB;
 
-/// The default `memory_limit` for a daemon that may use `available` bytes. The other half is for allocator overhead,
-/// logs, snapshots, and repairs that exceed the limit.
+/// The default `memory_limit`: about half of the `available` bytes. The other half is for allocator overhead, logs,
+/// snapshots, and repairs that exceed the limit.
 pub(crate) fn default_limit(available: u64) -> u64 {
     (available.saturating_sub(BASE_BYTES) / 2 / MIB * MIB).clamp(MIB, DEFAULT_MAX)
 }
@@ -21,7 +22,7 @@ pub(crate) const fn largest_limit(available: u64) -> u64 {
 
 /// Bytes that this process may use: the host's RAM or its cgroup's limit, whichever is less.
 pub(crate) fn available() -> u64 {
-    // The unit's ProcSubset=pid hides /proc/meminfo.
+    // Use `sysinfo`, because `ProcSubset=pid` in the systemd unit hides `/proc/meminfo`.
     let info = rustix::system::sysinfo();
     let ram = u64::try_from(u128::from(info.totalram) * u128::from(info.mem_unit)).unwrap_or(u64::MAX);
     let read = |path: &Path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned());
@@ -55,7 +56,8 @@ fn limit_in_mount(read: ReadFile<'_>, mount: &str, cgroups: &str) -> Option<u64>
 }
 
 fn limit_in_directory(read: ReadFile<'_>, dir: &Path) -> Option<u64> {
-    // Above memory.high the kernel throttles the process, which its peers cannot tell from a failure.
+    // Treat `memory.high` as a limit too: above it the kernel throttles the process, which looks like a failure to its
+    // peers.
     let files = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(|file| read(&dir.join(file)));
     // Under cgroup v1, memory.stat includes the limits of ancestors that a container cannot see.
     let stat = read(&dir.join("memory.stat")).unwrap_or_default();
@@ -82,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_v2_limit_among_the_ancestors_counts() {
+    fn cgroup_v2_limit_is_the_lowest_of_the_cgroup_and_its_ancestors() {
         let files = [("/cg/a/b/memory.max", "900"), ("/cg/a/memory.max", "500"), ("/cg/c/memory.max", "1")];
         assert_eq!(limit("0::/a/b", V2, &files), Some(500));
         assert_eq!(limit("0::/", V2, &[("/cg/memory.max", "700")]), Some(700));
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_v1_container_sees_its_own_and_inherited_limits() {
+    fn cgroup_v1_limit_is_the_lower_of_the_containers_own_and_inherited_limits() {
         let mounts = format!("{V2}\n40 36 0:36 /pod\\134x2d1 /v\\0401 ro - cgroup cgroup rw,cpu,memory");
         let cgroups = "5:pids:/\n4:cpu,memory:/pod\\x2d1\n0::/";
         let own = ("/v 1/memory.limit_in_bytes", "800");

@@ -20,7 +20,7 @@ pub(crate) struct Names {
 /// The result of one round of lookups.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Addresses {
-    /// One address for each founder; empty unless all have one.
+    /// One address for each initial member, or empty if any of their names does not resolve.
     pub(crate) founders: Vec<SocketAddr>,
     /// The current or last known addresses of the seeds. Includes the initial members if only some of those resolve.
     pub(crate) seeds: Vec<SocketAddr>,
@@ -45,7 +45,7 @@ impl Names {
         }
     }
 
-    /// This daemon's address, chosen as at the start.
+    /// The address that this daemon should now advertise, chosen by the same rules as at startup.
     fn own(&self, host: &Host, answers: &Answers, founders: &[SocketAddr]) -> Option<SocketAddr> {
         let listen = self.listen.filter(|_| self.may_move())?;
         let own = if let Some(name) = &self.advertise {
@@ -55,7 +55,8 @@ impl Names {
                 founders.iter().filter(|addr| addr.port() == listen.port() && (host.owns)(addr.ip()));
             *local.next().filter(|_| local.next().is_none())?
         };
-        // A founder's address must equal its entry in the list.
+        // Replace a loopback address only on a joining node. An initial member must advertise exactly its entry in
+        // `founders`.
         let own = if self.founders.is_empty() { host.facing(own, listen, &self.known.concat()) } else { own };
         (!own.ip().is_unspecified() && !own.ip().is_multicast()).then_some(own)
     }
@@ -81,7 +82,7 @@ impl Names {
         let one = |text: &String| answers.address(text, self.listen);
         let founders: Vec<SocketAddr> = self.founders.iter().filter_map(one).collect();
         let advertise = self.own(host, &answers, &founders);
-        // An initial member may have been removed permanently; the others then serve as seeds.
+        // If an initial member does not resolve, it may have been removed permanently. Use the others as seeds.
         let is_whole = founders.len() == self.founders.len();
         let (founders, others) = if is_whole { (founders, Vec::new()) } else { (Vec::new(), founders) };
         Addresses { founders, seeds: [self.known.concat(), others].concat(), advertise }

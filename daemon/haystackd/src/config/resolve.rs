@@ -1,4 +1,4 @@
-//! The settings checked against each other and against this host.
+//! Validates the settings against each other and against this host, and fills in defaults.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _};
@@ -32,7 +32,7 @@ const LEAVE_WITHIN: u32 = 600;
 const LEAVE_WITHIN_MAX: u64 = 60 * 60;
 /// Longest `repair_after`, in seconds: a day.
 const REPAIR_AFTER_MAX: u64 = 24 * 60 * 60;
-/// Longest `busy_poll`, in microseconds: beyond that a wake-up is a small part of the wait.
+/// Longest `busy_poll`, in microseconds. For longer waits, the wake-up latency that polling saves is negligible.
 const BUSY_POLL_MAX: u64 = 1_000;
 /// Longest key file in bytes, far above any real one.
 const KEY_FILE_LIMIT: u64 = 64 * 1024;
@@ -65,8 +65,8 @@ impl Host {
         }
     }
 
-    /// The address to advertise if the node's name resolves to `own`. Debian maps a host's name to 127.0.1.1, which is useless
-    /// to `peers` on the network, so they get the address that faces them.
+    /// The address to advertise if the node's name resolves to `own`. Debian maps a host's name to 127.0.1.1, which
+    /// remote `peers` cannot reach. In that case, use the listen address or the source address of the route to them.
     pub(super) fn facing(&self, own: SocketAddr, listen: SocketAddr, peers: &[SocketAddr]) -> SocketAddr {
         let mut remote = peers.iter().filter(|peer| !peer.ip().is_loopback());
         let ip = match listen.ip() {
@@ -207,7 +207,7 @@ pub(super) struct Check<'a> {
     transient: usize,
     /// Initial members that do not resolve, possibly including this daemon. They are errors only before bootstrap.
     absent: Vec<Problem>,
-    /// Whether there are seeds and no founders.
+    /// Whether the node joins an existing cluster: `seeds` is set and `founders` is not.
     joins: bool,
 }
 
@@ -339,7 +339,7 @@ impl Check<'_> {
                  name, correct its line in /etc/hosts; otherwise use IP addresses",
                 names[inside], found[inside], names[outside]
             );
-            // nss-myhostname maps the host's name to loopback until the host has an address.
+            // With a host name this may be transient: nss-myhostname maps it to loopback until the host has an address.
             self.wrong_address("founders", text, is_name(&names[inside]));
         }
         found
@@ -438,13 +438,14 @@ impl Check<'_> {
             let text = format!(
                 "{advertise} is not among the founders ({list}): add it, or set `advertise` to this daemon's entry"
             );
-            // DNS may be stale, but no answer makes a loopback listener reachable for other hosts.
+            // Stale DNS can make this error transient, except with a loopback listener, which other hosts can never
+            // reach.
             self.wrong_address(key, text, uses_dns && !listen.ip().is_loopback());
         }
         Some(advertise)
     }
 
-    /// Keeps a node from joining other hosts under a loopback address.
+    /// Reports a problem if the node would advertise a loopback address to a seed on another host. Returns `own`.
     fn reachable(&mut self, own: SocketAddr, seeds: &[SocketAddr]) -> SocketAddr {
         if own.ip().is_loopback()
             && let Some(seed) =
@@ -469,7 +470,8 @@ impl Check<'_> {
         }
     }
 
-    /// Without a key, anybody who reaches the port is an administrator.
+    /// Rejects a non-loopback listener without a key, unless explicitly allowed: anyone who reached the port would have
+    /// admin access.
     fn exposure(&mut self, listen: SocketAddr, keys: Option<&KeyRing>, words: Option<&str>) {
         if let Some(words) = words.filter(|words| *words != INSECURE_WORDS) {
             let text =

@@ -82,7 +82,7 @@ fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
     a == b || a.port() == b.port() && (covers(a, b) || covers(b, a))
 }
 
-/// Reads a file that must not have these bits in its mode.
+/// Reads a file, but fails if its mode has any of the `forbidden` permission bits.
 fn read(path: &Path, forbidden: u32) -> Result<String, String> {
     let shown = path.display();
     let explain = |error: io::Error| match error.kind() {
@@ -105,7 +105,8 @@ fn read(path: &Path, forbidden: u32) -> Result<String, String> {
     haystack_input::text::read_file(path).map_err(explain)
 }
 
-/// As [`read`], but says how to convert a binary certificate, key or key store.
+/// Like [`read`], but if the file is a binary certificate, key or key store, the error explains how to convert it to
+/// PEM.
 fn read_pem(path: &Path, forbidden: u32) -> Result<String, String> {
     const KEY_STORE_BYTES_MAX: u64 = 1 << 20;
     read(path, forbidden).map_err(|problem| {

@@ -79,7 +79,7 @@ fn minimal_config_uses_defaults() {
 }
 
 #[test]
-fn same_config_file_works_on_all_hosts() {
+fn shared_config_file_resolves_founders_and_advertises_this_hosts_entry() {
     let (_dir, key) = key_file(&cluster_key(), 0o600);
     let file = format!(
         "listen = \"[::]:7400\"\nfounders = [\"n1\", \"n2:7400\", \"10.0.0.3:7400\"]\ncluster = \"blue\"\n\
@@ -243,7 +243,7 @@ fn non_loopback_listener_needs_a_key_or_the_insecure_setting() {
 }
 
 #[test]
-fn a_key_file_is_secret_and_holds_a_cluster_key() {
+fn key_file_is_refused_if_world_readable_malformed_or_holding_a_client_key() {
     let refused = |text: &str, mode| {
         let (_dir, key) = key_file(text, mode);
         let failure = load_text(&format!("founders = [\"127.0.0.1\"]\nkey_file = {key:?}")).unwrap_err();
@@ -258,7 +258,7 @@ fn a_key_file_is_secret_and_holds_a_cluster_key() {
 }
 
 #[test]
-fn flags_win_over_the_file_and_are_named_in_messages() {
+fn flags_override_the_config_file_and_errors_name_the_flag() {
     let (written, places) = parse(Path::new("h.toml"), "founders = [\"n1\"]\npartitions = 0").unwrap();
     let flags = Settings { partitions: Some(7), log_level: Some("x".into()), ..Settings::default() };
     let places = places.overlaid(&flags);
@@ -323,7 +323,7 @@ fn unreadable_config_error_names_the_file() {
 }
 
 #[test]
-fn the_example_is_correct_and_shows_every_key_with_its_default() {
+fn example_config_is_valid_and_shows_every_key_with_its_default() {
     let example = include_str!("../../haystackd.toml");
     let bare = load_text(example).unwrap();
     let (_dir, key) = key_file(&cluster_key(), 0o640);
@@ -370,7 +370,7 @@ fn daemon_with_seeds_and_no_founders_is_configured_to_join() {
 }
 
 #[test]
-fn a_seed_that_has_no_address_now_is_looked_up_later() {
+fn seed_that_does_not_resolve_at_startup_is_resolved_by_a_later_lookup() {
     let mut resolved = load_text("seeds = [\"nowhere\"]").unwrap();
     assert_eq!(resolved.node.seeds, []);
     assert!(resolved.names.may_change());
@@ -381,7 +381,7 @@ fn a_seed_that_has_no_address_now_is_looked_up_later() {
 }
 
 #[test]
-fn a_seed_whose_name_cannot_be_looked_up_now_keeps_its_addresses() {
+fn seed_keeps_its_last_known_addresses_when_its_lookup_fails() {
     let mut resolved = load_text("seeds = [\"one\", \"other\"]").unwrap();
     let both = |name: &str, port| {
         let last = if name == "one" { 1 } else { 2 };
@@ -411,7 +411,7 @@ fn ip_literals_are_never_resolved_again() {
 }
 
 #[test]
-fn replicas_zones_and_times_out_of_range_are_refused() {
+fn out_of_range_replica_counts_durations_and_zone_name_lengths_are_refused() {
     for line in [
         "replicas = 0",
         "replicas = 10",

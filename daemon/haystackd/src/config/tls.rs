@@ -80,8 +80,9 @@ fn ec_scalar<'a>(key: &'a PrivateKeyDer<'_>) -> Option<&'a [u8]> {
     (scalar.tag() == Tag::OctetString).then(|| scalar.value())
 }
 
-/// Encodes a key as ring requires: with the public point, which Java omits, and a scalar as wide as a coordinate, to which
-/// GnuTLS may add a zero. The point can be taken from the certificate, because ring checks it against the scalar.
+/// Re-encodes an elliptic curve key in the form that ring requires. It adds the public point, which Java omits, and
+/// resizes the scalar to the width of a coordinate, since GnuTLS may prepend a zero byte. Taking the point from the
+/// certificate is safe, because ring checks it against the scalar.
 fn complete_ec_key(scalar: &[u8], point: &[u8]) -> Option<PrivateKeyDer<'static>> {
     let scalar = &scalar[scalar.iter().position(|byte| *byte != 0)?..];
     let mut padded = vec![0; (point.len() / 2).checked_sub(scalar.len())?];

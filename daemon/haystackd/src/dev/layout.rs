@@ -29,7 +29,7 @@ pub(super) struct Layout {
 }
 
 impl Layout {
-    /// The layout that `home` stores, or else that of the options. Its ports are free.
+    /// Loads the layout stored in `home`, or creates one from the options. Fails if any of its ports is in use.
     pub(super) fn of(options: &Dev, home: &Home) -> Result<Self, Failure> {
         let mut layout = match home.load()? {
             Some(stored) => stored.check(options, home.path()).map(|()| stored)?,
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dev_has_a_default_for_everything() {
+    fn dev_defaults_to_three_nodes_eight_partitions_and_three_replicas() {
         let layout = Layout::new(&Dev::from_iter(["dev"])).unwrap();
         assert_eq!((layout.ports, layout.partitions, layout.replicas), (vec![7400, 7401, 7402], 8, 3));
     }

@@ -14,8 +14,8 @@ use crate::config::{Settings, Size, memory};
 use crate::outlook::Replicas;
 use crate::report::{Report, signal_name};
 
-/// Longest line that a daemon reports, in bytes; the rest of a longer one is cut off. The replicas of 1,024 partitions,
-/// nine each, take less than 48 KiB.
+/// The maximum length of a daemon's report line in bytes; longer lines are truncated. The largest report, the placement
+/// of 1,024 partitions with nine replicas each, is below 48 KiB.
 const LINE_LIMIT: usize = 64 * 1024;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -143,7 +143,7 @@ impl Member {
         let mut bytes = [0; 1024];
         while self.runs() {
             match self.reports.read(&mut bytes) {
-                // Only the end of the process closes the pipe.
+                // The pipe closes only when the process exits, so `wait` returns promptly.
                 Ok(0) => self.state = State::Ended(self.process.wait()?),
                 Ok(len) => bytes[..len].iter().for_each(|byte| self.take(*byte)),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),

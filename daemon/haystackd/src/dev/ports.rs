@@ -36,8 +36,8 @@ fn reserve(flag: &'static str, first: u16, count: u16) -> Result<Vec<TcpListener
     (0..count).map(bind).collect()
 }
 
-/// Keeps the kernel from assigning a port to another program before a daemon listens on it, or while that restarts. The
-/// daemon can bind it too, since both set `SO_REUSEADDR` and this socket does not listen (socket(7)).
+/// Binds a port so that the kernel does not assign it to another program while its daemon starts or restarts. The
+/// daemon can still bind the port, since both sockets set `SO_REUSEADDR` and this one does not listen (socket(7)).
 fn hold(addr: &SocketAddr) -> io::Result<Socket> {
     let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
     socket.set_reuse_address(true)?;
@@ -49,8 +49,9 @@ const CLUSTER_FLAG: &str = "--resp-cluster-port";
 const METRICS_FLAG: &str = "--metrics-port";
 
 impl Ports {
-    /// Only a port that was asked for must be free, since this host may run Redis too. The Redis port does not check the
-    /// cluster key, so a cluster with a key has one only on request.
+    /// Reserves the cluster's TCP ports. An explicitly requested port must be free. A default port that is in use, for
+    /// example by a Redis server, is replaced by a free one. A cluster with a key gets Redis ports only on request,
+    /// because they do not check the key.
     pub(super) fn of(options: &Dev, udp: &[SocketAddr]) -> Result<Self, Failure> {
         let (count, is_default) = (udp.len() as u16, udp[0].port() == DEFAULT_PORT);
         // Keep all listeners open, so that the ports differ. Bind requested ports first, since one may equal a default.
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_was_asked_for_must_be_free() {
+    fn explicitly_requested_port_that_is_in_use_is_an_error() {
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port().to_string();
         for flag in [RESP_FLAG, CLUSTER_FLAG, METRICS_FLAG] {

@@ -13,14 +13,16 @@ use crate::error::Failure;
 use crate::storage::Lanes;
 use crate::{advice, random, storage};
 
-/// How long a stop waits for the log. Acknowledged writes are synced already; the rest only shortens the next catch-up.
+/// How long a stopping daemon waits to flush the write-ahead log. Acknowledged writes are already synced, so flushing
+/// only shortens the catch-up after a restart.
 const FLUSH_MAX: Duration = Duration::from_secs(1);
 /// More rejoins than this within [`REJOIN_WINDOW`] end the process.
 const REJOINS_MAX: usize = 5;
 const REJOIN_WINDOW: Duration = Duration::from_secs(600);
 
 impl EventLoop {
-    /// Reports finished jobs to the node, and takes its new ones unless they `may_wait` for more entries.
+    /// Reports finished disk jobs to the node, and returns its new jobs. If `may_wait` is set, it may hold them back so
+    /// that more entries join the next log write.
     pub(super) fn poll_disk(&mut self, may_wait: bool) -> Vec<Job> {
         if self.lanes.is_none() {
             return Vec::new();
@@ -89,8 +91,8 @@ impl EventLoop {
         }
     }
 
-    /// Replaces a node that cannot go on, and keeps the socket, the lock and the process id. Returns `None` if the daemon is
-    /// to stop instead.
+    /// Handles the node's exit. A revoked or superseded node is reopened in this process, with the same socket and
+    /// directory lock. Returns `None` if the daemon is to stop instead.
     pub(super) fn on_exit(mut self, exit: Exit) -> Result<Option<Self>, Failure> {
         let dir = self.parts.life.dir().to_owned();
         match exit {
@@ -119,7 +121,7 @@ impl EventLoop {
         (self.log_writes, self.is_writing_in_loop) = (LogWrites::default(), false);
         self.parts.reporter.waits("reopening the state directory");
 
-        // The replay needs the old node's memory, and none of its writes may still be under way.
+        // Before replaying the log, free the old node's memory and wait for its writes to finish.
         let (node, lanes, writer) = (self.parts.node, self.lanes, self.writer);
         let quiesce = move || {
             drop(node);

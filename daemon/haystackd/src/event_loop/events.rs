@@ -88,7 +88,8 @@ impl EventLoop {
     }
 }
 
-/// Peers are logged by name. The id tells apart the processes of a restarted node.
+/// Logs a cluster event. Peers appear with their name and their node ID, since a restarted peer may have a new ID under
+/// the same name.
 fn log_cluster_event(log: &Logger, local: &Node, event: &ClusterEvent) {
     let name = |node: &NodeId| local.name_of(*node);
     let about = |node: &NodeId| log.new(o!("peer" => name(node), "peer_id" => node.short()));

@@ -9,17 +9,19 @@ use haystack_wire::Instant;
 const QUIET_DATAGRAMS_MAX: f32 = 4.0;
 /// The weight of a new sample in a moving average.
 const GAIN: f32 = 0.125;
-/// After a longer pause, the datagrams since the last write are heartbeats and reads.
+/// A longer pause between log writes resets the load estimate, since the datagrams received meanwhile were only
+/// heartbeats and reads.
 const PAUSE_MAX: Duration = Duration::from_millis(5);
-/// A busy loop delays a write to let more entries join it, and checks this limit after every yield.
+/// The longest that a busy loop delays a log write to let more entries join it. Checked after every yield.
 const GATHER_MAX: Duration = Duration::from_millis(1);
-/// This many consecutive empty polls end a write's delay. They take microseconds, unless the core is shared.
+/// A delayed write starts after this many consecutive polls without input. The polls take microseconds, unless the core
+/// is shared.
 const EMPTY_POLLS_MAX: u32 = 4;
-/// A yield that takes longer has let another thread run.
+/// If a yield takes longer than this, another thread must have run on the core.
 const YIELD_ALONE: Duration = Duration::from_micros(20);
 /// After a yield has let another thread run, the core counts as shared for this many writes.
 const SHARED_WRITES: u32 = 4;
-/// A longer average yield means that a CPU-bound process is taking whole time slices.
+/// If the average yield takes longer than this, a CPU-bound process on the core is using whole time slices.
 const YIELD_MAX: Duration = Duration::from_millis(1);
 /// How long the loop stops yielding once yields exceed [`YIELD_MAX`].
 const YIELD_BACKOFF: Duration = Duration::from_secs(1);
@@ -29,10 +31,11 @@ pub(super) const BLOCKING_MAX: Duration = Duration::from_millis(2);
 /// Where a write runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Placement {
-    /// The write runs on the loop's thread, and input moves the loop to the standby thread. An idle loop saves two
-    /// wake-ups.
+    /// The write runs on the loop's thread, and the standby thread takes over the loop if input arrives. Without input,
+    /// this saves two thread wake-ups.
     Interruptible,
-    /// The write runs on the loop's thread, and input waits. On a shared core, another process uses the time.
+    /// The write runs on the loop's thread, and input waits. Used on a shared core, where another process can run
+    /// meanwhile.
     Blocking,
     /// The write runs on the log's thread, in parallel with the loop.
     Background,
@@ -61,13 +64,13 @@ pub(super) struct LogWrites {
     duration: Duration,
     /// The remaining writes for which the core counts as shared, from [`SHARED_WRITES`] down.
     shared: u32,
-    /// A moving average of the yields that let another thread run.
+    /// The moving average duration of the yields that let another thread run.
     yielded: Duration,
     no_yield_until: Instant,
 }
 
 impl LogWrites {
-    /// Whether the log's unwritten records should wait for more. `received` counts all datagrams so far.
+    /// Whether to delay the next log write so that more records join it. `received` counts all datagrams so far.
     pub(super) fn must_gather(&mut self, now: Instant, received: u64) -> bool {
         match self.state {
             State::Idle => {
@@ -126,7 +129,7 @@ impl LogWrites {
     }
 }
 
-/// Adds a sample to a moving average. A single stall moves it only a little.
+/// Adds a sample to a moving average. The sample is capped, so that a single stall has little effect.
 fn average(average: Duration, sample: Duration) -> Duration {
     (average * 7 + sample.min(BLOCKING_MAX)) / 8
 }
@@ -172,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_single_client_is_never_delayed() {
+    fn log_writes_for_a_single_client_are_never_delayed() {
         let mut it = Loop::default();
         for (datagrams, pause) in [(3, Duration::ZERO), (50, Duration::from_secs(1))] {
             for _ in 0..100 {
@@ -186,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn gathering_ends_when_input_pauses_or_at_the_limit() {
+    fn delayed_log_write_starts_when_input_pauses_or_the_maximum_delay_passes() {
         let mut it = Loop::default();
         assert_eq!(it.settle((micros(1), false), FAST), (Placement::Background, micros(4)));
         assert_eq!(it.settle((micros(1), true), FAST), (Placement::Background, GATHER_MAX));

@@ -32,13 +32,13 @@ impl Source {
     }
 }
 
-/// A configuration that is being read.
+/// The state of configuration reloading.
 #[derive(Debug, Default)]
 pub(super) struct Reload {
     under_way: Option<Receiver<Result<Resolved, Failure>>>,
     /// Whether another reload was requested during this one.
     again: bool,
-    /// Whether the latest reload has left the previous configuration in force.
+    /// Whether the latest reload failed, leaving the previous configuration in force.
     pub(super) has_failed: bool,
 }
 
@@ -94,7 +94,7 @@ impl EventLoop {
         let started = &self.parts.names;
         let follows_name = started.may_move() && started.advertise == new.names.advertise;
         later.retain(|key| key != "key_file" && !(key == "advertise" && follows_name));
-        // These two settings take effect only at a start.
+        // Keep the running `advertise` and `listen` settings, since changing them needs a restart.
         (new.names.advertise, new.names.listen) = (started.advertise.clone(), started.listen);
         logging::set_levels(&new.levels);
         self.parts.redis.iter_mut().for_each(|redis| redis.reload(new.node.keys.clone(), new.resp.clone()));
@@ -106,7 +106,7 @@ impl EventLoop {
                 self.parts.config.keys = new.node.keys;
                 info!(self.parts.log, "cluster keys loaded"; "speaks" => &hears[0], "hears" => hears.join(" "))
             }
-            // A cluster without a key does not get one while it runs.
+            // The node refused the keys: adding the first key to a cluster needs a restart.
             Err(_) => later.push("key_file".to_owned()),
         }
         self.resolver = Resolver::start(new.names, Arc::clone(&self.waker), now)

@@ -1,7 +1,7 @@
 //! Lets a thread block without stalling the event loop that it runs.
 //!
-//! The thread parks the loop before it blocks, and takes it back afterwards. A second thread sleeps meanwhile, and takes the
-//! loop over as soon as that has an event or reaches its deadline. If neither happens, no thread is woken.
+//! The thread parks the loop before it blocks, and takes it back afterwards. A standby thread sleeps meanwhile, and
+//! takes over as soon as the loop has an event or reaches its deadline. If neither happens, no thread is woken.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -15,10 +15,10 @@ use rustix::time::{
 };
 
 const NO_DATA: EventData = EventData::new_u64(0);
-/// A timer of zero would be disarmed (timerfd_settime(2)).
+/// The shortest timeout. A value of zero would disarm the timer (timerfd_settime(2)).
 const TIMEOUT_MIN: Duration = Duration::from_nanos(1);
 
-/// When the other thread takes over a parked loop.
+/// When the standby thread takes over a parked loop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Wake {
     /// At the loop's first event, or else at the deadline.
@@ -36,7 +36,7 @@ pub(super) struct Standby<T> {
 }
 
 impl<T> Standby<T> {
-    /// `events` is readable when the loop has work.
+    /// Creates the standby for a loop whose `events` descriptor is readable when it has work.
     pub(super) fn new(events: BorrowedFd<'_>) -> io::Result<Self> {
         let (poller, events) = (epoll::create(CreateFlags::CLOEXEC)?, events.try_clone_to_owned()?);
         let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
@@ -59,7 +59,7 @@ impl<T> Standby<T> {
         Ok(())
     }
 
-    /// Takes the loop, unless another thread has.
+    /// Takes the parked loop. Returns `None` if another thread has already taken it.
     pub(super) fn take(&self) -> io::Result<Option<T>> {
         let Some((event_loop, wake)) = self.lock().take() else { return Ok(None) };
         // Leave the timer armed: stopping it after every sync costs more than one needless wake-up after the last sync.
@@ -96,7 +96,7 @@ mod tests {
     const NEVER: Duration = Duration::from_secs(1_000_000);
 
     #[test]
-    fn the_other_thread_takes_over_at_an_event_or_the_deadline() {
+    fn standby_thread_takes_over_a_parked_loop_at_an_event_or_the_deadline() {
         let (mut events, mut sender) = io::pipe().unwrap();
         let standby = Standby::new(events.as_fd()).unwrap();
         for round in 0..300 {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn events_wake_the_other_thread_only_while_the_loop_is_parked() {
+    fn events_wake_the_standby_thread_only_while_the_loop_is_parked() {
         let (events, mut sender) = io::pipe().unwrap();
         let standby = Standby::new(events.as_fd()).unwrap();
         let wakes = || {

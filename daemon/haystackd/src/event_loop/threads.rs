@@ -20,7 +20,8 @@ use crate::storage::Runner;
 const STACK_BYTES: usize = 8 << 20;
 
 impl EventLoop {
-    /// Runs the loop on two new threads. The main thread only waits, since either may be stuck in a sync at exit.
+    /// Runs the loop on two new threads. The main thread only waits, so that the process can exit even if a loop thread
+    /// is stuck in a disk sync.
     pub(super) fn run_durable(self) -> Result<End, Failure> {
         let standby = Standby::new(self.poll.registry().as_fd());
         let standby = Arc::new(standby.map_err(Failure::system("create an event poller"))?);
@@ -81,7 +82,7 @@ impl EventLoop {
         (!timeout.is_zero()).then_some((timeout, wake))
     }
 
-    /// Does any write while the loop is parked, and returns once this thread has the loop again.
+    /// Performs `write`, if there is one, while the loop is parked. Returns once this thread owns the loop again.
     fn write_and_resume(write: Option<(Job, Runner)>, standby: &Standby<Box<Self>>) -> io::Result<Box<Self>> {
         if let Some((job, runner)) = write {
             let completion = runner.run(job);

@@ -25,14 +25,14 @@ struct InFlight {
     warn_at: Option<Instant>,
 }
 
-/// The event loop's handle on the writing thread. One write is in progress and one waits, at most: every record holds
-/// the whole file, so a newer one replaces the one that waits.
+/// The event loop's handle on the thread that writes the identity file. At most one write is in progress and one is
+/// queued. Every record holds the whole file, so a new record replaces the queued one.
 pub(crate) struct Writer {
     requests: SyncSender<Vec<u8>>,
     results: Receiver<Result<(), Failure>>,
     in_flight: Option<InFlight>,
     next: Option<(Vec<u8>, Option<Lsn>)>,
-    /// Set while the disk is full.
+    /// When to retry after a write found the disk full.
     retry_at: Option<Instant>,
     log: Logger,
 }
@@ -96,7 +96,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Waits until the thread has ended, however long that takes. A record that has not reached it is dropped.
+    /// Waits without a timeout for the writer thread to exit. A queued record whose write has not started is dropped.
     pub(crate) fn join(self) {
         drop(self.requests);
         self.results.iter().for_each(drop);

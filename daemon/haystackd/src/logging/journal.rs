@@ -28,7 +28,7 @@ pub(super) fn takes_stderr() -> bool {
 pub(super) struct Journal(UnixDatagram, PathBuf);
 
 impl Journal {
-    /// Connects.
+    /// Checks that the journal is listening, and creates a socket for sending to it.
     ///
     /// # Errors
     /// If the journal is not listening.
@@ -85,7 +85,7 @@ const fn priority(level: Level) -> &'static str {
     }
 }
 
-/// Appends a field: `NAME=VALUE`, or with a length where the value has lines.
+/// Appends a field as `NAME=VALUE`, or in the length-prefixed form if the value contains a newline.
 fn put(out: &mut Vec<u8>, name: &str, value: &str) {
     let value = &value[..value.floor_char_boundary(VALUE_LIMIT)];
     out.extend_from_slice(name.as_bytes());

@@ -55,8 +55,8 @@ impl Exposition {
         Ok(text)
     }
 
-    /// Sums a counter's increases. The raw value falls when a replica leaves, which Prometheus would treat as a
-    /// restart.
+    /// Returns the sum of a counter's increases. The raw value falls when a replica leaves this node, which Prometheus
+    /// would treat as a restart.
     fn grow(&mut self, part: &'static str, counter: &Counter) -> u64 {
         let (last, sum) = self.grown.entry((part, counter.name)).or_default();
         *sum += counter.count.saturating_sub(*last);

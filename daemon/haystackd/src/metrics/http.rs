@@ -4,11 +4,12 @@
 
 use std::io::{self, Read};
 
-/// Longest request in bytes; those of Prometheus and of load balancers have some hundred.
+/// The maximum request size in bytes. Prometheus and load balancers send a few hundred.
 const REQUEST_LIMIT: usize = 8 * 1024;
 /// Most header fields of a request.
 const HEADERS_LIMIT: usize = 64;
-/// A browser may load only this port's own files, and scripts cannot turn text into markup.
+/// Security headers for every response. They disable caching, restrict the page to resources from this origin, and
+/// forbid scripts to insert strings as HTML.
 const POLICY: &str = "Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\nContent-Security-Policy: default-src 'self'; \
                       base-uri 'none'; form-action 'none'; require-trusted-types-for 'script'\r\n";
 
@@ -53,7 +54,8 @@ impl Answer {
     }
 }
 
-/// Reads a request into `received`, which keeps a partial one across `WouldBlock`. The inner error is the response.
+/// Reads a request. `received` keeps the partial request when the read returns `WouldBlock`. For an invalid request,
+/// the inner `Err` is the response to send.
 pub(super) fn read(from: &mut impl Read, received: &mut Vec<u8>) -> io::Result<Result<Request, Answer>> {
     let mut chunk = [0; REQUEST_LIMIT];
     loop {

@@ -1,7 +1,7 @@
 //! Serves many HTTP connections on one thread, so that idle or slow ones delay no probe.
 //!
-//! Connections are bounded in number, lifetime and memory. At a bound the oldest is closed: probes finish quickly, so
-//! new connections matter more.
+//! Connections are limited in number, lifetime and memory. When a limit is reached, the oldest connection is closed.
+//! Health probes finish quickly, so that is unlikely to affect one.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write as _};
@@ -19,7 +19,7 @@ use slog::{Logger, warn};
 use super::http::{self, Answer, Request};
 use crate::clock::Clock;
 
-/// Open connections: a quarter of the usual limit on file descriptors.
+/// The maximum number of open connections: a quarter of the usual limit on file descriptors.
 const CONNECTIONS_MAX: usize = 256;
 /// Lifetime of a connection.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);

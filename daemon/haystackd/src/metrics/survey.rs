@@ -147,7 +147,7 @@ impl Session {
         let own = connection.status_of(local)?;
         let (node, cluster, began) = (own.node, own.cluster, now());
         overview.observe(began, &own);
-        // Only a new connection forgets the address of a node that has left.
+        // Reconnect if a node has left, since the old connection would keep dialing its address.
         if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
             (*connection, *asked) = (access.connect()?, BTreeSet::new());
         }
@@ -158,7 +158,8 @@ impl Session {
             others.insert(connection.submit_admin(AdminTarget::Address(other), AdminRequest::Status)?, other);
         }
         connection.submit_admin(local, AdminRequest::Events { from: 0 })?;
-        // A node that is cut off from the coordinator could not forward the request.
+        // If this node cannot reach the coordinator, it cannot forward the request for plans, so ask the coordinator
+        // directly.
         let coordinator = own.coordinator.filter(|ballot| ballot.node != node).map(|ballot| ballot.node);
         let coordinator =
             own.nodes.iter().find(|row| coordinator.is_some() && row.node == coordinator && !row.up);
@@ -172,7 +173,7 @@ impl Session {
             let Some(completion) = connection.completion(TIMEOUT)? else { continue };
             let reply = if let Ok(Answer::Admin(reply)) = completion.outcome { Some(*reply) } else { None };
             match (reply, others.get(&completion.op)) {
-                // The address may have passed to a node of another cluster.
+                // Check the cluster ID, since a node of another cluster may now have this address.
                 (Some(AdminReply::Status(status)), Some(other))
                     if cluster.zip(status.cluster).is_none_or(|(a, b)| a == b) =>
                 {

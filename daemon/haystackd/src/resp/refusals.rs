@@ -25,7 +25,8 @@ fn is_due(next: &mut Option<Instant>, now: Instant) -> bool {
 }
 
 impl Refusals {
-    /// Logs a failed authentication. The user name is left out, since it may be a misplaced token.
+    /// Logs a failed authentication. The user name is left out, since the client may have sent its secret token in that
+    /// field.
     pub(super) fn auth(&mut self, log: &Logger, now: Instant, client: SocketAddr) {
         if is_due(&mut self.next_auth, now) {
             warn!(log, "a Redis client failed to authenticate"; "client" => %client);

@@ -33,7 +33,7 @@ const ACCEPTS_BUDGET: usize = 64;
 const READS_BUDGET: usize = 256;
 const HANDSHAKES_BUDGET: usize = 4;
 const READ_BYTES: usize = 64 << 10;
-/// How long accepting pauses after it has failed, as for lack of descriptors.
+/// How long to pause after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
@@ -52,7 +52,8 @@ pub(super) struct Server {
     accept_at: Option<Instant>,
     tls: Option<Arc<ServerConfig>>,
     streams: BTreeMap<ConnectionId, Box<Stream>>,
-    /// The streams that may have input, each once. Those in a TLS handshake have a smaller budget.
+    /// The streams that may have input, without duplicates. Streams in a TLS handshake are queued in `handshaking`,
+    /// which has a smaller budget.
     readable: VecDeque<ConnectionId>,
     handshaking: VecDeque<ConnectionId>,
     lingering: Lingering,
@@ -208,7 +209,7 @@ impl Server {
 
     fn receive(&mut self, now: Instant) {
         for _ in 0..DATAGRAMS_BUDGET {
-            // An error refers to an earlier lost datagram, which the link retransmits.
+            // Ignore a receive error: it refers to an earlier lost datagram, which the link retransmits.
             if self.intake.fill(&self.socket).is_ok() {
                 let Some((datagram, from)) = self.intake.take() else { return };
                 self.gateway.client().handle_datagram(now, from, datagram);

@@ -84,7 +84,8 @@ impl Stream {
         self.tls.as_ref().is_none_or(|tls| !tls.wants_write())
     }
 
-    /// Like [`io::Read::read`]. After `InvalidData`, the client has been told what is wrong.
+    /// Like [`io::Read::read`]. `InvalidData` means a TLS failure, for which the client has already been sent an alert
+    /// or error reply.
     pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.tls.is_some() {
             let read = self.read_tls(buffer);
@@ -110,7 +111,7 @@ impl Stream {
         }
         tls.read_tls(&mut self.socket).inspect_err(|_| self.is_readable = false)?;
         tls.process_new_packets().map_err(|error| io::Error::new(ErrorKind::InvalidData, error))?;
-        // The buffer has room for all that one read can yield.
+        // One call suffices: `buffer` can hold all the plaintext from one socket read.
         match tls.reader().read(buffer) {
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
             read => read,

@@ -1,4 +1,4 @@
-//! The child processes that run scripts. They are started when they are needed, and end with their socket.
+//! The child processes that run scripts. Each is started on demand, and exits when its socket closes.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::OwnedFd;
@@ -40,15 +40,16 @@ impl Worker {
         ours.set_nonblocking(true)?;
         let (mut socket, theirs) = (UnixStream::from_std(ours), OwnedFd::from(theirs));
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        // Run the current executable, even if its file has been replaced. A separate process group keeps Ctrl-C from
-        // it.
+        // Run the current executable, even if its file has been replaced. Use a separate process group, so that Ctrl-C
+        // does not reach the worker.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
         let process = command.stdin(theirs.try_clone()?).stdout(theirs).stderr(Stdio::null()).spawn()?;
         Ok(Self { process, socket, call: None, request: Vec::new(), sent: 0, response: Vec::new() })
     }
 
-    /// Sends and receives what the socket allows. After an error the worker is of no more use.
+    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcome once it is
+    /// complete. After an error the worker must be discarded.
     fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcome, String>>> {
         while self.sent < self.request.len() {
             match self.socket.write(&self.request[self.sent..]) {
@@ -115,7 +116,7 @@ impl Workers {
         self.slots[at].take_if(|_| has_ended);
     }
 
-    /// Gives the waiting scripts to free workers, and ends stalled ones.
+    /// Assigns waiting scripts to idle workers, and kills stalled workers.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
         for at in 0..WORKERS_MAX {
             if self.slots[at].as_ref().and_then(|worker| worker.call).is_some_and(|(_, limit)| limit <= now) {

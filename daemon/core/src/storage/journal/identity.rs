@@ -38,7 +38,8 @@ impl Journal {
         }
     }
 
-    /// Stops the node and makes its next boot number higher than `other`, without claiming to have what `other` synced.
+    /// Stops the node and makes its next boot number higher than `other`. The manifest does not list boot `other`
+    /// itself, because this directory may lack what that boot synced.
     pub(crate) fn supersede(&mut self, other: Boot) {
         if !self.is_closed {
             manifest::add_boot(self.wal.manifest_mut(), SyncMark { boot: Boot(other.0 + 1), ..self.synced });
@@ -67,12 +68,14 @@ impl Journal {
         }
     }
 
-    /// Reads the quarantined replicas that have some of these slots. The job's completion carries them.
+    /// Queues a disk job that reads the quarantined replicas which overlap `slots`. The job's completion returns the
+    /// replicas.
     pub(crate) fn read_quarantine(&mut self, cluster: ClusterId, slots: Vec<SlotRange>, config: &Config) {
         self.add_chore(Work::ReadQuarantine { cluster, slots, config: Box::new(config.clone()) });
     }
 
-    /// All partitions of the fork are loaded, so later starts need not read the copied files.
+    /// Removes the fork marker once all partitions of the fork are loaded, so that later starts do not read the copied
+    /// files.
     pub(crate) fn end_fork(&mut self) {
         if let Some(origin) = self.fork_of.take() {
             self.add_chore(Work::Remove(layout::fork_marker(origin)));

@@ -58,8 +58,8 @@ pub(super) struct Recorder {
     batch: u64,
     /// The first log batch that is needed to rebuild the node's metadata.
     metadata_pin: u64,
-    /// As of the last transaction: the committed checkpoint files, and (`base_pin`) the oldest log batch that a
-    /// replica's replay needs.
+    /// The committed checkpoint files as of the last transaction. `base_pin` is the oldest log batch that any replica
+    /// needed for replay at that point.
     files: BTreeSet<u64>,
     base_pin: u64,
     bases_changed: bool,
@@ -120,7 +120,8 @@ impl Recorder {
         }
     }
 
-    /// Logs a replica's changes. The decided index alone is not worth a sync, unless `with_decided` is set.
+    /// Logs a replica's changes. If only the decided index has changed, nothing is logged unless `with_decided` is set,
+    /// which saves a sync.
     pub(super) fn record(&mut self, group: &mut Group, with_decided: bool) {
         let first = group.broadcast_mut().take_unlogged();
         let (view, vote) = (group.view(), group.broadcast().vote());
@@ -167,7 +168,8 @@ impl Recorder {
         }
     }
 
-    /// Commits a base whose state is durable. `bytes` is the size of a new checkpoint.
+    /// Makes `base` the starting point of the replica's replay. Its state must already be durable. If the base is a new
+    /// checkpoint, `bytes` is its size.
     pub(super) fn commit(&mut self, group: &mut Group, base: u64, bytes: Option<u64>) {
         self.record(group, false);
         let Some(replica) = self.replicas.get_mut(&group.id()) else { return };
@@ -196,7 +198,8 @@ impl Recorder {
         self.commit(group, base, None);
     }
 
-    /// Logs the removal of a replica. Returns its stream if that is kept for an export.
+    /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its stream is kept for export
+    /// and the stream number is returned.
     pub(super) fn remove(&mut self, group: GroupId, overruled: bool) -> Option<u64> {
         self.replicas.remove(&group);
         self.baseless.remove(&group);
@@ -272,8 +275,8 @@ impl Recorder {
         self.replicas.get(&group).map_or(0, |replica| replica.checkpointed_bytes)
     }
 
-    /// The replica that most needs a checkpoint of its own. Children have higher numbers than their parents, and must go
-    /// first: a parent's checkpoint no longer holds what it split off.
+    /// The next replica to get a checkpoint of its own: the directory, then the highest group number. This puts a
+    /// split's child before its parent, whose new checkpoint no longer holds the child's keys.
     pub(super) fn next_baseless(&self) -> Option<GroupId> {
         self.baseless.get(&GroupId::DIRECTORY).or(self.baseless.last()).copied()
     }
@@ -320,7 +323,8 @@ impl Recorder {
     }
 }
 
-/// Takes a transaction's buffer, and leaves room for a similar one: growing from nothing would copy it several times.
+/// Takes a transaction's buffer and replaces it with a preallocated one, so that the next transaction avoids repeated
+/// reallocation.
 fn take_sized<T>(buffer: &mut Vec<T>) -> Vec<T> {
     const BYTES_MAX: usize = 64 << 10;
     let room = (2 * buffer.len()).min(BYTES_MAX / size_of::<T>());

@@ -1,7 +1,7 @@
 //! The budgets for the log and the disk.
 //!
-//! Let S be the node's state and W = max(S, `log_min`). Checkpoints start when the log exceeds max(S / 2, `log_min`), which
-//! bounds replay. Appends stop at 2W.
+//! Checkpoints start when the log exceeds both `log_min` and half the size of the node's state, which bounds replay
+//! time. Appends stop when the log reaches both twice `log_min` and twice the size of the state.
 
 use haystack_wire::message::maintenance::DiskState;
 
@@ -15,8 +15,8 @@ const SPARES: u64 = 2;
 const TIGHT_SEGMENTS: u64 = 6;
 /// With fewer segments' worth of space than this, writes that add data are refused.
 const LOW_SEGMENTS: u64 = 2;
-/// After a failed overwrite, the disk counts as full until it has room for this many segments. That is more than
-/// deleting the spares frees, and no more than a healthy disk has.
+/// After a failed overwrite, the disk counts as full until it has room for this many segments, spares included.
+/// Deleting the spare segments alone cannot reach this threshold, but any healthy disk does.
 const RESUME_SEGMENTS: u64 = SPARES + 1;
 
 #[derive(Debug)]
@@ -29,11 +29,12 @@ pub(super) struct Space {
     free: Option<u64>,
     log_bytes: u64,
     state: DiskState,
-    /// A write has failed, and none is attempted for a while.
+    /// Whether new checkpoints and spare segments are paused because a write recently failed.
     backs_off: bool,
     /// The log's current write did not fit, and is being retried.
     is_blocked: bool,
-    /// An overwrite did not fit, so the file system copies on write. What space is left is kept for elections and checkpoints.
+    /// Whether an overwrite failed for lack of space, which indicates a copy-on-write file system. The remaining space
+    /// is then kept for elections and checkpoints.
     is_rationed: bool,
 }
 
@@ -58,7 +59,8 @@ impl Space {
     pub(super) fn measure<'a>(&mut self, groups: impl Iterator<Item = (&'a Group, u64)>, exports: u64) {
         let (mut total, mut growth, mut replaced) = (0, exports, 0);
         for (group, checkpointed) in groups {
-            // A checkpoint logs the unapplied entries again, so they must not trigger the next one.
+            // A checkpoint writes the unapplied entries to the log again. Allow for them in the log budget, or each
+            // checkpoint could trigger the next.
             total += group.stored_bytes() + 4 * group.broadcast().unapplied_bytes();
             growth += group.stored_bytes().saturating_sub(checkpointed);
             replaced = replaced.max(group.stored_bytes().min(checkpointed));
@@ -138,8 +140,8 @@ impl Space {
         !self.backs_off && !self.is_blocked && self.free.is_none_or(|free| free >= bytes)
     }
 
-    /// Whether to create another spare segment. The last one may use the reserved space, because committing a
-    /// checkpoint needs room in the log.
+    /// Whether to create another spare segment. If the log is about to run out of segments, the spare may use the
+    /// reserved space, because committing a checkpoint needs room in the log.
     pub(super) fn wants_spare(&self, wal: &Wal) -> bool {
         let is_urgent = wal.spares() == 0 && wal.room() <= self.segment / 4;
         !self.backs_off

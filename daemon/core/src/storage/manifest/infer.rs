@@ -1,6 +1,6 @@
 //! Infers a lost manifest from the segments, whose sectors name their extent and their batch.
 //!
-//! The result is only fit for salvage: nothing proves that the newest segment is among the files.
+//! The result is only fit for salvaging data, because the newest segment file may be missing without any sign of it.
 
 use haystack_wire::ids::NodeId;
 use haystack_wire::storage::{Extent, Manifest};
@@ -16,7 +16,7 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option
     let (mut found, mut bytes, mut segment_bytes) = (Vec::new(), Vec::new(), 0);
     let names = disk.list(dir).map_err(Error::reading(dir))?;
     for file in names.iter().filter_map(|name| layout::segment_number(name)) {
-        // The size of segments is unknown, so each is read as far as it goes.
+        // The segment size was in the lost manifest, so read each file to its end.
         match read_segment(disk, &layout::segment(dir, file), SEGMENT_MAX, &mut bytes) {
             Ok(()) | Err(Error::Damaged { .. }) => {}
             Err(error) => return Err(error),
@@ -24,7 +24,8 @@ pub(in crate::storage) fn infer(disk: &mut dyn Disk, dir: &str) -> Result<Option
         segment_bytes = segment_bytes.max(bytes.len() as u64);
         found.extend(find_extents(&bytes, file));
     }
-    // Recycled segments hold older batches too. Each start repeats the last batch, so extents may overlap.
+    // Select extents from the newest backwards, to skip the stale batches in recycled segments. Extents may overlap,
+    // because each start of the node writes the last batch again.
     found.sort_by_key(|(extent, end)| (*end, extent.first_batch));
     let mut extents: Vec<Extent> = Vec::new();
     for (extent, end) in found.into_iter().rev() {

@@ -14,13 +14,14 @@ use crate::store::calls::{local_keys, remotes};
 use crate::store::sessions::{Window, window};
 use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 
-/// Maximum keys of a partition that transactions lock at once, give or take those in flight.
+/// Maximum locked keys per partition. Prepares that are appended but not yet applied are not counted.
 const LOCKS_MAX: u64 = 16 * 1024;
 /// The maximum size of a `Finish` call: a transaction's updates, plus the keys that it unlocks unchanged.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
 /// Bytes of an operation's result, excluding its value.
 const RESULT_OVERHEAD: u64 = 24;
-/// A full partition still remembers a reply of this size, so that locks can be released and keys deleted.
+/// Replies up to this size are cached even at the memory limit, so that clients can still release locks and delete
+/// keys.
 const SMALL_REPLY_BYTES: u64 = 256;
 /// The longest value that a counter can have, in decimal.
 const NUMBER: &[u8; 20] = b"-9223372036854775808";
@@ -100,7 +101,8 @@ impl Store {
         let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
         // Worst-case bytes of written records (`grown`) and of values in the cached reply (`pins`).
         let (mut grown, mut pins, mut longest) = (0, 0, 0);
-        // Bytes that `Touch` rewrites. Counting them against the reply limit bounds the copying by pending entries.
+        // Bytes of values that `Touch` rewrites. They count towards the session's reply limit, to bound how much data
+        // its pending entries copy.
         let mut touched = 0;
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
@@ -140,7 +142,7 @@ impl Store {
             self.check_pins(&Request { session, id, ack_below, slot }, pins + touched, pending)?;
         }
         if self.check_growth(grown + large_reply, pending).is_err() {
-            // Only near the limit is it worth looking up what the writes replace.
+            // Near the memory limit, refine the estimate by subtracting the records that the writes replace.
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             grown = local.map(|op| self.growth_of(&op.key, &op.action, true)).sum();
             self.check_growth(grown + large_reply, pending)?;

@@ -17,7 +17,7 @@ fn appended(store: &Store, command: &Command) -> Option<Admission> {
 }
 
 #[test]
-fn a_write_is_admitted_with_its_slot_its_session_and_an_upper_bound_of_growth() {
+fn write_admission_reports_slot_session_and_an_upper_bound_on_memory_growth() {
     let (mut log, key) = (Log::new(), key(true, 0));
     for (seq, command) in [put(&key, "value"), cas(&key, Expect::Absent, "v"), put(&key, "longer value")]
         .into_iter()
@@ -52,7 +52,7 @@ fn known_outcome_is_returned_without_a_log_entry() {
 }
 
 #[test]
-fn a_close_is_admitted_if_it_loses_no_reply_and_answered_if_the_session_is_gone() {
+fn session_close_is_appended_only_while_open_and_with_all_replies_acknowledged() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
     log.apply(&write(0, 1, 1, put(&key, "x")));
@@ -96,7 +96,7 @@ fn malformed_internal_and_wrong_group_commands_are_refused() {
 }
 
 #[test]
-fn keys_and_values_over_the_limits_are_refused_with_the_limit() {
+fn oversized_key_or_value_is_refused_with_an_error_that_states_the_limit() {
     let mut log = Log::new();
     log.store.set_limits(Limits { key: 5, value: 3, ..Limits::default() });
     let (long, short) = (key(true, 5000), bytes("k"));
@@ -126,7 +126,7 @@ fn full_store_refuses_only_growth_until_space_is_freed() {
 }
 
 #[test]
-fn a_deleted_value_is_not_kept_by_the_reply() {
+fn cached_delete_reply_does_not_retain_the_deleted_value() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let large = "x".repeat(100_000);
     for round in 0..8 {
@@ -255,7 +255,7 @@ fn cas_reserves_memory_for_the_longest_pending_value() {
 }
 
 #[test]
-fn pending_cas_replies_count_against_the_session_limit() {
+fn pending_cas_replies_count_against_the_sessions_reply_cache_limit() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.store.set_limits(Limits { pinned: 1300, ..Limits::default() });
     log.apply(&write(0, 1, 1, put(&key, &"x".repeat(600))));

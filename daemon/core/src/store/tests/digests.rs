@@ -15,7 +15,7 @@ pub(super) fn from_scratch(store: &Store) -> u128 {
     sessions.fold(digest, Digest::with).value()
 }
 
-/// Changes and ends more sessions than `CHANGED_LIMIT`.
+/// Uses more sessions than `CHANGED_LIMIT`, so that the queue of sessions awaiting rehashing overflows.
 #[test]
 fn incremental_digest_matches_recomputation_with_many_changed_sessions() {
     let (mut log, mut rng) = (Log::new(), Rng::from_u64(7));
@@ -26,7 +26,7 @@ fn incremental_digest_matches_recomputation_with_many_changed_sessions() {
     let keys: Vec<Bytes> = (0..20).map(|n| key(true, n)).collect();
     for round in 0..20_000u64 {
         let session = rng.below(sessions);
-        // Each session is used some seven times in all, and has some replies acknowledged in between.
+        // Advance the window slowly, so that a session's roughly seven uses acknowledge some of its replies.
         let ack_below = 1 + round / 2_000;
         let key = &keys[rng.below(20) as usize];
         let command = match rng.below(20) {

@@ -362,8 +362,8 @@ fn check_snapshot(
     assert_eq!(restored.digest(), store.digest());
 }
 
-/// Admits random commands and applies them with a lag. Checks the memory limit, apart from fixed overheads, and the
-/// per-session reply limit.
+/// Admits random commands and applies them a few entries later. Checks that the store stays within the per-session
+/// reply limit and, not counting fixed overheads, the memory limit.
 fn run_limited(seed: u64, entries: u64) {
     let (memory, pinned) = (12_000, 4_000);
     let mut generator = Generator::new(seed);

@@ -35,7 +35,7 @@ impl Log {
         }
     }
 
-    /// Each entry uses its position as its sequence number.
+    /// Builds an `Execute` call in session 0, with the next log index as its sequence number.
     fn execute(&self, transaction: Transaction, remote: Vec<Remote>) -> Call {
         Call::Execute { session: id(0), seq: self.next, ack_below: self.next, transaction, remote }
     }
@@ -86,7 +86,7 @@ fn kinds(store: &Store, from: LogIndex) -> Vec<EventKind> {
 }
 
 #[test]
-fn a_key_expires_by_a_decided_stamp_and_is_freed_by_a_tick() {
+fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(SECOND, &key, set("v", Expiry::After(1000)));
     log.call(2 * SECOND - 1, &Call::Tick { free: 10 });
@@ -103,7 +103,7 @@ fn a_key_expires_by_a_decided_stamp_and_is_freed_by_a_tick() {
 }
 
 #[test]
-fn plain_writes_see_expiry_clear_deadlines_and_reach_watchers() {
+fn plain_writes_treat_expired_keys_as_absent_clear_deadlines_and_emit_watch_events() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let from = log.subscribe(1, EVERYTHING);
     log.run(1, &key, set("a", Expiry::After(1)));
@@ -125,7 +125,7 @@ fn plain_writes_see_expiry_clear_deadlines_and_reach_watchers() {
 }
 
 #[test]
-fn writing_deadlines_frees_expired_keys_without_ticks() {
+fn writes_with_a_ttl_free_expired_keys_without_tick_entries() {
     let mut log = Log::new();
     for n in 0..100 {
         log.run((n as u64 + 1) * SECOND, &key(true, n), set("v", Expiry::After(1)));
@@ -134,7 +134,7 @@ fn writing_deadlines_frees_expired_keys_without_ticks() {
 }
 
 #[test]
-fn a_locked_key_is_not_read_written_or_expired_and_an_update_applies_once() {
+fn key_lock_blocks_reads_writes_and_expiry_and_duplicate_finish_is_not_reapplied() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(1, &key, set("old", Expiry::After(1)));
     let lock = log.prepare(1, &key);
@@ -158,7 +158,7 @@ fn a_locked_key_is_not_read_written_or_expired_and_an_update_applies_once() {
 }
 
 #[test]
-fn transaction_decision_survives_session_expiry_and_recovery_aborts_if_undecided() {
+fn committed_decision_blocks_session_expiry_and_recovery_aborts_undecided_transactions() {
     let mut log = Log::new();
     let own = key(true, 0);
     let other = (0..).map(|n| key(false, n)).find(|key| slot_of(key) < FIRST).unwrap();
@@ -194,7 +194,7 @@ fn transaction_decision_survives_session_expiry_and_recovery_aborts_if_undecided
 }
 
 #[test]
-fn history_is_bounded_and_only_watchers_that_missed_a_change_lose_it() {
+fn full_history_drops_old_changes_and_reports_loss_only_to_affected_watchers() {
     let (mut log, busy, quiet) = (Log::new(), key(true, 0), Pattern::Key(key(true, 1)));
     let from = log.subscribe(1, quiet.clone());
     let late = log.subscribe(1, EVERYTHING);
@@ -246,7 +246,7 @@ fn oldest_operation_is_exempt_from_the_reply_cache_limit() {
 }
 
 #[test]
-fn a_trim_frees_history_and_tells_the_watchers_that_needed_it() {
+fn trimming_history_reports_loss_only_to_watchers_that_need_the_dropped_changes() {
     let (mut log, key) = (Log::new(), key(true, 0));
     let from = log.subscribe(1, EVERYTHING);
     (0..10).for_each(|_| _ = log.plain(put(&key, &"v".repeat(50_000))));
@@ -257,7 +257,7 @@ fn a_trim_frees_history_and_tells_the_watchers_that_needed_it() {
 }
 
 #[test]
-fn subscriptions_are_limited() {
+fn subscription_limit_refuses_new_patterns_but_allows_renewals() {
     let mut log = Log::new();
     (0..WATCHERS_MAX).for_each(|n| _ = log.subscribe(1, Pattern::Prefix(n.to_string().into())));
     let call = Call::Subscribe { slots: log.store.slots(), pattern: EVERYTHING, from: None };
@@ -343,7 +343,8 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
     }
 }
 
-/// Checkpoints of this format are on users' disks. Never change these numbers: a new encoding needs a new format.
+/// Checkpoints in this format exist on users' disks. Never change the expected hashes: a new encoding needs a new
+/// format number.
 #[test]
 fn the_snapshot_format_with_tables_is_stable() {
     let (mut log, key) = (Log::new(), key(true, 0));
@@ -402,7 +403,7 @@ fn a_touch_changes_the_version_and_keeps_the_value() {
 }
 
 #[test]
-fn touching_large_values_is_bounded_per_entry_and_in_flight() {
+fn bytes_rewritten_by_touch_are_limited_per_transaction_and_per_session() {
     let (mut log, value) = (Log::new(), Bytes::from(vec![0; 1 << 20]));
     let touch = |number| Op { key: key(true, number), action: Action::Touch(Expiry::After(5)) };
     for number in 0..4 {
@@ -448,7 +449,7 @@ fn backup_keeps_deadlines_and_locks_as_of_its_freeze() {
 }
 
 #[test]
-fn a_backup_keeps_no_old_value_that_its_client_has_acknowledged() {
+fn backup_drops_saved_values_once_the_client_acknowledges_their_page() {
     let mut log = Log::new();
     let mut keys = [0, 1, 2].map(|number| key(true, number));
     keys.sort();

@@ -154,7 +154,7 @@ fn wrong_group_write_has_no_effect_and_does_not_consume_its_sequence_number() {
 
 #[test]
 #[should_panic(expected = "comes after")]
-fn an_entry_is_never_applied_twice() {
+fn applying_the_same_log_index_twice_panics() {
     let mut store = store();
     let open = body(&Command::OpenSession);
     store.apply(LogIndex(4), &open);

@@ -71,7 +71,7 @@ pub(super) fn read(store: &Store, id: FrozenId, limit: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_second_freeze_returns_the_first_until_it_is_thawed() {
+fn freeze_returns_the_existing_snapshot_until_it_is_thawed() {
     let mut log = log();
     let (mut seq, next) = (1, LogIndex(log.next));
     let first = log.store.freeze(next);
@@ -196,7 +196,7 @@ fn snapshot_with_wrong_digest_or_group_is_rejected() {
 }
 
 #[test]
-fn huge_announced_counts_cause_no_allocation() {
+fn restore_does_not_preallocate_for_huge_counts_in_the_snapshot_header() {
     let mut claim = Vec::new();
     claim.push(frozen::FORMAT);
     haystack_wire::codec::Encode::encode(&GROUP, &mut claim);

@@ -100,7 +100,7 @@ fn after_a_split_only_the_group_owning_the_key_resolves_a_write() {
 }
 
 #[test]
-fn split_halves_end_their_session_copies_independently() {
+fn closing_a_session_in_one_split_half_leaves_it_open_in_the_other() {
     let mut log = Log::new();
     let moves = half_key(true, 0);
     let lost = write(0, 1, 1, put(&moves, "m"));
@@ -123,7 +123,7 @@ fn split_halves_end_their_session_copies_independently() {
 }
 
 #[test]
-fn a_session_that_the_old_group_opens_later_is_unknown_to_the_new_one() {
+fn session_opened_in_the_old_group_after_a_split_is_unknown_to_the_new_group() {
     let mut log = Log::new();
     let mut new = divide(&mut log);
     let Outcome::Opened { session } = log.apply(&Command::OpenSession) else { panic!("not opened") };

@@ -197,7 +197,7 @@ impl Remains {
             match self.0.pop() {
                 None => return false,
                 Some(Node::Inner(inner)) => self.0.extend(inner.into_children()),
-                // Records that are packed are freed with their leaf.
+                // A leaf costs one deallocation for all its packed records, plus one per out-of-line record.
                 Some(Node::Leaf(leaf)) => left = left.saturating_sub(1 + leaf.out_of_line()),
             }
         }

@@ -24,8 +24,8 @@ pub(super) struct Inner {
     prefix: usize,
     /// A copy of the common prefix. At the tree's edges a key may lack that prefix, so a search compares it first.
     guard: Option<Box<[u8]>>,
-    /// Sixteen bytes of each separator after the prefix. Sequential keys differ late, and reading a separator misses
-    /// the cache.
+    /// Sixteen bytes of each separator after the prefix, so that a search rarely takes a cache miss to read the
+    /// separator itself. Fewer bytes would not distinguish sequential keys, which differ only near their end.
     heads: Vec<u128>,
     separators: Vec<Box<[u8]>>,
     children: Vec<Node>,
@@ -81,7 +81,7 @@ impl Inner {
         &self.children[index]
     }
 
-    /// Starts loading what [`Self::find`] reads.
+    /// Prefetches the memory that [`Self::find`] reads.
     pub(super) fn prefetch_heads(&self) {
         prefetch(&*self.heads);
         self.guard.as_deref().into_iter().for_each(prefetch);
@@ -98,7 +98,7 @@ impl Inner {
         self.children.into_iter()
     }
 
-    /// The only child, if there is only one.
+    /// Removes and returns the child if this node has exactly one.
     pub(super) fn take_only(&mut self) -> Option<Node> {
         if self.children.len() == 1 { self.children.pop() } else { None }
     }
@@ -128,7 +128,8 @@ impl Inner {
             }
         }
         let head = head(key, self.prefix);
-        // `&` makes this one branch, which is predictable for random keys; two separate branches are not.
+        // Try the last written child first. The non-short-circuit `&` yields a single branch, which the CPU predicts
+        // well even for random keys.
         if let Some((before, after)) = self.heads.split_at_checked(self.last)
             && before.last().is_none_or(|low| *low < head) & after.first().is_none_or(|high| head < *high)
         {
@@ -208,7 +209,8 @@ impl Inner {
                 inner.children.append(&mut right.children);
                 let below = Self::fences(&self.separators, left, left, fences);
                 inner.index(below);
-                // The children at the seam are now siblings and may be mergeable too.
+                // The left node's last child and the right node's first child are now siblings, and may be mergeable
+                // too.
                 for child in [seam, seam - 1] {
                     inner.merge_while_small(child, below, context);
                 }

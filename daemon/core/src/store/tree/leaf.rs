@@ -31,7 +31,7 @@ const GROUP: usize = 4;
 const OUT_OF_LINE_WEIGHT: usize = 64;
 /// Buffer sizes are multiples of this, so the allocator can reuse freed buffers.
 const STEP: usize = 256;
-/// A leaf is compacted on growth or removal if more than 1/`GARBAGE` of its record bytes are unused.
+/// A leaf is compacted on growth or removal if more than one in this many of its record bytes is unused.
 const GARBAGE: usize = 8;
 
 /// A large record, stored out of line.
@@ -464,9 +464,9 @@ impl Leaf {
         Some((separator, right))
     }
 
-    /// The split point, near the middle by weight, leaving both halves non-empty. With sequential inserts, the half
-    /// without `key` never grows again. It is capped at half a leaf, an allocator size class: one more record would
-    /// cost 25 % more memory.
+    /// The index at which to split, near the middle by weight, leaving both halves non-empty. With sequential inserts,
+    /// the half without `key` never grows again, so it gets at most half the maximum leaf size. That matches an
+    /// allocator size class, and the next class is 25% larger.
     fn middle(&self, key: &[u8], context: &Context) -> usize {
         let (len, home, mut sum) = (self.len(), context.home, 0);
         let fits = |index: &usize| {
@@ -491,7 +491,8 @@ impl Leaf {
         self.fill(&mut right, 0..right_len, fences, home);
     }
 
-    /// Moves the records in `range` from `other`, where they become invalid, and sizes the buffer tightly.
+    /// Moves the records in `range` from `other` to this leaf, and sizes the buffer tightly. They must not be read from
+    /// `other` afterwards.
     fn fill(&mut self, other: &mut Self, range: core::ops::Range<usize>, fences: Fences<'_>, home: GroupId) {
         let records: usize = range.clone().map(|index| other.packed_len(other.place(index), home)).sum();
         self.grow(range.len() * SLOT + records);
@@ -562,7 +563,7 @@ fn write(place: &mut [u8], key: &[u8], version: Version, value: &[u8], home: Gro
 
 #[cfg(test)]
 impl Leaf {
-    /// Bytes that the leaf has asked of the allocator.
+    /// The heap bytes that the leaf has allocated.
     pub(super) fn footprint(&self) -> usize {
         let bigs = self.bigs.iter().flat_map(|bigs| &bigs.0);
         self.buffer.capacity() + bigs.map(|big| size_of::<Big>() + big.whole.len()).sum::<usize>()

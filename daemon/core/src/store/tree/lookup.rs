@@ -1,4 +1,4 @@
-//! Interleaved lookups, which only fill the processor's cache.
+//! Interleaved tree lookups that prefetch records into the CPU cache and return no result.
 //!
 //! A lookup in a large tree waits for memory about five times in a row. Advancing several lookups in turn, each by one load,
 //! overlaps these waits.
@@ -13,11 +13,11 @@ use super::{Node, Tree};
 /// Lookups that advance together: about as many cache misses as a core can have outstanding.
 const INTERLEAVED: usize = 16;
 
-/// A key that is about to be read or written.
+/// The progress of prefetching the record of a key that is about to be read or written.
 #[derive(Debug)]
 pub struct Lookup<'a> {
     key: &'a [u8],
-    /// The expected length of its value.
+    /// The expected length of the record's value.
     value_len: usize,
     loading: Loading<'a>,
 }
@@ -34,7 +34,7 @@ enum Loading<'a> {
 impl Tree {
     pub(in crate::store) fn lookup<'a>(&'a self, key: &'a [u8], value_len: usize) -> Lookup<'a> {
         let loading = match &self.root {
-            // Every lookup passes the root, so it is probably cached.
+            // Skip prefetching the root: every lookup reads it, so it is probably cached.
             Node::Inner(root) => Loading::Heads(root),
             leaf @ Node::Leaf(_) => Loading::Node(leaf),
         };

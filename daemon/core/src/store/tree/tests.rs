@@ -23,7 +23,7 @@ fn version() -> impl Strategy<Value = Version> {
         .prop_map(|(group, index)| Version { group: GroupId(group), index: LogIndex(index) })
 }
 
-/// Keys with long common prefixes, prefixes of each other, empty ones, zeros and large ones.
+/// Generates keys that share long prefixes, are prefixes of each other, are empty, contain zero bytes or are large.
 fn key() -> impl Strategy<Value = Vec<u8>> {
     prop_oneof![
         8 => (0u32..400).prop_map(|n| format!("user:{n:06}").into_bytes()),
@@ -229,7 +229,7 @@ fn memory_overhead_stays_low_after_inserts_and_removals() {
 }
 
 #[test]
-fn overwriting_with_values_of_all_sizes_does_not_let_the_leaf_grow() {
+fn overwrites_with_random_value_sizes_keep_memory_below_twice_the_data_size() {
     let mut rng = Rng::from_u64(6);
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
     for n in 0..50_000 {

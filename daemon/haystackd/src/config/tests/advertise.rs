@@ -12,7 +12,7 @@ fn advertised_name_resolves_to_loopback_only_if_the_seed_is_loopback() {
         ("self", "n3", "10.0.0.2:7400"),
         ("self", "127.0.0.1:7401", "127.0.1.1:7400"),
         ("both", "n3", "192.168.0.2:7400"),
-        // Behind NAT, the address is not local.
+        // An address that this host does not own is still advertised, since the host may be behind NAT.
         ("n1", "n3", "10.0.0.1:7400"),
     ] {
         let mut resolved = load(&format!("advertise = '{name}'\nseeds = ['{seed}']")).unwrap();
@@ -22,7 +22,7 @@ fn advertised_name_resolves_to_loopback_only_if_the_seed_is_loopback() {
 }
 
 #[test]
-fn a_literal_loopback_address_cannot_join_another_host() {
+fn joining_a_remote_seed_while_advertising_a_loopback_ip_is_a_config_error() {
     let text = "advertise = '127.0.0.1'\nseeds = ['n3']";
     let failure = load(text).unwrap_err();
     assert!(failure.code() == 78 && failure.to_string().contains("on another host"), "{failure}");

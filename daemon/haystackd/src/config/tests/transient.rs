@@ -1,4 +1,5 @@
-//! systemd restarts a daemon after exit status 75, but not after 78.
+//! Which config errors are transient (exit status 75) and which are permanent (78). systemd restarts the daemon only
+//! after a transient error.
 
 use super::load_text;
 
@@ -25,7 +26,7 @@ fn problems_that_depend_on_dns_or_host_addresses_are_transient() {
 }
 
 #[test]
-fn contradictions_within_the_file_are_permanent() {
+fn contradictory_address_settings_are_permanent_config_errors() {
     for (founders, listen) in [
         (["10.0.0.1", "10.0.0.3"], "10.0.0.2"),
         (["10.0.0.2", "10.0.0.3"], "[::]:7401"),

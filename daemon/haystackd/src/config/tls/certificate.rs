@@ -1,6 +1,7 @@
-//! The two fields of a certificate that a server needs. Judging the rest is up to its clients.
+//! Parses a certificate's public key and expiry time. Clients validate the other fields.
 //!
-//! The parser of rustls accepts only X.509 version 3, whereas `openssl x509 -req` of OpenSSL 3.0 writes version 1.
+//! The rustls parser is not used because it accepts only X.509 version 3, whereas `openssl x509 -req` of OpenSSL 3.0
+//! writes version 1.
 
 use std::time::SystemTime;
 
@@ -27,7 +28,7 @@ pub(super) struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// The layout is in RFC 5280, section 4.1.
+    /// Parses a DER certificate (RFC 5280, section 4.1).
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
         let [body, _algorithm, _signature] = *Vec::<AnyRef<'a>>::from_der(der).ok()?.first_chunk()?;
         let fields: Vec<AnyRef<'a>> = body.decode_as().ok()?;
@@ -49,7 +50,7 @@ impl<'a> Certificate<'a> {
         key.public_key().zip(self.key.to_der().ok()).is_some_and(|(theirs, ours)| *theirs == *ours)
     }
 
-    /// Describes the key if ring cannot sign with its kind.
+    /// Describes the certificate's key type if ring cannot sign with it. Returns `None` for a supported key.
     pub(super) fn unsupported_key(&self) -> Option<String> {
         Some(match (self.key.algorithm.oid, self.key.algorithm.parameters_oid()) {
             (ED25519, _) => return None,

@@ -1,4 +1,4 @@
-//! Names the files that key tools write in place of plain PEM, with the command that converts each.
+//! Recognizes key and certificate files that are not plain PEM, and suggests the command that converts each.
 
 use pkcs8::der::Decode as _;
 use pkcs8::der::asn1::AnyRef;
