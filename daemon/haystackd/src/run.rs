@@ -35,7 +35,7 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     haystack_signals::take_over(&CAUGHT);
     let mut resolved = load_interruptibly(&source)?;
     if options.child_of_dev {
-        // Skip the bootstrap delay, since no other cluster can be at the addresses of `dev`.
+        // Skip the bootstrap delay: no existing cluster can be running at the addresses that `haystackd dev` chose.
         resolved.node.bootstrap_delay = Duration::ZERO;
     }
     let log = logging::start(&resolved.levels, resolved.format, &resolved.node.name);
@@ -59,7 +59,8 @@ pub(crate) fn run(options: cli::Run) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Breaks the protocol rule that `HAYSTACK_MUTATION` names, for tests that must notice (docs/internals/testing.md#mutations).
+/// Enables the deliberate protocol bug named by `HAYSTACK_MUTATION`, to check that the tests detect it
+/// (docs/internals/testing.md#mutations).
 #[cfg(debug_assertions)]
 fn mutate(resolved: &mut Resolved, log: &Logger) -> Result<(), Failure> {
     let Ok(name) = std::env::var("HAYSTACK_MUTATION") else { return Ok(()) };
@@ -72,7 +73,8 @@ fn mutate(resolved: &mut Resolved, log: &Logger) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Loads the configuration, which may wait for DNS. Meanwhile a stop signal exits at once: there is no state yet.
+/// Loads the configuration, which may block on DNS. A stop signal during the load ends the process at once, since there
+/// is no state to save yet.
 fn load_interruptibly(source: &Source) -> Result<Resolved, Failure> {
     let loading = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
@@ -96,15 +98,16 @@ fn serve(
         // Otherwise `top` and `ps` would show `exe`, since the child runs as `/proc/self/exe`.
         let _ = rustix::thread::set_name(c"haystackd");
     }
-    // Lock before binding, so that a duplicate daemon gets the more helpful error. The node ID is durable before the
-    // first datagram is sent.
+    // Lock the state directory before binding, so that a daemon started twice reports the lock's owner rather than a
+    // port in use. The node ID is durable before the first datagram is sent.
     let (state_dir, name) = (resolved.state_dir.clone(), resolved.node.name.clone());
     let durable = resolved.durable;
     let open = move || match durable {
         true => IdentityFile::lock(&state_dir).map(|file| (file, None)),
         false => match IdentityFile::open(&state_dir, &name) {
             Err(failure @ (Failure::Locked { .. } | Failure::StateDir { .. })) => Err(failure),
-            // Stored data matters more than a damaged identity file, whose remedy would discard it.
+            // Report existing durable data before a damaged identity file: following the advice for the damaged file
+            // would discard that data.
             opened => {
                 storage::refuse_durable_data(&state_dir).and(opened).map(|(file, life)| (file, Some(life)))
             }
@@ -117,8 +120,9 @@ fn serve(
         .set_advertised(resolved.node.advertise.ip())
         .map_err(Failure::system("select source addresses"))?;
     if let Some(addr) = resolved.metrics {
-        // Fail before this process is recorded. The list of predecessors is bounded, and restarts that wait for a late
-        // address would push out the process that the cluster still counts on.
+        // Check that the metrics address can be bound before this start is recorded in the identity file. That file
+        // lists a limited number of earlier node IDs, so repeated failed starts would evict the ID that the cluster
+        // still knows.
         bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
     let listeners = resolved.resp.clone().map(Listeners::bind).transpose()?;
@@ -202,8 +206,8 @@ fn log_start(resolved: &Resolved, socket: &Socket, log: &Logger) {
     }
 }
 
-/// Removes the state directory of a child of `dev`, which may have died. The last child also removes the parent
-/// directory.
+/// Removes the state directory of a daemon started by `haystackd dev`, which may have died without cleaning up. The
+/// last daemon to exit also removes the parent directory.
 fn remove_state(state_dir: &Path) {
     let _ = std::fs::remove_dir_all(state_dir);
     if let Some(around) = state_dir.parent() {
@@ -224,7 +228,7 @@ pub(crate) fn check_config(file: &Path) -> Result<(), Failure> {
     for text in resolved.resp.iter().flat_map(|resp| resp.warnings(&resolved.node.keys, unix_millis())) {
         warning += &format!("\n# warning: {text}");
     }
-    // Other errors may only mean that this user cannot read the state directory.
+    // Warn only about durable data. Other errors may just mean that this user cannot read the state directory.
     if !resolved.durable
         && let Err(failure @ Failure::NotDurable { .. }) = storage::refuse_durable_data(&resolved.state_dir)
     {

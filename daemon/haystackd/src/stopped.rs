@@ -3,7 +3,7 @@
 use haystack_core::node::Outlook;
 use haystack_wire::ids::GroupId;
 
-/// Most partitions that are named one by one.
+/// The maximum number of groups that a warning lists by name. Beyond that, it gives only their count.
 const NAMED: usize = 8;
 
 /// The warning for a stop that loses or endangers data. `alone` means that the cluster has no other daemon.
@@ -53,7 +53,7 @@ fn with(groups: &[(GroupId, Outlook)], wanted: Outlook) -> Vec<GroupId> {
     groups.iter().filter(|(_, outlook)| *outlook == wanted).map(|(id, _)| *id).collect()
 }
 
-/// Groups in words: group 0 is the directory, the others are partitions.
+/// Describes `groups` for a warning, by name or by count. `all` is the total number of groups on this node.
 fn which(groups: &[GroupId], all: usize) -> String {
     let name = |group: &GroupId| match *group {
         GroupId::DIRECTORY => "the directory".to_owned(),

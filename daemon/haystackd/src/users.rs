@@ -15,7 +15,7 @@ use crate::error::{Failure, Problem, Problems};
 use crate::{random, report};
 
 const HEADER: &str = "# Users of the Redis port: NAME sha256:HASH RIGHTS [PREFIX...]\n";
-/// Begins every token, so that none looks like an option, and a leaked one can be recognized.
+/// The prefix of every token. It keeps tokens from starting with `-`, and makes leaked tokens easy to recognize.
 const TOKEN_TAG: &str = "hsr_";
 const RELOAD: &str =
     "Copy the file to every host, and reload the daemons (`systemctl reload haystackd`, or SIGHUP).";

@@ -1,4 +1,4 @@
-//! One Lua state, which runs script after script.
+//! The Lua interpreter, which reuses one Lua state for successive scripts.
 
 use std::collections::BTreeMap;
 
@@ -23,7 +23,7 @@ struct Running {
 /// Runs scripts in this process, with a limit on their memory but none on their time.
 pub struct Interpreter {
     lua: Lua,
-    /// The function that the prelude returns.
+    /// The function that runs a compiled script, as returned by `prelude.lua`.
     runner: Function,
     /// Compiled scripts by hash, each with whether it declares itself read-only.
     compiled: BTreeMap<String, (Function, bool)>,
@@ -56,7 +56,8 @@ fn decode_json(lua: &Lua, text: Value) -> Result<(Value, Option<String>)> {
     }
 }
 
-/// The code after a first line such as `#!lua flags=no-writes`, and whether that flag is set.
+/// Strips an optional first line such as `#!lua flags=no-writes`. Returns the remaining code, and whether `no-writes`
+/// is set.
 fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
     let Some(rest) = source.strip_prefix(b"#!") else { return Ok((source, false)) };
     let (line, code) =
@@ -189,7 +190,7 @@ impl Interpreter {
             Ok(stripped) => stripped,
             Err(error) => return Ok(Err(error)),
         };
-        // Lua does not verify bytecode, so it must never load any.
+        // Accept source text only: Lua does not verify bytecode, so loading it would be unsafe.
         match self.lua.load(code).set_name("@user_script").set_mode(ChunkMode::Text).into_function() {
             Ok(function) => {
                 Ok(Ok(self.compiled.entry(hash.to_owned()).or_insert((function, is_read_only)).clone()))

@@ -1,7 +1,8 @@
 //! Runs the Lua scripts of the Redis port (docs/internals/redis.md#scripts).
 //!
-//! Lua cannot be interrupted within a pattern match, and some patterns overflow its stack. The daemon therefore runs the
-//! [`Interpreter`] in child processes, which [`serve`] confines and which can be killed without any effect.
+//! Lua cannot be interrupted within a pattern match, and some patterns overflow its stack. The daemon therefore runs
+//! the [`Interpreter`] in child processes, sandboxed by [`serve`]. Killing such a process aborts its script without
+//! changing any data.
 
 mod interpreter;
 mod values;

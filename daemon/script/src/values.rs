@@ -32,7 +32,7 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
             }
             Ok(Value::Table(table))
         }
-        // Of the remaining reply types, a script's commands return only nil.
+        // The reply must be nil: the commands available to scripts return no other type.
         _ if protocol == Protocol::V3 => Ok(Value::Nil),
         _ => Ok(Value::Boolean(false)),
     }
@@ -62,7 +62,7 @@ impl Budget {
         self.copy(&text.as_bytes()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// An argument of `redis.call`, if it is a string or a number.
+    /// Converts an argument of `redis.call` to bytes. Returns `None` unless it is a string or a number.
     pub(crate) fn word(&mut self, value: &Value) -> Result<Option<Bytes>> {
         Ok(match value {
             Value::String(text) => Some(self.copy(&text.as_bytes())?),
@@ -123,7 +123,8 @@ impl Budget {
     }
 }
 
-/// cjson strings may hold any bytes. Bytes of non-UTF-8 text map to private-use characters from this code point on.
+/// The first of the private-use code points that stand for raw bytes. cjson accepts any bytes but `serde_json` needs
+/// UTF-8, so the non-ASCII bytes of other input are mapped to this range for parsing.
 const BYTE_CHARS: u32 = 0x10_ff00;
 
 /// Decodes JSON into a Lua value. The inner error is a parse error.

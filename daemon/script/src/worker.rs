@@ -19,11 +19,11 @@ use serde::Serialize;
 use crate::Interpreter;
 
 const LENGTH_BYTES: usize = 4;
-/// The size limit of an outcome, above the largest reply plus all that a script may write.
+/// The maximum size of an encoded outcome. It leaves room for the largest reply plus all of a script's writes.
 const OUTCOME_BYTES_MAX: usize = 128 << 20;
 /// The CPU timer's signal. Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
-/// Signals for the daemon, which a worker blocks. A worker exits when its standard input closes.
+/// Signals that are meant for the daemon. A worker blocks them, and exits when its standard input closes.
 const DAEMON_SIGNALS: [Signal; 6] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGQUIT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
 /// The system calls for the two pipes, the allocator and the timer. A worker has no other open file.
@@ -52,7 +52,7 @@ fn frame(message: &impl Serialize) -> Vec<u8> {
     frame
 }
 
-/// The bytes to send to a worker.
+/// Encodes a call as a length-prefixed frame for a worker's standard input.
 pub fn encode_call(call: &Call) -> Vec<u8> {
     frame(call)
 }
@@ -79,7 +79,8 @@ pub fn explain_exit(status: ExitStatus) -> String {
     }
 }
 
-/// From here on the process cannot open a file or a socket, start a program or signal another process.
+/// Installs a seccomp filter that keeps this process from opening files or sockets, starting programs and signaling
+/// other processes.
 fn confine() -> Result<(), Box<dyn std::error::Error>> {
     let rules: BTreeMap<_, _> = ALLOWED_CALLS.into_iter().map(|call| (call as _, Vec::new())).collect();
     let (refuse, arch) = (SeccompAction::Errno(libc::EPERM as u32), std::env::consts::ARCH.try_into()?);
@@ -87,13 +88,13 @@ fn confine() -> Result<(), Box<dyn std::error::Error>> {
     Ok(seccompiler::apply_filter(&program)?)
 }
 
-/// Runs scripts until standard input ends. The kernel ends the process if one exceeds its processor time.
+/// Runs scripts until standard input closes. The kernel kills the process if a script exceeds its CPU time limit.
 ///
 /// # Errors
 /// If a pipe or the timer fails.
 pub fn serve(seed: i32) -> io::Result<()> {
-    // A service manager may signal all processes of the daemon, which finishes its running scripts before it stops.
-    // Replacing the inherited mask also unblocks the timer's signal.
+    // Block the daemon's signals: a service manager may send them to workers too, but running scripts must finish
+    // before the daemon stops. Replacing the inherited mask also unblocks the timer's signal.
     SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
     let mut input = BufReader::new(io::stdin());
     let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);

@@ -70,7 +70,8 @@ fn expand(module: &[String], code: &str) -> Vec<(String, Vec<String>)> {
     }
 }
 
-/// The imports between the children of `scope` that form or connect cycles, with one imported item each.
+/// Finds import cycles among the child modules of `scope`. For each module on or between cycles, returns the modules
+/// that it imports, each with one imported item as an example.
 fn cycles(modules: &[(Vec<String>, String)], scope: &[&str]) -> BTreeMap<String, BTreeMap<String, String>> {
     let roots = modules.iter().filter(|(module, _)| module.is_empty());
     let uses = roots.flat_map(|(_, code)| code.split("use ").skip(1));
@@ -103,7 +104,7 @@ fn cycles(modules: &[(Vec<String>, String)], scope: &[&str]) -> BTreeMap<String,
 }
 
 #[test]
-fn a_cycle_is_found_in_every_form_of_import() {
+fn cycle_detection_follows_nested_relative_and_reexported_imports() {
     let modules = [
         ("", "pub use e::{E as Renamed, F};"),
         ("a", "use crate::{d::{X, Y}, b};"),

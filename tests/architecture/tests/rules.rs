@@ -57,7 +57,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tests/kit", &[]),
 ];
 
-/// Parts of the core that route through `node` and `group`, and so never name each other.
+/// Core modules that must not import each other. They communicate only through `node` and `group`.
 const SIBLINGS: &[&str] = &["membership", "election", "broadcast", "store", "directory"];
 
 /// APIs that protocol code must not use, each with its replacement.
@@ -119,7 +119,7 @@ fn report(breaches: &[String]) {
 }
 
 #[test]
-fn crates_depend_only_downwards() {
+fn crates_depend_only_on_their_allowed_workspace_crates() {
     let mut breaches = Vec::new();
     for (dir, allowed) in DIRECTIONS {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
@@ -208,7 +208,7 @@ fn core_components_do_not_import_each_other() {
 }
 
 #[test]
-fn protocol_code_touches_no_clock_no_randomness_no_socket() {
+fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
     let mut breaches = Vec::new();
     for dir in ["wire/src", "daemon/core/src", "daemon/resp/src", "tools/client/src/core", "tests/kit/src"] {
         for path in sources(&root().join(dir)) {
@@ -239,7 +239,7 @@ fn property_tests_are_seeded() {
 }
 
 #[test]
-fn structopt_comes_without_color() {
+fn structopt_color_feature_is_disabled() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
     let manifest: toml::Table = manifest.parse().unwrap();
     let structopt = &manifest["workspace"]["dependencies"]["structopt"];
@@ -247,7 +247,8 @@ fn structopt_comes_without_color() {
     assert!(structopt.get("features").is_none(), "its color feature drags in unmaintained crates");
 }
 
-/// Tests, faults, mutations, schedules and drills, by the names that `docs/internals/faults.md` has in its tables.
+/// Every test, fault, mutation, schedule and drill named in the tables of `docs/internals/faults.md` must exist in the
+/// source.
 #[test]
 fn names_in_the_fault_catalog_exist() {
     let mut known = BTreeSet::new();

@@ -23,11 +23,11 @@ use crate::{binary, ctl_command, json, ports, signal, text};
 pub struct Cluster {
     /// `None` only during `drop`.
     dir: Option<TempDir>,
-    /// The cluster key, also in the file `cluster.key`, if datagrams are sealed.
+    /// The cluster key, which is also written to `cluster.key`. `None` for an unencrypted cluster.
     key: Option<String>,
     flags: Vec<String>,
     founders: Vec<String>,
-    /// The program for daemons that start from now on.
+    /// The `haystackd` executable that future starts use.
     haystackd: PathBuf,
     daemons: BTreeMap<String, Daemon>,
 }
@@ -80,7 +80,7 @@ impl Cluster {
         Self::found_with(binary("haystackd"), Self::reserve_places(count), flags, None)
     }
 
-    /// Like [`Cluster::found`], with durable daemons. [`Cluster::start`] resumes one from its state directory.
+    /// Like [`Cluster::found`], with durable daemons, which keep their data when [`Cluster::start`] restarts them.
     pub fn durable(count: usize, flags: &[&str]) -> Self {
         Self::found(count, &[&["--durable=true"], flags].concat())
     }
@@ -104,7 +104,8 @@ impl Cluster {
         Self::found_with(binary("haystackd"), places, flags, Some(new_cluster_key([7; 32])))
     }
 
-    /// Initial members that do not run until [`Cluster::start_all`], so that each can get its own flags.
+    /// Prepares `count` initial members without starting them, so that each can be given its own flags before
+    /// [`Cluster::start_all`].
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
         Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), flags, None)
     }
@@ -115,7 +116,7 @@ impl Cluster {
         cluster
     }
 
-    /// Initial members at `places`, not started yet, with their files in a new directory under `parent`.
+    /// Prepares initial members at `places` without starting them. Their files go into a new directory under `parent`.
     pub fn new(
         parent: &Path,
         haystackd: PathBuf,
@@ -203,7 +204,7 @@ impl Cluster {
         self.daemons.get_mut(name).unwrap().process.as_mut().unwrap().try_wait().unwrap().is_some()
     }
 
-    /// Waits until a daemon exits by itself, and returns its exit status and its last line.
+    /// Waits until a daemon exits by itself, and returns its exit status and its last log line.
     pub fn until_exit(&mut self, name: &str) -> (Option<i32>, String) {
         let process = &mut self.daemons.get_mut(name).unwrap().process;
         let status = poll(&format!("{name} to exit"), || process.as_mut().unwrap().try_wait().unwrap());
@@ -237,7 +238,7 @@ impl Cluster {
         }
     }
 
-    /// Starts all daemons that do not run, and waits until the cluster is ready.
+    /// Starts all stopped daemons, and waits until the cluster is ready.
     pub fn start_all(&mut self) {
         let stopped = self.daemons.iter().filter(|(_, daemon)| daemon.process.is_none());
         for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
@@ -272,7 +273,7 @@ impl Cluster {
         running.map(|(name, _)| name.clone()).collect()
     }
 
-    /// The addresses of the daemons that run.
+    /// The addresses of the running daemons.
     pub fn addresses(&self) -> Vec<String> {
         let running = self.daemons.values().filter(|daemon| daemon.process.is_some());
         running.map(|daemon| daemon.place.addr.clone()).collect()
@@ -335,7 +336,7 @@ impl Cluster {
         self.dir.as_mut().unwrap().disable_cleanup(true);
     }
 
-    /// `haystackctl` with these arguments, connected to all daemons that run.
+    /// Runs `haystackctl` with these arguments against the running daemons.
     pub fn ctl(&self, args: &[&str]) -> Output {
         self.ctl_command(args).output().unwrap()
     }
@@ -383,7 +384,7 @@ impl Cluster {
     }
 }
 
-/// Whether `status` shows a leader and all replicas for every group, and no open plan.
+/// Whether `status` shows that every group has a leader and all its replicas, and that no reconfiguration is pending.
 pub fn is_whole(status: &Value) -> bool {
     let deficit = &status["deficit"];
     let none = |field: &str| deficit[field] == 0 || deficit[field].as_array().is_some_and(Vec::is_empty);

@@ -47,17 +47,17 @@ impl Dev {
         signal(self.daemons[name].1, "KILL");
     }
 
-    /// `haystackctl` with these arguments, connected to this cluster.
+    /// Runs `haystackctl` with these arguments against this cluster.
     pub fn ctl(&self, args: &[&str]) -> Output {
         self.ctl_command(args).output().unwrap()
     }
 
-    /// `haystackctl` with these arguments, connected to one daemon.
+    /// Runs `haystackctl` with these arguments against one daemon.
     pub fn ctl_at(&self, name: &str, args: &[&str]) -> Output {
         ctl_command(&self.daemons[name].0, args).output().unwrap()
     }
 
-    /// `haystackctl` with these arguments, not started yet.
+    /// Builds the command that [`Dev::ctl`] runs.
     pub fn ctl_command(&self, args: &[&str]) -> Command {
         ctl_command(&self.connect(), args)
     }

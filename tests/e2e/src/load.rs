@@ -1,7 +1,7 @@
 //! Clients that generate a constant load and record their histories.
 //!
-//! Each client keeps at most one operation in flight per key, so a slow partition does not delay the others. Operations
-//! start on a fixed schedule, or as soon as a late predecessor completes.
+//! Each client keeps at most one operation in flight per key. Keys are independent, so a slow partition does not delay
+//! the others. Operations start on a fixed schedule, unless the previous operation on the key is still running.
 
 use std::collections::BTreeMap;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -65,7 +65,7 @@ fn start() -> Instant {
 }
 
 impl Load {
-    /// Starts clients that use these keys, which do not exist yet.
+    /// Starts clients that all operate on `keys`. The keys must not exist yet.
     pub fn start(clients: u64, options: &Options, keys: &[String]) -> Self {
         Self::with_period(clients, options, PERIOD, |_| keys.to_vec())
     }

@@ -22,9 +22,10 @@ use crate::{Cluster, poll};
 const PREFIX: &str = "ops/";
 /// The timeout of calls that must succeed.
 const PATIENT: Duration = Duration::from_secs(60);
-/// The timeout of half of the writers. It is shorter than a failover, so that outcomes become unknown.
+/// The timeout used by every second writer. It is shorter than a failover, so that some writes end with an unknown
+/// outcome.
 const IMPATIENT: Duration = Duration::from_millis(250);
-/// The counts that must all keep rising for the workload to make progress.
+/// The kinds of operation that [`Workload::until_progress`] waits for.
 const KINDS: [&str; 5] = ["increments", "transfers", "audits", "fenced writes", "events"];
 
 /// Counts of operations and outcomes, by name.
@@ -142,7 +143,8 @@ impl Worker {
         *self.run.figures.lock().unwrap().entry(kind).or_default() += 1;
     }
 
-    /// Runs a transaction and settles an unknown outcome. `None` means that it was not applied.
+    /// Runs a transaction, and resolves its outcome if that is unknown. Returns `None` if the transaction was not
+    /// applied.
     fn settle(&self, txn: Txn) -> Option<TxnOutcome> {
         let error = match self.client.txn(txn) {
             Ok(outcome) => return Some(outcome),
@@ -168,7 +170,7 @@ impl Worker {
     }
 }
 
-/// The numbers in these keys at one instant. An absent key counts as 0.
+/// Reads the integer values of `keys` in one transaction. An absent key counts as 0.
 fn numbers(client: &BlockingClient, keys: &[String]) -> Vec<i64> {
     let outcome = client.txn(keys.iter().map(haystack_client::Op::get).collect()).unwrap();
     outcome.results.iter().map(|result| result.record().map_or(0, |found| found.number().unwrap())).collect()

@@ -1,8 +1,8 @@
 //! Loopback ports for daemons that a test is about to start, or to restart.
 //!
-//! A port that is bound as 0 and closed again may go to a parallel test before the daemon binds it. These ports lie below
-//! Linux's default range for that (`ip_local_port_range`), and every test process locks its own until it exits.
-//! `tests/clients/daemons.py` takes the same locks.
+//! A free port found by binding port 0 may be taken by a parallel test before the daemon binds it. This module instead
+//! hands out ports below Linux's ephemeral range (`ip_local_port_range`), and each test process locks its ports until
+//! it exits. `tests/clients/daemons.py` takes the same locks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -29,7 +29,7 @@ pub fn reserve() -> u16 {
 
 /// A loopback address with a reserved port.
 pub fn address() -> String {
-    // Blocks are never released, so a block per address would exhaust them.
+    // Hand out the ports of a block one by one. Blocks are never released, so one per address would exhaust the range.
     static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
     let mut unused = UNUSED.lock().unwrap();
     if Range::is_empty(&unused) {
@@ -49,7 +49,8 @@ fn lock(first: u16) -> bool {
     }
 }
 
-/// The local ports of all sockets. Probing with `bind` could leave a copy of the socket in a child that is being spawned.
+/// Reads the local ports of all sockets from `/proc/net`. Probing with `bind` is unsafe, because a child spawned at
+/// that moment could inherit the probe socket and keep the port busy.
 fn in_use() -> BTreeSet<u16> {
     let read = |table| fs::read_to_string(format!("/proc/net/{table}")).unwrap_or_default();
     let port = |line: &str| u16::from_str_radix(line.split_whitespace().nth(1)?.rsplit_once(':')?.1, 16).ok();

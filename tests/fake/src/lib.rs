@@ -78,7 +78,7 @@ pub struct Daemon<S> {
 impl<S: Script> Daemon<S> {
     /// Starts serving on `socket`.
     pub fn start(socket: UdpSocket, config: EndpointConfig, script: Arc<Mutex<S>>) -> Self {
-        // Long enough to avoid spinning, short enough for the links' timers.
+        // The timeout is long enough to avoid spinning, and short enough for the link timers to fire on time.
         socket.set_read_timeout(Some(Duration::from_millis(1))).unwrap();
         let (addr, stop) = (socket.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
         let (stopped, answers) = (Arc::clone(&stop), Arc::clone(&script));

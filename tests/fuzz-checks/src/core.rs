@@ -1,4 +1,4 @@
-//! Targets of `haystack-core`. Each takes any bytes, and panics only if a rule is broken.
+//! Fuzz targets for `haystack-core`. Each accepts arbitrary bytes, and panics only if an invariant is violated.
 
 use bytes::Bytes;
 use haystack_core::directory::life::Life;
@@ -23,7 +23,8 @@ const LAST: Slot = Slot(12_000);
 /// The limit on snapshots per input, since they dominate the run time.
 const COPIES_MAX: usize = 3;
 
-/// Checks that an identity file round-trips, both unchanged and with a corrected checksum in each version.
+/// Decodes the input as an identity file. Then wraps it in each format version's header and a valid checksum, and
+/// checks that whatever decodes also round-trips.
 pub fn life(data: &[u8]) {
     let _ = Life::decode(data);
     for magic in [b"haystack-life-1\n", b"haystack-life-2\n"] {
@@ -54,8 +55,8 @@ pub fn snapshot(data: &[u8]) {
     let _ = restore.finish();
 }
 
-/// Applies arbitrary entries. A replica restored from a snapshot midway must agree on all outcomes and the state, and
-/// the leader's admission must agree with apply.
+/// Applies arbitrary log entries. A replica restored from a snapshot midway must produce the same outcomes and state,
+/// and any answer that `admit` gives early must equal the outcome of `apply`.
 pub fn store(data: &[u8]) {
     let mut reader = Reader::new(data);
     let limits = Limits { sessions: 4, memory: 1 << 16, ..Limits::default() };
@@ -95,8 +96,8 @@ pub fn store(data: &[u8]) {
     }
 }
 
-/// Applies timestamped calls to a few keys. A replica restored from a snapshot must stay identical, and expiry and
-/// transaction recovery must finally empty the tables.
+/// Applies timestamped calls to a few keys. A replica restored from a snapshot must stay identical to the leader. At
+/// the end, expiry and transaction recovery must bring `table_bytes` down to zero.
 pub fn operations(data: &[u8]) {
     let mut reader = Reader::new(data);
     let limits = Limits::default();
@@ -132,7 +133,7 @@ pub fn operations(data: &[u8]) {
         let call = locked
             .and_then(|(id, keys)| leader.finish_call(id, Vec::new(), keys))
             .unwrap_or(Call::Tick { free: 1000 });
-        // Freeing a key is a change, which becomes outdated in turn.
+        // Advance the clock in every round: freeing a key adds an entry to the change history, which must age out too.
         let time = end.max(leader.clock()) + 1_000_000_000;
         leader.apply(leader.applied(), &stamp(time, &encode_whole(&call)));
     }
@@ -178,13 +179,14 @@ fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
     }
 }
 
-/// The next bytes as they are.
+/// Reads a length byte, and returns up to that many bytes of the input unchanged.
 fn raw(reader: &mut Reader<'_>) -> Bytes {
     let len = usize::from(reader.u8("len").unwrap_or(0)).min(reader.remaining());
     Bytes::copy_from_slice(reader.take(len, "body").unwrap_or_default())
 }
 
-/// A valid command drawn from few keys, values, sessions and sequence numbers, so that they collide.
+/// Generates a valid command. Keys, values, sessions and sequence numbers come from small sets, so that commands often
+/// share them.
 fn made_up(kind: u8, reader: &mut Reader<'_>) -> Bytes {
     let mut next = || reader.u8("field").unwrap_or(0);
     let session =

@@ -48,7 +48,7 @@ impl MemoryDisk {
     }
 }
 
-/// What follows `top` in `path`, if that is `top` or below it.
+/// Strips the prefix `top` from `path`. Returns `None` unless `path` is `top` or lies below it.
 fn below<'a>(path: &'a str, top: &str) -> Option<&'a str> {
     path.strip_prefix(top).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -112,7 +112,7 @@ impl Disk for MemoryDisk {
         Ok(())
     }
 
-    /// The same for all paths, so that a copy passes for the original.
+    /// Returns 1 for every existing path, so that the node does not detect this disk as a copy.
     fn inode(&mut self, path: &str) -> io::Result<u64> {
         self.dir(path).or_else(|_| self.file(path).map(drop)).map(|()| 1)
     }

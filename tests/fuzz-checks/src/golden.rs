@@ -26,7 +26,7 @@ fn expected() -> BTreeMap<String, String> {
 fn golden_state_directory_opens_with_all_its_data() {
     let mut disk = MemoryDisk::golden();
     let life = Life::decode(&disk.files[IDENTITY]).unwrap();
-    // The second time, the directory is as this release has left it.
+    // Open the directory twice, to check that it is still intact after this release has written to it.
     for seed in 0..2 {
         let opened = open(&mut disk, seed).unwrap();
         assert_eq!(opened.notices, []);

@@ -12,6 +12,6 @@ mod seeds;
 pub mod state_dir;
 pub mod wire;
 
-// These need the private parsers of the two programs.
+// These targets are defined in `haystackctl` and `haystackd`, because they call private parsers.
 pub use haystackctl::fuzz as ctl;
 pub use haystackd::fuzz as daemon;

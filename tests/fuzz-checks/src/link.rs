@@ -1,8 +1,8 @@
 //! Fuzzes an endpoint's receive path with a misbehaving remote that has valid keys.
 //!
 //! The remote completes handshakes in either direction, and then sends arbitrary frames in valid datagrams. The
-//! endpoint's output must be valid, an unvalidated address must get no more bytes than it sent, and timers and
-//! transmissions must terminate.
+//! endpoint's output must be valid, an unvalidated address must get no more bytes than it sent, and the endpoint must
+//! not fire timers or transmit in an endless loop.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ const TURNS_MAX: usize = 20_000;
 /// Longest datagram over Ethernet's jumbo frames and IPv4, in bytes.
 const JUMBO: usize = 8972;
 
-/// Runs the input.
+/// Interprets the input as a sequence of actions on one endpoint, and runs them.
 pub fn link(data: &[u8]) {
     let mut input = Input(data);
     let mode = input.byte();
@@ -84,7 +84,7 @@ fn leap(byte: u8) -> Duration {
 }
 
 fn address(number: u8) -> SocketAddr {
-    // Not loopback, so that datagrams are small.
+    // Avoid loopback addresses, for which the endpoint would use larger datagrams.
     SocketAddr::from(([192, 0, 2, 1 + (number & 3)], 7400))
 }
 
@@ -113,7 +113,8 @@ struct Duel {
     endpoint: Endpoint,
     sealer: LongSealer,
     there: LinkEnd,
-    /// By connection ID, newest last. IDs are even, since the lowest bit is reserved for the other end.
+    /// The remote's associations by connection ID, newest last. IDs are even, since the lowest bit is reserved for the
+    /// other end.
     ours: BTreeMap<u64, Ours>,
     last_id: u64,
     /// The nonce of the pending HELLO.
@@ -211,7 +212,7 @@ impl Duel {
         self.hand_in(address(from), datagram);
     }
 
-    /// A message or a piece of one, well-formed in itself.
+    /// Sends a well-formed frame with a whole message or a fragment, which may contradict earlier frames.
     fn message(&mut self, input: &mut Input<'_>) {
         let class = Class::ALL[usize::from(input.byte() & 3)];
         let sequence = u64::from(input.byte() & 15);
@@ -244,7 +245,7 @@ impl Duel {
         self.hand_in(address(from), datagram);
     }
 
-    /// Acknowledges what arrived, but for the packet numbers that the mask leaves out.
+    /// Acknowledges the received packets, except those whose number modulo 8 selects a set bit of `mask`.
     fn acknowledge(&mut self, mask: u8) {
         let Some(ours) = self.ours.values().next_back() else { return };
         let mut ranges: Vec<(u64, u64)> = Vec::new();

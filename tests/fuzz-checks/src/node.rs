@@ -1,8 +1,8 @@
 //! Feeds a node arbitrary datagrams, corrupted replays, and invalid messages over valid links.
 //!
-//! The initial members are correct and keep running. A non-member daemon and a client with all rights send mutated
-//! messages. An unvalidated address must get no more bytes than it sent, timers and transmissions must terminate, and
-//! every group must end with a leader.
+//! The initial members behave correctly and keep running. A non-member daemon and a client with all rights send mutated
+//! messages. An unvalidated address must get no more bytes than it sent, no node may fire timers or transmit in an
+//! endless loop, and every group must end with a leader.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -33,19 +33,20 @@ const STEPS_MAX: usize = 48;
 const JUMBO: usize = 8972;
 /// More wake-ups or consecutive datagrams than this indicate an endless loop.
 const TURNS_MAX: usize = 20_000;
-/// Datagrams to the node, and messages in them, that are kept to be used again.
+/// The maximum number of datagrams, and of messages, that are recorded for replay.
 const KEPT_MAX: usize = 64;
-/// How many founders there are. If the input says so, one of them never starts and the others wait for it.
+/// The number of initial members. The first input byte can keep one from starting, so that the bootstrap never
+/// completes.
 const FOUNDERS: u8 = 3;
 /// The one-way network delay.
 const FLIGHT: Duration = Duration::from_millis(1);
 /// The time allowed for bootstrap, and for recovery after the last action.
 const SETTLED: Duration = Duration::from_secs(3);
-/// Bytes around the frames of a short datagram without a key.
+/// The bytes before (`HEADER`) and after (`CRC`) the frames of an unencrypted short-header datagram.
 const HEADER: usize = 18;
 const CRC: usize = 4;
 
-/// Runs the input.
+/// Interprets the input as a sequence of actions on one node of a cluster, and runs them.
 pub fn node(data: &[u8]) {
     let mut input = Input(data);
     let mut sim = Cluster::new(input.byte() & 1 == 0);
@@ -95,9 +96,9 @@ struct Cluster {
     nodes: Vec<Node>,
     network: Network<Vec<u8>, SocketAddr>,
     strangers: Vec<Stranger>,
-    /// Whether all founders are there.
+    /// Whether all initial members run, so that the bootstrap can complete.
     is_founded: bool,
-    /// Datagrams to the node under test, and where from.
+    /// Recorded datagrams to the node under test, with their source addresses.
     kept: Vec<(SocketAddr, Vec<u8>)>,
     /// The unfragmented messages in those datagrams.
     heard: Vec<Bytes>,
@@ -106,11 +107,11 @@ struct Cluster {
 }
 
 fn founder(number: u8) -> SocketAddr {
-    // Not loopback, so that datagrams are small.
+    // Avoid loopback addresses, for which the nodes would use larger datagrams.
     SocketAddr::from(([192, 0, 2, 1 + number], 7400))
 }
 
-/// An address without a host.
+/// An address at which nothing in the simulation listens.
 fn nowhere(number: u8) -> SocketAddr {
     SocketAddr::from(([198, 51, 100, number & 3], 7400))
 }
@@ -193,7 +194,8 @@ impl Cluster {
         }
     }
 
-    /// A client message drawn from few groups, sessions, sequence numbers and keys, so that they collide.
+    /// Generates a client message. Groups, sessions, sequence numbers and keys come from small sets, so that messages
+    /// often share them.
     fn request(&self, input: &mut Input<'_>) -> Vec<u8> {
         let kind = input.byte();
         let group = GroupId(u32::from(input.byte() & 3));
@@ -346,13 +348,15 @@ impl Cluster {
         } else if let Some((sent_by_it, sent_to_it)) = self.books.get_mut(&to).filter(|_| from == founder(0))
         {
             *sent_to_it += datagram.len();
-            // The node dials initial members even if they never send anything.
+            // Initial members are exempt from the amplification limit: the node contacts them even if they never send
+            // anything.
             let is_called = (0..FOUNDERS).any(|number| founder(number) == to);
             assert!(is_called || *sent_to_it <= *sent_by_it, "{to} gets more than it sent");
         }
     }
 
-    /// Keeps a datagram to the node, and the whole messages in it: nothing is sealed here.
+    /// Records a datagram to the node for replay, along with its unfragmented messages. These are readable because the
+    /// cluster has no key.
     fn keep(&mut self, from: SocketAddr, datagram: &[u8]) {
         if self.kept.len() == KEPT_MAX {
             self.kept.remove(0);
@@ -374,7 +378,8 @@ impl Cluster {
         }
     }
 
-    /// Asserts that the cluster is unharmed.
+    /// Asserts that the cluster has bootstrapped exactly if all initial members run, and that every group then has a
+    /// leader.
     fn check(&self) {
         let node = &self.nodes[0];
         assert_eq!(node.cluster().is_some(), self.is_founded);

@@ -1,4 +1,4 @@
-//! The targets of the Redis port. They take any bytes, and panic only if a rule is broken.
+//! Fuzz targets for the Redis port. Each accepts arbitrary bytes, and panics only if an invariant is violated.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -10,7 +10,7 @@ use serde_json::json;
 
 const UNIX_MS: u64 = 1_800_000_000_000;
 const VALUE_LIMIT: usize = 256;
-/// What an empty parser may keep.
+/// The memory that a parser may retain while it has no buffered input.
 const IDLE_BYTES: usize = 8 << 10;
 /// Iterations within which a connection must end.
 const TURNS_MAX: usize = 100_000;
@@ -32,7 +32,8 @@ fn parse(data: &[u8], piece: usize, is_anonymous: bool) -> (Vec<Parsed>, Option<
     (requests, None)
 }
 
-/// However the input is cut, the parser finds the same requests, in memory that is proportional to it.
+/// Checks that the parser finds the same requests however the input is split into chunks, and that its memory use is
+/// proportional to the input size.
 pub fn parser(data: &[u8]) {
     for is_anonymous in [false, true] {
         let whole = parse(data, usize::MAX, is_anonymous);
@@ -64,7 +65,7 @@ fn count_replies(mut output: &[u8]) -> Option<usize> {
     (nested == 0).then_some(replies)
 }
 
-/// A script's view of the keys `a`, which is absent, `b`, a number, and `c`, which expires.
+/// A script scope with three keys: `a` is absent, `b` holds a number, and `c` has a time to live.
 fn scope() -> Scope {
     let cell = |entry| json!({ "entry": entry, "is_written": false, "keeps_deadline": true });
     let cells = json!({
@@ -82,7 +83,7 @@ fn scope() -> Scope {
     serde_json::from_value(scope).expect("these are the fields of a scope")
 }
 
-/// All output of a connection that sends these bytes to a gateway whose cluster is silent.
+/// Sends `data` over one connection to a gateway whose cluster never answers, and returns all of the gateway's output.
 fn converse(data: &[u8]) -> Vec<u8> {
     let (address, mut now) = (SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)), Instant::ZERO);
     let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
@@ -98,7 +99,7 @@ fn converse(data: &[u8]) -> Vec<u8> {
         }
         gateway.run(now, UNIX_MS);
         while gateway.client().poll_transmit(now, &mut datagram).is_some() {}
-        // Every script passes its arguments to `redis.pcall`.
+        // No Lua runs here: treat every script as if it passed its arguments to `redis.pcall`.
         while let Some((script, mut call)) = gateway.poll_script() {
             let reply = call.scope.call(&call.arguments);
             gateway.handle_script(now, script, Ok(call.scope.finish(&reply, call.protocol)));
@@ -116,7 +117,7 @@ fn converse(data: &[u8]) -> Vec<u8> {
     panic!("the connection does not end");
 }
 
-/// Every request gets one well-formed reply, both from a connection and when a script calls it.
+/// Checks that every request gets one well-formed reply, whether it arrives on a connection or from a script.
 pub fn gateway(data: &[u8]) {
     let (requests, error) = parse(data, usize::MAX, false);
     let (mut scope, mut may_quit) = (scope(), false);

@@ -1,5 +1,6 @@
-//! Targets of a durable node's files. Each changes the golden state directory and repairs the checksums, so that the input
-//! reaches the code behind them. The framing is written from docs/reference/files.md, not shared with the daemon.
+//! Fuzz targets for a durable node's files. Each changes the golden state directory and recomputes the checksums, so
+//! that the input gets past checksum validation. The framing is implemented from docs/reference/files.md, independently
+//! of the daemon's code.
 
 use std::sync::LazyLock;
 
@@ -49,14 +50,14 @@ pub fn config() -> Config {
     Config { storage, ..Config::new("n1", ([192, 0, 2, 1], 7400).into(), Vec::new()) }
 }
 
-/// The input is the body of the manifest.
+/// Opens the golden directory with the input as the body of its manifest.
 pub fn manifest(data: &[u8]) {
     let mut disk = MemoryDisk::golden();
     disk.files.insert(MANIFEST.to_owned(), frame(MANIFEST_MAGIC, data));
     recover(disk);
 }
 
-/// The input is the bodies of a checkpoint's frames, each with a length of two bytes.
+/// Reads a checkpoint built from the input: a sequence of frame bodies, each prefixed with a two-byte length.
 pub fn checkpoint(data: &[u8]) {
     let (mut reader, mut file) = (Reader::new(data), Vec::new());
     while let Ok(len) = reader.u16("length") {
@@ -70,7 +71,8 @@ pub fn checkpoint(data: &[u8]) {
     }
 }
 
-/// The input is the records of the whole log, which may refer to the golden checkpoints.
+/// Opens the golden directory with the input as the records of its whole log. The records may refer to the golden
+/// checkpoints.
 pub fn log(data: &[u8]) {
     let mut disk = MemoryDisk::golden();
     let extent = Extent { file: 1, offset: 0, salt: 1, first_batch: 0 };
@@ -103,8 +105,8 @@ pub fn log(data: &[u8]) {
     recover(disk);
 }
 
-/// The input is a flag and a list of edits to any files. Without the flag the checksums are not repaired, and every replica
-/// that survives must be unchanged.
+/// Applies the input to the golden directory as a list of file edits. The first byte decides whether checksums are
+/// recomputed. If they are not, every replica that still loads must be unchanged.
 pub fn directory(data: &[u8]) {
     let (mut disk, mut reader) = (MemoryDisk::golden(), Reader::new(data));
     let repairs = reader.u8("repair").is_ok_and(|flag| flag & 1 == 1);
@@ -117,7 +119,7 @@ pub fn directory(data: &[u8]) {
             0 => continue,
             1 => bytes.truncate(at),
             2 => rest.iter_mut().take(usize::from(value) * 16).for_each(|byte| *byte = 0),
-            // A misdirected write.
+            // Imitate a misdirected write by copying a sector to another offset.
             3 => rest.copy_within(
                 ..SECTOR.min(rest.len()),
                 (usize::from(value) * SECTOR).min(rest.len().saturating_sub(SECTOR)),
@@ -133,7 +135,8 @@ pub fn directory(data: &[u8]) {
     if repairs {
         return recover(disk);
     }
-    // No second start here: damage to unused sectors shows only once the end of the log reaches them.
+    // Open the directory only once. A second start may legitimately find new damage, since damaged unused sectors are
+    // noticed only when the log grows into them.
     static INTACT: LazyLock<Vec<Replica>> = LazyLock::new(|| {
         summarize(&open(&mut MemoryDisk::golden(), 1).expect("it is intact").stored.replicas)
     });
@@ -143,14 +146,15 @@ pub fn directory(data: &[u8]) {
     }
 }
 
-/// Inspecting changes nothing, and a directory that has opened once opens again with the same replicas.
+/// Checks that `inspect` changes nothing, and that a directory that opens once opens again with the same replicas.
 fn recover(mut disk: MemoryDisk) {
     let before = disk.clone();
     let _ = storage::inspect(&mut disk, DATA, &config());
     assert!(disk == before, "inspecting has changed the directory");
     let Ok(first) = open(&mut disk, 1) else { return };
     let second = open(&mut disk, 2).expect("a directory that has opened opens again");
-    // The loss of a replica is logged only once the node runs.
+    // Only `Damaged` notices must be gone. A lost replica may be reported again, because its loss is written to the log
+    // only once the node runs.
     assert!(
         second.notices.iter().all(|notice| !matches!(notice, Notice::Damaged(_))),
         "{:?}",

@@ -1,4 +1,4 @@
-//! Targets of `haystack-wire`. Each takes any bytes, and panics only if a rule is broken.
+//! Fuzz targets for `haystack-wire`. Each accepts arbitrary bytes, and panics only if an invariant is violated.
 
 use core::fmt::Debug;
 
@@ -49,7 +49,8 @@ pub fn stored(data: &[u8]) {
     decodes::<CheckpointFrame>(data);
 }
 
-/// Like [`decodes`], and checks that batches terminate and that batching does not change a message.
+/// Like [`decodes`], but also checks that reading the input as a batch terminates, and that a message decodes the same
+/// within a batch.
 fn batched<T: Clone + Encode + Decode + PartialEq + Debug>(data: &[u8]) {
     decodes::<T>(data);
     let bytes = Bytes::copy_from_slice(data);
@@ -95,7 +96,7 @@ pub fn frames(data: &[u8]) {
             assert!(ranges.iter().is_sorted_by(|high, low| *high.start() > low.end() + 1));
         }
     }
-    // Runs of padding are one frame, so two of them may become one.
+    // Ignore padding in the comparison, since adjacent padding frames merge when they are decoded again.
     let meant = |frames: &[u8]| -> Vec<_> {
         let all = decode_frames(frames).map(|frame| frame.map(|frame| format!("{frame:?}")));
         all.filter(|frame| frame.as_deref() != Ok("Pad")).collect()

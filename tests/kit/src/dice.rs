@@ -5,8 +5,8 @@ pub type Ppm = u32;
 
 /// A stream of numbers that is a function of its seed (SplitMix64: Steele, Lea, Flood, OOPSLA 2014).
 ///
-/// The parts of a simulation each have a stream of their own, so that leaving one out does not change the draws of
-/// the others: a failing seed can be shrunk.
+/// Each component of a simulation has its own stream, so that disabling one component does not change the numbers drawn
+/// by the others. This makes it possible to shrink a failing run.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -67,12 +67,14 @@ impl Dice {
         self.chance((probability * 1e6 + 0.5) as Ppm)
     }
 
-    /// An exponentially distributed waiting time. The logarithm is piecewise linear, to stay in integers.
+    /// An exponentially distributed waiting time. It approximates the logarithm piecewise linearly, to avoid floating
+    /// point.
     pub fn exponential(&mut self, mean: u64) -> u64 {
         let draw = self.u64() | 1;
         let halvings = u64::from(draw.leading_zeros());
         let rest = u64::MAX - (draw << halvings);
-        // Each halving adds ln 2 of the mean.
+        // Approximate `-ln(draw / 2^64)` in thousandths: each leading zero adds ln 2 (0.693), and the remaining bits
+        // are interpolated.
         let thousandths = 693 * halvings + ((693 * (u128::from(rest) * 2)) >> 64) as u64;
         (u128::from(mean) * u128::from(thousandths) / 1_000) as u64 + 1
     }
@@ -93,7 +95,7 @@ impl Dice {
         (!from.is_empty()).then(|| from[self.index(from.len())])
     }
 
-    /// An index, each as likely as its weight says; `None` if all weights are 0.
+    /// A random index, with probability proportional to its weight. `None` if all weights are 0.
     pub fn weighted(&mut self, weights: &[u32]) -> Option<usize> {
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
         if total == 0 {

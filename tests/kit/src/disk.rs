@@ -15,7 +15,7 @@ const ROOT: u64 = 1;
 /// A directory's inode, and a name in it.
 type Name = (u64, String);
 
-/// The ways in which a file can rot.
+/// The kinds of silent corruption that a file can suffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rot {
     /// One bit flips.
@@ -35,10 +35,10 @@ impl Rot {
     pub const ALL: [Self; 5] = [Self::Flip, Self::Zero, Self::Misdirect, Self::Truncate, Self::Lose];
 }
 
-/// When a copy-on-write file system finds that it has no free blocks for an overwrite.
+/// The call that fails when a copy-on-write file system has no free blocks for an overwrite.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CopyOnWrite {
-    /// The write fails, after the sectors that fit.
+    /// The write stores the sectors that fit, and then fails.
     AtWrite,
     /// The sync fails, as with [`Disk::fails_sync`].
     AtSync,
@@ -67,7 +67,8 @@ impl File {
         }
     }
 
-    /// Any subset of the dirty sectors reaches the medium, and so may a new size.
+    /// Simulates an interrupted write-back: a random subset of the dirty sectors becomes durable, and a change of size
+    /// may or may not.
     fn tear(&mut self, dice: &mut Dice) {
         let len = if dice.coin() { self.cache.len() } else { self.medium.len() };
         let share = dice.pick(&[0, 100_000, 500_000, 900_000, 1_000_000]).unwrap_or(0);
@@ -103,13 +104,14 @@ pub struct Disk {
     changes: Vec<Change>,
     last_inode: u64,
     dice: Dice,
-    /// When the file system was created. A birth time is this plus the inode number.
+    /// When the file system was created. A file's birth time is this value plus its inode number.
     pub formatted: u64,
     /// The bytes that all files together may take.
     pub capacity: u64,
     /// If set, an overwrite needs as much free space as it writes.
     pub copy_on_write: Option<CopyOnWrite>,
-    /// After this many more modifying calls the process is dead, and further ones fail without an effect.
+    /// The number of modifying calls left until a simulated process crash. Later modifying calls fail and have no
+    /// effect.
     pub fuse: Option<u64>,
     /// The next sync of a file fails as on Linux: its pages count as clean, and stay readable whether or not they were written.
     pub fails_sync: bool,
@@ -273,7 +275,7 @@ impl Disk {
         self.capacity.saturating_sub(self.used_bytes())
     }
 
-    /// Loses the cache. Any subset of the unsynced sectors and changes of names survives.
+    /// Simulates a power failure. A random subset of the unsynced sectors and directory operations survives.
     pub fn cut_power(&mut self) {
         for change in std::mem::take(&mut self.changes) {
             if self.dice.coin() {
@@ -285,7 +287,7 @@ impl Disk {
         self.collect_garbage();
     }
 
-    /// The disk with nothing but what was synced.
+    /// A copy of the disk that contains only the synced state.
     #[must_use]
     pub fn synced(&self) -> Self {
         let durable = |file: &File| File {

@@ -80,7 +80,7 @@ impl Faults {
 /// How a link switches between the two states of the Gilbert-Elliott loss model.
 #[derive(Clone, Copy, Debug)]
 pub enum Bursts {
-    /// The probabilities that a message starts a burst, and that it ends one. A burst lasts at most a second.
+    /// The per-message probabilities that a burst starts and that it ends. A burst lasts at most a second.
     PerMessage(f64, f64),
     /// The mean time between bursts, and their mean length.
     Timed(Duration, Duration),
@@ -89,7 +89,7 @@ pub enum Bursts {
 /// A fault of one directed link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkFault {
-    /// Drops everything. Overlapping cuts end when all are reverted.
+    /// Drops every message. If applied several times, the cut lasts until it has been reverted as many times.
     Cut,
     /// Adds loss.
     Lossy(Ppm),
@@ -97,7 +97,7 @@ pub enum LinkFault {
     Slow(u64),
     /// Delivers nothing before this time.
     Clogged(u64),
-    /// Drops messages of more than 600 bytes. Overlaps like a cut.
+    /// Drops messages of more than 600 bytes. Like `Cut`, it must be reverted as many times as it was applied.
     DropLarge,
 }
 

@@ -6,7 +6,7 @@
 //! | [`Network`] | messages in flight, [`Faults`], cuts | must control the order of calls within a loop iteration |
 //! | [`Queue`], [`Network::route`] | clock, arrival times | merge arrivals with their own events |
 //!
-//! [`Disk`] is a file system that loses power, fills up and rots.
+//! [`Disk`] is a file system that simulates power failures, lack of space and silent corruption.
 //!
 //! A run depends only on the seed of its [`Dice`]. A time given as `u64` counts nanoseconds. The kit depends on no
 //! other crate, so every crate's unit tests can use it.

@@ -12,7 +12,8 @@ const MILLISECOND: u64 = 1_000_000;
 const SECOND: u64 = 1_000 * MILLISECOND;
 /// The size limit of [`LinkFault::DropLarge`].
 const SMALL_BYTES_MAX: usize = 600;
-/// Without this limit, a burst that is counted in messages would never end once the sender backs off.
+/// The maximum duration of a [`Bursts::PerMessage`] burst. Otherwise only further messages could end it, so it would
+/// drag on once the sender backs off.
 const BURST_MAX: u64 = SECOND;
 /// Datagrams kept for [`Faults::replay`].
 const RECORDED_MAX: usize = 2_000;
@@ -93,7 +94,8 @@ fn count(counter: &mut u64, hit: bool) -> bool {
     hit
 }
 
-/// Carries messages `M` between addresses `A`. Faults apply at sending time: a cut spares messages in flight.
+/// Carries messages `M` between addresses `A`. Faults apply when a message is sent, so a cut does not drop messages
+/// already in flight.
 #[derive(Debug)]
 pub struct Network<M = (), A = usize> {
     /// The behaviour of all links.
@@ -102,7 +104,7 @@ pub struct Network<M = (), A = usize> {
     pub isolated: BTreeSet<A>,
     /// The faults so far.
     pub counts: FaultCounts,
-    /// Only links that have state, so that large clusters stay cheap.
+    /// Per-link state. Links that need none are omitted, so that large clusters stay cheap to simulate.
     links: BTreeMap<(A, A), Link>,
     in_flight: Queue<Envelope<M, A>>,
     recorded: Vec<Envelope<M, A>>,
@@ -156,7 +158,7 @@ impl<M: Clone, A: Copy + Ord> Network<M, A> {
         self.in_flight = Queue::default();
     }
 
-    /// Decides when the copies of a message arrive, for a caller that queues them itself.
+    /// Decides whether and when a message and its possible duplicate arrive. The caller must queue them itself.
     pub fn route(&mut self, now: u64, from: A, to: A, bytes: usize) -> [Option<Arrival>; 2] {
         if !self.transmit(now, from, to, bytes) {
             return [None, None];

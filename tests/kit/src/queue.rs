@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// An event with its time, in nanoseconds, and its place among those of the same time.
+/// An event with its time in nanoseconds, and an insertion number that breaks ties.
 #[derive(Clone, Copy, Debug)]
 struct Entry<E> {
     at: u64,
@@ -63,7 +63,8 @@ impl<E> Queue<E> {
         self.heap.push(Reverse(Entry { at: at.max(self.now), order, event }));
     }
 
-    /// Takes the next event that is not after `until`, and moves the time to it, or else to `until`.
+    /// Takes the next event due by `until`, and advances the clock to that event's time. If there is none, advances the
+    /// clock to `until`.
     pub fn pop(&mut self, until: u64) -> Option<E> {
         match self.heap.peek() {
             Some(Reverse(entry)) if entry.at <= until => {

@@ -8,7 +8,7 @@ use crate::{Envelope, Network, Queue, nanos};
 #[cfg(test)]
 mod tests;
 
-/// Timeouts at one instant after which a node counts as busy-looping.
+/// The number of timeouts that may fire without the clock advancing before the test fails as a busy loop.
 const SPINS_MAX: u32 = 10_000;
 
 /// Adapts a state machine to [`Sim`].
@@ -68,7 +68,8 @@ impl<P: Process> Sim<P> {
         Self { now, nodes, network, shared, backlog_max: usize::MAX, states, events, spins: 0 }
     }
 
-    /// Adds a node and returns its index. Outputs that it already has wait for its first input or [`Self::flush`].
+    /// Adds a node and returns its index. Its pending outputs are processed only after its first input, or by
+    /// [`Self::flush`].
     pub fn add(&mut self, process: P) -> usize {
         self.nodes.push(process);
         self.states.push(State::Running { timer: None });
@@ -136,7 +137,7 @@ impl<P: Process> Sim<P> {
 
     /// Runs until `done`, which is checked after every event. Returns the time taken, or `None` after `limit`.
     pub fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Option<Duration> {
-        // The test may have changed deadlines through `nodes`.
+        // Re-arm all timers, since the test may have changed deadlines by modifying `nodes` directly.
         (0..self.nodes.len()).for_each(|node| self.arm_timer(node));
         let (start, end) = (self.now, Self::time(self.now + limit));
         while !done(self) {
@@ -200,7 +201,8 @@ impl<P: Process> Sim<P> {
         self.arm_timer(node);
     }
 
-    /// Only an earlier deadline needs a new event: a timer that fires too early is armed again.
+    /// Schedules a timer event for the node's deadline, unless an earlier event is pending. An event that fires before
+    /// the deadline just re-arms the timer.
     fn arm_timer(&mut self, node: usize) {
         if let State::Running { timer } = &mut self.states[node]
             && let Some(due) = self.nodes[node].poll_timeout().map(|due| Self::time(due.max(self.now)))

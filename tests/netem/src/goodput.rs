@@ -65,7 +65,8 @@ pub(crate) fn measure() {
     println!("| loss, each way | TCP CUBIC | TCP BBR | ours | ours to CUBIC | ours to BBR |");
     println!("|---|---|---|---|---|---|");
     for loss in LOSSES {
-        // netem's limit includes the packets in flight, which add half a round trip.
+        // Size the queue for one round trip of packets, plus half a round trip because netem's limit also counts
+        // packets in flight.
         let limit = RATE * ROUND_TRIP * 125 * 3 / 2 / PACKET;
         let netem = format!("delay {}ms rate {RATE}mbit loss random {loss}% limit {limit}", ROUND_TRIP / 2);
         network.shape_sent(SENDER, &netem);

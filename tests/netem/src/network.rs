@@ -13,7 +13,7 @@ const SWITCH: &str = "switch";
 /// The initial MTU of every interface, in bytes.
 const MTU: u32 = 1500;
 
-/// A line for `ip` or `tc` that changes something in a namespace.
+/// An `ip` or `tc` command, and the namespace in which to run it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Change {
     tool: &'static str,
@@ -122,7 +122,7 @@ impl Network {
         for host in self.hosts.clone() {
             let change = |line: &str| Change::new("tc", &host, line.to_owned());
             self.inject(change("qdisc add dev eth0 clsact"), change("qdisc del dev eth0 clsact"));
-            // Byte 46 of the IP packet is the first behind our own header.
+            // Corrupt byte 46 of the IP packet: the first byte after the IP, UDP and link protocol headers.
             let chance = 100 / percent;
             let filter = format!(
                 "filter add dev eth0 egress protocol ip u32 match ip protocol 17 0xff \

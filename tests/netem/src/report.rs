@@ -14,7 +14,7 @@ pub(crate) struct Row {
     pub(crate) expected: String,
     /// The time from the injection until the cluster was healthy again.
     pub(crate) seconds: f64,
-    /// The longest time without a success on some key.
+    /// The longest interval in which some key had no successful operation.
     pub(crate) silence: f64,
     /// The 99th percentile of latency.
     pub(crate) p99: f64,
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentile_is_one_of_the_values() {
+    fn percentile_picks_a_sample_by_rank_and_is_zero_without_samples() {
         let values = |count| (1..=count).map(Duration::from_secs).collect::<Vec<_>>();
         assert_eq!(percentile(Vec::new(), 0.99), Duration::ZERO);
         assert_eq!(percentile(values(1), 0.99), Duration::from_secs(1));

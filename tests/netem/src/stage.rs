@@ -20,7 +20,7 @@ use crate::report::{Row, percentile};
 
 /// The number of clients in the default load.
 const CLIENTS: u64 = 4;
-/// Keys per client. No scenario has more partitions, so every partition gets load.
+/// The number of keys in the default load. No scenario has more partitions than this, so every partition gets a key.
 const KEYS: u16 = 4;
 /// Bytes of a large value.
 const LARGE: usize = 100_000;
@@ -37,9 +37,10 @@ const METRICS_PORT: u16 = 9742;
 /// The requirements from the injection of a fault until the cluster has recovered.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Expected {
-    /// The longest time without a success that any key may see.
+    /// The longest time that any key may go without a successful operation.
     pub(crate) silence: Duration,
-    /// Drop reasons, at least one of whose counters must increase.
+    /// Values of the `reason` label of `haystack_drops_total`. If any are listed, at least one of those counters must
+    /// increase.
     pub(crate) drops: &'static [&'static str],
 }
 
@@ -105,7 +106,7 @@ pub(crate) struct Stage {
     faults: Vec<Fault>,
 }
 
-/// Keys that lie evenly among the slots, and so among the partitions.
+/// Keys spread evenly over the slots, and therefore over the partitions.
 fn keys() -> Vec<String> {
     let part = |key: &String| slot_of(key.as_bytes()).0 / (16_384 / KEYS);
     let key = |wanted| (0..).map(|number| format!("key{number}")).find(|key| part(key) == wanted);
@@ -170,7 +171,8 @@ impl Stage {
         Self::found(hosts, KEYS, &|_| Vec::new(), &many)
     }
 
-    /// `within` returns an additional command prefix for a host's daemon.
+    /// Creates the hosts, bootstraps a cluster on them and starts `load`. `within` returns an additional command prefix
+    /// for a host's daemon.
     fn found(
         hosts: usize,
         partitions: u16,
@@ -287,8 +289,8 @@ impl Stage {
     pub(crate) fn end(mut self) -> Vec<Row> {
         let seen = self.load.stop();
         let mut rows: Vec<Row> = self.faults.iter().map(|fault| fault.row(&seen)).collect();
-        // An operation with an unknown outcome may take effect at any later time, so many of them make the check too
-        // slow.
+        // Skip histories with many unknown outcomes. Each such operation may take effect at any later time, which makes
+        // the linearizability check too slow.
         let open =
             |history: &[Operation]| history.iter().filter(|operation| operation.ended.is_none()).count();
         let checked = seen.keys.iter().filter(|(_, history)| open(history) <= UNKNOWN_OUTCOMES_MAX);

@@ -17,7 +17,8 @@ const INSIDE: &str = "HAYSTACK_TEST_INSIDE";
 /// Seconds after which a test has failed.
 const TIMEOUT: &str = "180";
 
-/// Runs the calling test again in namespaces of its own, with Debian's default limits on socket buffers.
+/// Re-executes the calling test in new namespaces, and runs `test` there with Debian's default limits on socket
+/// buffers.
 fn isolated(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
         // `ip netns` stores namespace names under /run.

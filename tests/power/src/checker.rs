@@ -30,7 +30,8 @@ impl fmt::Display for Violation {
 pub(crate) struct Checker {
     /// The newest write of each key that was acknowledged, or returned by a read.
     newest: BTreeMap<usize, Write>,
-    /// Each daemon's id, since it first knew its cluster to be whole. Before bootstrap a node may change its id.
+    /// Each daemon's node ID, recorded when it first reports a fully replicated cluster. The ID may change before the
+    /// bootstrap, but not afterwards.
     ids: BTreeMap<String, String>,
 }
 
@@ -55,7 +56,8 @@ impl Checker {
         }
     }
 
-    /// A key may be ahead of its last acknowledgement, since the cut interrupts writes and their reports.
+    /// Checks a key's observed write against the newest known one. A newer write is allowed, since a power cut can lose
+    /// the report of a completed write.
     fn observe(&mut self, key: usize, found: Option<Write>) -> Result<(), Violation> {
         match (self.newest.get(&key).copied(), found) {
             (Some(acknowledged), Some(found))
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_may_change_only_before_bootstrap() {
+    fn checker_allows_a_node_id_to_change_only_before_bootstrap() {
         let report =
             |id: &str, is_whole| Event::Report(Report { id: id.into(), is_whole, ..Report::default() });
         let mut checker = Checker::default();

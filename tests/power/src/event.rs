@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A write to a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Write {
-    /// Counts the key's writes from 1. The value is derived from it.
+    /// The write's sequence number for its key, starting at 1. The stored value is derived from it.
     pub(crate) number: u64,
     /// The log index of the write's version. A key never changes its partition in this test.
     pub(crate) index: u64,
@@ -43,7 +43,7 @@ pub(crate) enum Event {
     Violation(String),
 }
 
-/// Sends events to the host, in one write. Those of the last moment before a cut may not arrive.
+/// Sends events to the host in one write. Events sent just before a power cut may be lost.
 pub(crate) fn send(events: impl IntoIterator<Item = Event>) {
     let lines: String =
         events.into_iter().map(|event| serde_json::to_string(&event).unwrap() + "\n").collect();

@@ -60,7 +60,8 @@ pub(crate) fn run(settings: &Settings) -> ! {
     }
     let mut connection = Connection::open(options(&NODES.map(|(_, address, _)| address))).unwrap();
     if settings.without_syncs {
-        // The control run must fail by losing a write, not by losing its whole state directory.
+        // Flush the bootstrapped state to disk, so that the control run fails by losing a write rather than its whole
+        // state directory.
         while !connection.status().is_ok_and(|status| is_whole(&status)) {}
         shell("sync");
     }
@@ -71,7 +72,8 @@ fn shell(script: &str) {
     assert!(Command::new("sh").args(["-c", script]).status().unwrap().success(), "cannot run {script}");
 }
 
-/// Starts a daemon with the installed configuration. The flags only keep three daemons on one host apart.
+/// Starts a daemon with the configuration from `haystackctl init`. Flags override only what must differ between daemons
+/// on one host.
 fn start(settings: &Settings, name: &'static str, address: &str) {
     let mut daemon = Place::at(address.to_owned())
         .command(&settings.haystackd, name, format!("/run/{name}/haystack").as_ref())
@@ -84,7 +86,8 @@ fn start(settings: &Settings, name: &'static str, address: &str) {
     thread::spawn(move || {
         for line in BufReader::new(daemon.stderr.take().unwrap()).lines() {
             let line = format!("{name}: {}", line.unwrap());
-            // A repaired node empties its quarantine, so the gauge alone could miss it.
+            // Detect quarantines in the log too: a repaired node deletes its quarantine, so polling the gauge could
+            // miss it.
             event::send([if line.contains("quarantine") {
                 Event::Violation(line)
             } else {

@@ -14,8 +14,9 @@ use haystack_e2e::{binary, root, signal, text};
 use crate::event::Event;
 use crate::guest::{NODES, Settings};
 
-/// The size of each node's disk. A node with little free space keeps its log short, so these write checkpoints and recycle
-/// segments every few boots, each at its own pace. Replaying the usual 256 MiB would take the guest half a minute.
+/// The size of each node's disk. Small disks keep the logs short, so the nodes write checkpoints and recycle segments
+/// every few boots; different sizes make them do so at different times. Replaying the usual 256 MiB log would take the
+/// guest half a minute.
 const DISK_MIB: [u64; 3] = [160, 176, 192];
 /// The capacity of the queue of events that wait for the checker.
 const QUEUE: usize = 1 << 16;
@@ -66,7 +67,7 @@ impl Machine {
         let machine = Self { dir, settings };
         for (image, mib) in machine.images().iter().zip(DISK_MIB) {
             File::create(image).unwrap().set_len(mib << 20).unwrap();
-            // The block size of a large file system.
+            // Use 4 KiB blocks, as a production-sized file system would.
             run(Command::new("/sbin/mkfs.ext4")
                 .args(["-q", "-b", "4096", "-m", "0", "-N", "4096"])
                 .arg(image));
@@ -74,7 +75,8 @@ impl Machine {
         machine
     }
 
-    /// A direct write survives a cut here even without its sync, so only a boot that `is_cached` would notice a missing one.
+    /// Boots the guest. `is_cached` disables direct writes, which is needed to detect a missing sync: in this guest, a
+    /// direct write survives a power cut even without one.
     pub(crate) fn boot(&self, seed: u64, is_cached: bool) -> Boot {
         let preload = self.settings.preload.clone().filter(|_| is_cached || self.settings.without_syncs);
         let settings = serde_json::to_string(&Settings { seed, preload, ..self.settings.clone() }).unwrap();
@@ -91,10 +93,10 @@ impl Machine {
         let (sender, events) = sync_channel(QUEUE);
         thread::spawn(move || {
             let mut line = Vec::new();
-            // The cut may leave half a line.
+            // Ignore a last line that the power cut left incomplete.
             while serial.read_until(b'\n', &mut line).is_ok() && line.pop() == Some(b'\n') {
                 let event = serde_json::from_slice(&line);
-                // The receiver is gone after a violation.
+                // Ignore send errors: the receiver is dropped once a violation is found.
                 let _ = sender.send(event.unwrap_or_else(|_| Event::Violation(text(&line))));
                 line.clear();
             }
@@ -136,7 +138,8 @@ impl Boot {
 
 impl Drop for Boot {
     fn drop(&mut self) {
-        // Only a violation ends a boot without a cut. A second signal would interrupt the launcher's cleanup.
+        // Stop the guest if it is still running, which happens only after a violation. After `cut`, a second signal
+        // would interrupt the launcher's cleanup.
         if !matches!(self.events.try_recv(), Err(std::sync::mpsc::TryRecvError::Disconnected)) {
             signal(self.launcher.id(), "TERM");
         }

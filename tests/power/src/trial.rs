@@ -15,7 +15,7 @@ use crate::machine::{Boot, Machine};
 
 /// The timeout for a boot to reach the [`Moment`] of its power cut.
 const PATIENCE: Duration = Duration::from_secs(180);
-/// Acknowledgements that a cut under load waits for, so that it has something to lose.
+/// The number of writes that must be acknowledged before a power cut under load, so that the cut puts data at risk.
 const WRITES_MIN: u64 = 500;
 
 /// When the power is cut: a random delay after an event.
@@ -34,7 +34,8 @@ pub(crate) enum Moment {
 }
 
 impl Moment {
-    /// Four cuts cover every moment. Longer runs start with more cuts around bootstrap, and go on at random.
+    /// Chooses the moment of each power cut. Four cuts cover every moment except `Recovered`, and further ones are
+    /// random. Runs of 20 or more begin with extra cuts during startup and bootstrap.
     pub(crate) fn plan(cuts: usize, rng: &mut Rng) -> Vec<Self> {
         let early = [Self::Start, Self::Bootstrap].into_iter().cycle().take(cuts / 20);
         let each = [Self::Bootstrap, Self::Load, Self::Checkpoint, Self::Start];
@@ -73,7 +74,7 @@ pub(crate) struct Trial<'a> {
     log: File,
     checker: Checker,
     progress: Progress,
-    /// The last recovery's duration, over which cuts at the start are spread.
+    /// How long the last recovery took. A cut at [`Moment::Start`] comes after a random delay of up to this long.
     recovery: Duration,
     writes: u64,
     checkpoints: u64,

@@ -1,8 +1,8 @@
-//! The load in the guest. Each key has one writer and one operation in flight, so its writes form a chain.
+//! The load in the guest. Each key has one writer and one operation in flight, so its writes are totally ordered.
 //!
 //! A write that is applied twice shows in one of three ways: a PUT gets a second version, a CAS on the previous version
-//! reports a mismatch, or a *trap* succeeds. A trap is a CAS that expects the value that its key gets next. It fails at its
-//! place in the log, but succeeds if recovery replays it on a state that already includes the next write.
+//! reports a mismatch, or a *trap* succeeds. A trap is a CAS that expects the value of the key's next write. It fails
+//! when applied in log order, but succeeds if recovery replays it on a state that already includes the next write.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +68,7 @@ pub(crate) fn run(connection: Connection, mut rng: Rng) -> ! {
 }
 
 impl Workload {
-    /// Takes these steps, and all that follow from them.
+    /// Runs the given step for each key, and then each key's follow-up steps until none remain.
     fn drive(&mut self, mut next: Vec<(usize, Step)>) {
         while !next.is_empty() || !self.in_flight.is_empty() {
             next.drain(..).for_each(|(key, step)| self.submit(key, step));
@@ -103,7 +103,7 @@ impl Workload {
         self.in_flight.insert(self.connection.submit(operation).unwrap(), (key, step));
     }
 
-    /// Returns the key's next step.
+    /// Checks an answer, adds the resulting event to `events`, and returns the key's next step.
     fn handle_answer(
         &mut self,
         key: usize,

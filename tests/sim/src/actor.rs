@@ -170,8 +170,8 @@ impl Actor {
             Waits::Until(_) => false,
             Waits::Answer { op, .. } | Waits::Resolve { op, .. } => of_op(op).is_some_and(live),
             Waits::StaleRead { key, .. } => of_key(key).is_some_and(live),
-            // A scan may be blocked by an abandoned transaction lock. The UNLOCK check covers that, with a longer
-            // timeout.
+            // Do not wait for a scan while the group has locked keys, since an abandoned transaction may be blocking
+            // it. The UNLOCK check covers that case, with a longer timeout.
             Waits::Page { group, .. } => {
                 live(group)
                     && !record.references.get(group).is_some_and(|reference| reference.model.has_locks())

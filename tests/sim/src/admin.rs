@@ -58,7 +58,7 @@ pub(crate) struct Administrator {
     hurried: bool,
     /// Whether the administrator still sends random requests.
     pub(crate) active: bool,
-    /// A drained node that the simulator should stop after this turn.
+    /// A drained node that the simulator should stop after this loop iteration.
     pub(crate) retires: Option<NodeId>,
 }
 

@@ -26,7 +26,7 @@ pub enum Property {
     Ballot,
     /// Every (session, seq) has at most one effect, and its reply reports that effect.
     Once,
-    /// Every index of a log leads to one state, the same on all replicas.
+    /// All replicas have the same state after applying the same log index.
     Apply,
     /// Replies contain only complete values that a client wrote.
     Integrity,

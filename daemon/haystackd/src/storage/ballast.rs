@@ -1,7 +1,7 @@
 //! Disk space that is held back for the log, on file systems where an overwrite may need new blocks.
 //!
-//! Deleting spare segments frees nothing if a snapshot or a reflink shares their blocks. A file without a name cannot be
-//! copied.
+//! Spare log segments cannot serve as this reserve: deleting them frees nothing if a snapshot or a reflink shares their
+//! blocks. The reserve consists of unnamed files (`O_TMPFILE`), which cannot be copied.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};

@@ -14,7 +14,7 @@ use haystack_core::storage::{Disk, Shard, Times};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
-/// The most shards of a replay. Each reads the whole log, so more would gain little.
+/// The maximum number of threads that replay the log. Each reads the whole log, so more would gain little.
 const SHARDS_MAX: usize = 8;
 /// The alignment of memory for direct writes.
 const PAGE: usize = 4096;
@@ -42,8 +42,8 @@ impl Written {
 #[derive(Debug)]
 pub(crate) struct FileDisk {
     root: PathBuf,
-    /// The file written last, and all that are not synced: only a descriptor that stays open is sure to report a failed
-    /// write-back (fsync(2)).
+    /// The open files: the most recently written file, and every file with unsynced writes. These stay open because a
+    /// reopened descriptor may not report a failed write-back (fsync(2)).
     written: BTreeMap<String, Written>,
     /// The file read last.
     reading: Option<(String, File)>,
@@ -63,7 +63,7 @@ impl FileDisk {
         }
     }
 
-    /// The bytes that this disk and its shards have read, for another thread to watch.
+    /// A shared counter of the bytes read by this disk and its shards, so that another thread can report progress.
     pub(crate) fn bytes_read(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.bytes_read)
     }
@@ -77,7 +77,7 @@ impl FileDisk {
         Ok(self.written.get_mut(path).expect("inserted above"))
     }
 
-    /// Closes the files at or below a path that is about to name something else.
+    /// Closes the cached descriptors at or below `path`, before it is replaced, renamed or removed.
     fn close(&mut self, path: &str) {
         self.written.retain(|open, _| !Path::new(open).starts_with(path));
         self.reading = None;
@@ -211,7 +211,8 @@ impl Disk for FileDisk {
     }
 }
 
-/// Marks as damage what the device cannot read (EIO), or what fails the file system's own checks (EBADMSG, EUCLEAN).
+/// Converts errors that indicate damaged data to `InvalidData`: an unreadable sector (EIO), or a failed integrity check
+/// of the file system (EBADMSG, EUCLEAN).
 fn classify_read_error(error: io::Error) -> io::Error {
     match Errno::from_io_error(&error) {
         Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN) => io::Error::new(io::ErrorKind::InvalidData, error),
@@ -263,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_direct_write_goes_through_the_cache() {
+    fn refused_direct_write_falls_back_to_a_buffered_write() {
         let dir = tempfile::tempdir().unwrap();
         let disk = &mut FileDisk::new(dir.path());
         // This device has no direct I/O.
         std::os::unix::fs::symlink("/dev/null", dir.path().join("null")).unwrap();
         disk.write_pages("null", 0, &[1; PAGE]).unwrap();
         assert!(!disk.may_write_direct);
-        // No disk takes a direct write with this alignment.
+        // A direct write at offset 1 is misaligned on every disk.
         let disk = &mut FileDisk::new(dir.path());
         disk.create("file").and_then(|()| disk.write_pages("file", 1, &[4, 5, 6])).unwrap();
         assert_eq!(fs::read(dir.path().join("file")).unwrap(), [0, 4, 5, 6]);

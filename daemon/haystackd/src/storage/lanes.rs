@@ -37,7 +37,8 @@ impl Runner {
         let completion = job.run(&mut *self.disk.lock().expect("a lane runs no job after a panic"));
         match completion.is_out_of_space() {
             true if completion.lane() == Lane::Log => self.ballast.release(),
-            // A node prepares spare segments when it starts, and when a full disk has space again.
+            // Refill the reserve whenever a spare segment is added, which happens at startup and when a full disk has
+            // space again.
             false if adds_segment => self.ballast.acquire(),
             _ => {}
         }
@@ -86,7 +87,7 @@ impl Lanes {
         assert!(lane.try_send(job).is_ok(), "a node has one job per lane at most");
     }
 
-    /// A finished job. Never blocks.
+    /// Returns the result of a finished job, if there is one. Never blocks.
     pub(crate) fn poll(&self) -> Option<Completion> {
         self.completions.try_recv().ok()
     }

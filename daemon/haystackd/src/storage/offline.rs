@@ -1,4 +1,4 @@
-//! `haystackd storage`: commands on the files of a node that does not run.
+//! `haystackd storage`: commands that work on the files of a stopped node.
 
 mod salvage;
 mod source;
@@ -63,7 +63,7 @@ fn open_locked(dir: &Path) -> Result<(FileDisk, File), Failure> {
     Ok((disk, lock(dir)?))
 }
 
-/// Like [`open_locked`], and switches to the directory's owner.
+/// Like [`open_locked`], but also switches to the user who owns the data directory.
 fn open_for_writing(dir: &Path) -> Result<(FileDisk, File), Failure> {
     let (disk, lock) = open_locked(dir)?;
     become_owner(&dir.join(DATA)).map_err(Failure::system("switch to the owner of the state directory"))?;
@@ -106,7 +106,8 @@ fn discard(dir: &Path, accept_data_loss: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Marks copied state directories as a fork. Checks all of them before it marks any.
+/// Marks copied state directories so that they start as a new, separate cluster. Validates all of them before it marks
+/// any.
 fn fork(dirs: &[PathBuf]) -> Result<(), Failure> {
     let mut copies = Vec::new();
     let mut nodes = BTreeSet::new();
@@ -192,7 +193,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Keeps a daemon from changing the files of an existing state directory.
+/// Locks an existing state directory, so that no daemon can change its files.
 fn lock(dir: &Path) -> Result<File, Failure> {
     life::lock(dir).map_err(|failure| match failure {
         Failure::Locked { dir, .. } => Failure::InUse { dir },

@@ -43,7 +43,8 @@ pub(crate) fn open(
     let open_log = log.clone();
     let open = move || {
         quiesce();
-        // A mounted or linked data directory that already has data works until the node has to replace it.
+        // The node cannot replace a data directory that is a mount point or a symbolic link. Refuse such a directory
+        // only while it is empty, so that existing installations still start.
         if is_mount_or_link(&path.join(DATA)) && storage::has_data(&mut disk) == Ok(false) {
             return Err(Failure::MountedData { dir: path });
         }
@@ -98,7 +99,7 @@ pub(crate) fn is_volatile(dir: &Path) -> bool {
     rustix::fs::statfs(dir).is_ok_and(|stats| VOLATILE.contains(&(stats.f_type as u32)))
 }
 
-/// Keeps a node in memory mode from ignoring a durable node's data.
+/// Checks that `dir` holds no durable data, which a node in memory mode would silently ignore.
 ///
 /// # Errors
 /// If there is such data.
@@ -106,7 +107,7 @@ pub(crate) fn refuse_durable_data(dir: &Path) -> Result<(), Failure> {
     match storage::has_data(&mut FileDisk::new(dir)) {
         Ok(false) => Ok(()),
         Ok(true) => Err(Failure::NotDurable { dir: dir.to_owned() }),
-        // Something unrelated has the data directory's name.
+        // The data directory's path is taken by an unrelated file, so there is no durable data.
         Err(storage::Error::Io { kind: std::io::ErrorKind::NotADirectory, .. }) => Ok(()),
         Err(error) => Err(Failure::storage(dir)(error)),
     }

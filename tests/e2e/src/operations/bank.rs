@@ -22,7 +22,8 @@ pub(super) fn transfer(mut worker: Worker) -> Ledger {
     let (keys, mut ledger) = (keys(), Ledger::default());
     while worker.keep_running() {
         let from = worker.rng.below(ACCOUNTS as u64) as usize;
-        // Pick a payee at least a quarter of the slots away, so that with four partitions it is in another one.
+        // Pick a payee at least a quarter of the slots away, so that the transfer crosses partitions in a cluster that
+        // has four.
         let to = (from + 2 + worker.rng.below(ACCOUNTS as u64 - 3) as usize) % ACCOUNTS;
         let amount = 1 + worker.rng.below(50) as i64;
         let txn = Txn::new()

@@ -25,7 +25,7 @@ pub(super) fn increment(mut worker: Worker) -> Seen {
     seen
 }
 
-/// Each value from 1 to the final one was returned exactly once.
+/// Checks that each counter's increments returned every value from 1 to its final value exactly once.
 pub(super) fn check(client: &BlockingClient, seen: &[Seen]) {
     for (index, stored) in numbers(client, &keys()).into_iter().enumerate() {
         let own = seen.iter().flatten().filter(|(counter, _)| *counter == index);

@@ -13,7 +13,8 @@ const WRITES_PER_TURN: usize = 4;
 /// For each acquisition, its fencing token and the positions of its writes in the journal.
 pub(super) type Seen = Vec<(u64, Vec<i64>)>;
 
-/// The keys of the lock and of the journal's length, which lie in different partitions.
+/// The lock's key, and the key of the journal: a counter that each fenced write increments. The two keys lie in
+/// different partitions.
 fn keys() -> (String, String) {
     (spread_keys("ops/lock/", 2).remove(0), spread_keys("ops/journal/", 2).remove(1))
 }

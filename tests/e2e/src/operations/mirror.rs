@@ -38,7 +38,7 @@ impl Mirror {
         self.thread.is_finished()
     }
 
-    /// Waits until the watcher has caught up, which includes the expiry of the last keys.
+    /// Waits until all expiring keys are gone and the watcher's copy equals a dump, then stops the watcher.
     pub(super) fn check(self, cluster: &Cluster) {
         let dump = || {
             let dump = cluster.order(&["--timeout", "60", "dump"]);

@@ -16,7 +16,8 @@ use haystack_e2e::{Cluster, feed, is_whole, json, text};
 use haystack_wire::ids::HistoryId;
 use tempfile::TempDir;
 
-/// Each record of [`fill`] counts 1 KiB towards the memory limit: a key of 8 bytes, this value and 34 bytes of overhead.
+/// The value size that makes each record of [`fill`] count 1 KiB towards the memory limit, given its 8-byte key and 34
+/// bytes of overhead.
 const VALUE_BYTES: usize = 982;
 
 fn fill(cluster: &Cluster, records: usize) {
@@ -56,7 +57,7 @@ fn write_until(options: Options, acknowledged: &Sender<u64>, stop: &Receiver<()>
     }
 }
 
-/// Begins the restore of a backup, as a `restore` does that is then suspended or killed.
+/// Begins a restore and leaves it unfinished, like a `haystackctl restore` that was suspended or killed.
 fn begin_restore(cluster: &Cluster, file: &str) -> Connection {
     let backup = cluster.ask(&["backup", "--verify", file]);
     let backup = u64::from_str_radix(backup["id"].as_str().unwrap(), 16).unwrap();
@@ -89,8 +90,8 @@ fn a_backup_under_load_restores_into_five_nodes_with_every_acknowledged_write() 
     let writer = thread::spawn(move || write_until(options, &acknowledge, &stopped));
     let before = acknowledged.iter().nth(200).into_iter().chain(acknowledged.try_iter()).max().unwrap();
 
-    // Without a directory to buffer in, the backup falls back to streaming linearizable pages.
-    // The full pipe holds it in its first partition's pages while that splits and loses its leader.
+    // Without a temporary directory, the backup falls back to streaming linearizable pages. It blocks on the full pipe
+    // partway through the first partition, which the test then splits and whose leader it kills.
     let mut backup = source
         .ctl_command(&["backup", "-", "--timeout", "60"])
         .env("TMPDIR", "/dev/null")
@@ -156,7 +157,7 @@ fn an_unfinished_restore_blocks_clients_survives_crashes_and_resumes() {
     let status = target.poll_json(&["status"], is_whole);
     assert_eq!((&status["health"], &status["restoring"]), (&"unavailable".into(), &true.into()), "{status}");
     assert!(status["groups"][1]["keys"].as_u64().unwrap() > 0, "{status}");
-    // A read that times out with its last attempt in flight cannot name the cause.
+    // Poll, because the error omits the cause if the read times out while its last attempt is in flight.
     target.poll_json(&["get", "00000000", "--timeout", "1"], |read| {
         read["error"]["message"].as_str().expect("it is refused").contains("a restore is unfinished")
     });
@@ -192,7 +193,8 @@ fn a_restore_resumes_after_a_new_history_was_lost_with_its_only_replica() {
             break leader;
         }
     };
-    // The new history has no leader for its first second, so it is normally neither copied nor in the map yet.
+    // Kill the new history's only replica. A new history has no leader for its first second, so it has normally been
+    // neither replicated nor recorded in the partition map yet.
     target.kill(&leader);
     target.start(&leader);
     target.poll_json(&["status"], |status| {
@@ -220,7 +222,7 @@ fn restore_refuses_unsuitable_files_and_targets_without_blocking_clients() {
         3,
         &[&file, "has 10 keys", "new, empty cluster", "--prefix"],
     );
-    // As if the data had arrived just before a restore began, which then crashed.
+    // Imitate a restore that began just after clients wrote this data, and then crashed.
     drop(begin_restore(&cluster, &file));
     assert_fails(&cluster.ctl(&["restore", &file]), 3, &[&file, "is not empty"]);
     assert_eq!(contents(&cluster), data);

@@ -17,7 +17,7 @@ fn cluster() -> Cluster {
     Cluster::found(1, &["--partitions=4"])
 }
 
-/// A command line, split at spaces, with a timeout that suits a busy host.
+/// Builds a `haystackctl` command from `line`, split at spaces, with a timeout long enough for a busy host.
 fn command(cluster: &Cluster, line: &str) -> Command {
     let mut command = cluster.ctl_command(&["--timeout", "120"]);
     command.args(line.split(' '));

@@ -39,8 +39,8 @@ fn write_all(connection: &mut Connection, keys: &BTreeMap<GroupId, String>, grou
     began.elapsed()
 }
 
-/// The coordinator, another directory replica and a node outside the directory, which thus keeps three of five
-/// replicas.
+/// Picks the nodes to kill: the coordinator, another directory replica and a node outside the directory. The directory
+/// keeps three of its five replicas.
 fn victims(map: &PartitionMap, coordinator: NodeId) -> Vec<NodeId> {
     let others = |of_directory: bool| {
         let nodes = map.nodes.iter().map(|record| record.info.node);

@@ -40,7 +40,7 @@ fn until_repaired(cluster: &Cluster, name: &str) {
     cluster.order(&["rolling-check", "--wait", "--timeout", "60"]);
 }
 
-/// The id of the node that a daemon has most recently started.
+/// The short node ID that a daemon logged when it last opened its state directory.
 fn node_id(cluster: &Cluster, name: &str) -> String {
     let line = cluster.until_logged(name, "state directory opened");
     line.split_once(" id: ").unwrap().1[..8].to_owned()

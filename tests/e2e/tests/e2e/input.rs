@@ -10,7 +10,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
-fn data_that_looks_like_a_flag_is_written_or_rejected() {
+fn argument_that_looks_like_a_flag_is_rejected_unless_it_follows_a_double_dash() {
     let dev = Dev::start(&["--nodes", "1"]);
     for value in ["-hunter2", "-h", "--help", "--help=x", "-V", "-Very", "-5", "--json=no"] {
         for line in [
@@ -49,7 +49,8 @@ fn ambiguous_input_writes_nothing_until_the_format_is_given() {
 #[test]
 fn lost_output_is_an_error_unless_the_reader_closed_the_pipe() {
     let dev = Dev::start(&["--nodes", "1"]);
-    // Larger than a pipe's buffer, so the write fails even if a concurrent fork briefly holds the read end.
+    // The value exceeds a pipe's buffer, so printing it to a closed pipe fails even if a concurrently forked process
+    // briefly holds the read end.
     assert!(feed(&mut dev.ctl_command(&words("put big -")), &[b'x'; 200_000]).status.success());
     let run = |line, out: Stdio| dev.ctl_command(&words(line)).stdout(out).output().unwrap().status.code();
     for line in ["get big", "dump", "events", "partitions"] {

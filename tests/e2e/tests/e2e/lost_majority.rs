@@ -26,7 +26,7 @@ fn key(number: u32) -> String {
     format!("key-{number}")
 }
 
-/// Writes keys of all partitions.
+/// Sets each of the numbered keys to `value`. The keys are spread over all partitions.
 fn write(connection: &mut Connection, keys: std::ops::Range<u32>, value: &str) {
     for number in keys {
         connection.put(key(number), value).unwrap();
@@ -101,7 +101,7 @@ fn assert_values(connection: &mut Connection, keys: std::ops::Range<u32>, value:
     }
 }
 
-/// The distinct numbers of live replicas among the groups. A group without a leader counts as 0.
+/// Counts the live replicas of each group, and returns the set of counts. A group without a leader counts as 0.
 fn replicas(dev: &Dev) -> BTreeSet<usize> {
     let status = json(&dev.ctl_at(LEFT[0], &["status", "--json"]));
     let groups = status["groups"].as_array().unwrap().iter();

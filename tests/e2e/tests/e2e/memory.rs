@@ -12,7 +12,8 @@ fn await_log(cluster: &Cluster, name: &str, message: &str) {
     cluster.poll_json(&["status"], |_| cluster.log(name).contains(message));
 }
 
-/// Fills one hash tag up to the limit, calls `when_full`, and deletes half of the keys.
+/// Writes keys with one hash tag until the memory limit is reached, calls `when_full`, and then deletes about half of
+/// the keys. Checks the status and the log at each stage.
 fn fill_and_recover(cluster: &Cluster, when_full: impl Fn()) {
     let mut client = Connection::connect(cluster.client()).unwrap();
     client.set_timeout(Duration::from_secs(60));
@@ -57,7 +58,7 @@ fn status_and_logs_report_memory_filled_by_one_hash_tag() {
 }
 
 #[test]
-fn a_load_that_fits_succeeds_and_a_larger_one_names_the_limit() {
+fn load_succeeds_within_the_memory_limit_and_beyond_it_fails_naming_the_limit() {
     let cluster = Cluster::found(3, &["--memory-limit", "16MiB"]);
     let load = |keys: std::ops::Range<u32>| {
         let lines: String = keys.map(|key| format!("{key}\t{key:01000}\n")).collect();
@@ -71,7 +72,7 @@ fn a_load_that_fits_succeeds_and_a_larger_one_names_the_limit() {
 }
 
 #[test]
-fn metrics_show_a_full_node() {
+fn metrics_report_when_a_node_reaches_its_memory_limit() {
     let addr = ports::address();
     let cluster = Cluster::found(1, &["--memory-limit", "16MiB", "--replicas", "1", "--metrics", &addr]);
     let metric = |name| value(&get(&addr, "/metrics").1, name, "") as u64;

@@ -23,7 +23,7 @@ fn pages(path: &Path) -> String {
     }
 }
 
-/// The lines of all fences of a language.
+/// The lines of all code blocks tagged with `language` in the README and the manual.
 fn fences(language: &str) -> Vec<String> {
     let manual = pages(&root().join("README.md")) + &pages(&root().join("docs"));
     let mut lines = Vec::new();

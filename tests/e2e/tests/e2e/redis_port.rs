@@ -15,14 +15,14 @@ use raw::Raw;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// One hash tag for each of four partitions.
 const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
-/// For tests that are not about time: a busy machine must not fail a command.
+/// Flags that lengthen the command timeout, so that tests unrelated to timing also pass on a busy host.
 const PATIENT: &[&str] = &["--resp-timeout", "5s"];
 
 fn reserve_address() -> SocketAddr {
     ports::address().parse().unwrap()
 }
 
-/// Daemons that each hold all four partitions, and the Redis ports of the first three.
+/// A cluster in which every daemon holds all four partitions. The first three daemons have a Redis port.
 struct Store {
     cluster: Cluster,
     ports: [SocketAddr; 3],

@@ -73,7 +73,8 @@ fn replicas_of_100_mib_are_rebuilt_after_a_node_is_killed() {
     }
     assert!(done.len() >= 64 * 3 / 5, "{} copies", done.len());
 
-    // A new member's address goes into the identity file. The failed write costs only a warning.
+    // A join makes the coordinator write the new address to its identity file. With the state directory gone, that
+    // write fails, which must cause only a warning.
     cluster.join("n6");
     cluster.poll_json(&["status"], |_| cluster.log(&coordinator).contains("cannot write the identity file"));
     assert_eq!(cluster.json_at(&coordinator, &["status"])["seen_by"], *coordinator);

@@ -1,4 +1,5 @@
-//! Rolling restarts under write load, gated as operators and orchestrators gate them.
+//! Rolling restarts under write load. Each restart waits for one of the readiness checks that operators and
+//! orchestrators use.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -40,7 +41,8 @@ fn ten_restarts_gated_only_by_readyz_lose_nothing() {
         let probes = NAMES.map(|_| ports::address());
         NAMES.iter().zip(&probes).for_each(|(name, probe)| cluster.add_flags(name, &["--metrics", probe]));
         for (round, (name, probe)) in NAMES.iter().zip(&probes).cycle().take(10).enumerate() {
-            // A clean stop would wait for the repair, and so hide a probe that succeeds too early.
+            // Use SIGKILL in every other round. A clean stop waits for the repair, which would hide a probe that
+            // succeeds too early.
             if round % 2 == 0 {
                 cluster.stop(name)
             } else {
@@ -71,9 +73,10 @@ fn kills_gated_by_wait_ready_lose_nothing() {
 }
 
 #[test]
-fn a_premature_stop_waits_for_the_repair() {
+fn sigterm_during_a_pending_repair_delays_the_stop_until_the_repair_ends() {
     survives(10_000, |cluster| {
-        // The repair onto n4 is pending until the restart of n1 proves that its old process has ended.
+        // The long `repair_after` keeps the repair pending until n1 restarts, which proves that its old process has
+        // ended.
         cluster.order(&["config", "set", "repair_after", "10min"]);
         cluster.kill("n1");
         cluster.join("n4");

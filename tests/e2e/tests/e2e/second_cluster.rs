@@ -1,4 +1,5 @@
-//! A founder that lost its state directory rejoins its cluster. Where it cannot, the second cluster is reported.
+//! An initial member that lost its state directory rejoins its cluster. If it cannot reach the cluster and bootstraps a
+//! second one, daemons and commands report the conflict.
 
 use haystack_e2e::{Cluster, is_whole, text};
 use serde_json::Value;
@@ -62,7 +63,7 @@ fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
 }
 
 #[test]
-fn a_founder_waits_for_paused_members_after_abandoning_and_for_paused_seeds() {
+fn founder_without_data_waits_for_paused_members_or_seeds_instead_of_bootstrapping() {
     let mut cluster = cluster();
     assert_eq!(cluster.ctl(&ABANDON).status.code(), Some(3));
     let (founder, seeds) = (cluster.address("n1"), JOINERS.map(|name| cluster.address(name)).join(","));

@@ -127,7 +127,8 @@ fn check_commands(haystackd: PathBuf, haystackctl: PathBuf, flags: &[&str]) -> (
     for line in ["drain n3 --wait", "keep n3", "rebalance --wait", "rolling-check --wait"] {
         ctl.ok(line);
     }
-    // The directory and five partitions. The exit status is not checked: a busy host may look degraded for a moment.
+    // Expect six groups: the directory and five partitions. The exit status is not checked, since the cluster may look
+    // degraded for a moment on a busy host.
     let status = json(&ctl.command("--json status").output().unwrap());
     assert_eq!(status["groups"].as_array().map(Vec::len), Some(6), "{status}");
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(4), "{status}");
@@ -235,7 +236,8 @@ fn a_rolling_upgrade_under_load_keeps_every_key() {
     });
 }
 
-/// Each new command names the remedy and changes nothing. Backups work.
+/// Checks that each command that needs a higher feature level fails, suggests `upgrade finalize` and changes nothing,
+/// while `backup` still works.
 fn check_level_is_too_low(ctl: &Ctl) {
     for (line, input) in [
         ("put k v --ttl 1s", ""),
@@ -308,7 +310,7 @@ fn new_commands_are_refused_until_the_level_is_raised() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
-fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
+fn cluster_converted_to_durable_mode_under_load_survives_killing_all_nodes() {
     let mut cluster = upgrade_under_load(&FIRST, |cluster, old, new| {
         new.ok("rolling-check --wait");
         for name in ["n1", "n2", "n3"] {
@@ -323,7 +325,7 @@ fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
         check_data_commands(old);
     });
 
-    // The old release would ignore the data.
+    // The first release must refuse to start here, since it would ignore the durable data.
     cluster.stop("n1");
     let mut downgraded = Command::new(FIRST.binary("haystackd"));
     let addr = cluster.address("n1");
@@ -335,7 +337,7 @@ fn a_memory_cluster_converted_under_load_survives_the_death_of_all_nodes() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
-fn status_and_logs_name_nodes_that_are_refused_for_their_release() {
+fn status_and_logs_name_nodes_refused_because_their_release_is_too_old() {
     let mut cluster = Cluster::found(3, FLAGS);
     cluster.stop("n1");
     cluster.use_haystackd(FIRST.binary("haystackd"));

@@ -53,7 +53,7 @@ fn sync_retried_after_failure_succeeds_without_persisting_the_data() {
 }
 
 #[test]
-fn a_full_disk_takes_overwrites_but_no_growth() {
+fn full_disk_allows_overwrites_but_refuses_to_grow_a_file() {
     let mut disk = disk(1);
     disk.capacity = disk.used_bytes();
     assert!(disk.write("a", 0, &[2; SECTOR]).is_ok());
@@ -61,7 +61,7 @@ fn a_full_disk_takes_overwrites_but_no_growth() {
 }
 
 #[test]
-fn a_full_copy_on_write_disk_tears_overwrites() {
+fn overwrite_on_a_full_copy_on_write_disk_fails_and_may_persist_partially() {
     let overwrite = |disk: &mut Disk, when| {
         (disk.capacity, disk.copy_on_write) = (disk.used_bytes() + SECTOR as u64, Some(when));
         let results = (disk.write("a", 0, &[2; 2 * SECTOR]).is_ok(), disk.sync("a").is_ok());

@@ -23,7 +23,7 @@ fn a_healthy_network_delivers_everything_once_and_in_order() {
 }
 
 #[test]
-fn link_cuts_are_directional_and_counted() {
+fn cut_blocks_one_direction_until_reverted_as_often_as_it_was_applied() {
     let mut net = network(healthy());
     net.cut(0, 1);
     net.cut(0, 1);
@@ -45,7 +45,7 @@ fn isolated_hosts_reach_only_each_other_until_healed() {
 }
 
 #[test]
-fn a_clogged_link_delivers_in_order_afterwards() {
+fn clogged_link_holds_messages_until_its_deadline_and_keeps_their_order() {
     let mut net = network(healthy());
     net.inject(0, 1, LinkFault::Clogged(50_000_000));
     let arrivals: Vec<u64> = (0..9).filter_map(|n| Some(net.route(n * 1000, 0, 1, 9)[0]?.at)).collect();

@@ -3,12 +3,12 @@
 use crate::report::Row;
 use crate::stage::{Expected, Stage};
 
-/// Rates of loss, in percent, and the longest pause in seconds that each may cause.
+/// Loss rates in percent, each with the longest outage in seconds that it may cause.
 const LOSSES: [(u32, u64); 5] = [(1, 2), (5, 2), (10, 3), (20, 5), (30, 8)];
 /// The mean length of a loss burst, in datagrams.
 const BURST: f64 = 5.0;
 
-/// Loss of single datagrams.
+/// Random loss, independent for each datagram.
 pub(super) fn loss(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     for (percent, pause) in LOSSES {

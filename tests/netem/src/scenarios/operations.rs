@@ -7,10 +7,10 @@ use haystack_e2e::operations::Workload;
 use crate::report::Row;
 use crate::stage::{Expected, Stage, with_low_priority};
 
-/// Each client's pause between operations, which leaves the daemons most of one processor.
+/// Each client's pause between operations, long enough that the clients do not starve the daemons on a single CPU.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// A violated guarantee ends the scenario with a panic.
+/// Runs the mixed workload under loss, a one-way cut and a leader kill. Panics if a guarantee is violated.
 pub(super) fn operations(_: u64) -> Vec<Row> {
     let mut stage = Stage::new(3, 4);
     let workload = with_low_priority(|| Workload::start(&stage.cluster.client(), PAUSE));

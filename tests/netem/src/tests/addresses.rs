@@ -5,7 +5,8 @@ use haystack_e2e::{Cluster, Place, metrics, text};
 use super::{bootstrap, isolated, stdout_of};
 use crate::network::{CLIENTS, Network, batch, run};
 
-/// Bootstraps a cluster on `advertised`, and uses it through each of `entries`.
+/// Bootstraps a cluster on the `advertised` addresses, and checks a write and a read with each of `entries` as
+/// `--connect`.
 fn serves_at(advertised: &[&str], entries: &[&str]) {
     let cluster = bootstrap(advertised, &[]);
     // The value is long enough to be sent as a GSO batch.
@@ -36,7 +37,7 @@ fn hosts_with_two_ipv6_addresses_form_a_cluster_and_serve_at_both() {
         Network::new(3);
         for (host, n) in ["n1", "n2", "n3", CLIENTS].into_iter().zip(1..) {
             batch("ip", host, &format!("address add fd77::{n}/64 dev eth0 nodad\n"));
-            // The kernel does not choose a deprecated address as the source.
+            // Mark the advertised address as deprecated, so that the kernel does not choose it as the default source.
             batch("ip", host, &format!("address add fd77::1:{n}/64 dev eth0 nodad preferred_lft 0\n"));
         }
         serves_at(&["[fd77::1:1]", "[fd77::1:2]", "[fd77::1:3]"], &["fd77::1", "fd77::1:1", "10.77.0.1"]);

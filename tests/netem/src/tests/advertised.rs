@@ -1,4 +1,4 @@
-//! Advertised addresses that are late, wrong or translated.
+//! Advertised addresses that are out of date in DNS, resolve to loopback, or lie behind NAT.
 
 use std::fs;
 
@@ -59,7 +59,7 @@ fn follows_late_dns(restarts: bool) {
 }
 
 #[test]
-fn a_restarted_node_is_reported_until_dns_has_its_new_address() {
+fn node_restarted_at_a_new_address_is_reported_unreachable_until_dns_updates() {
     isolated(|| follows_late_dns(true));
 }
 
@@ -69,7 +69,7 @@ fn node_moved_while_running_is_reported_unreachable_until_dns_updates() {
 }
 
 #[test]
-fn joiners_whose_names_are_loopback_publish_their_network_addresses() {
+fn joiner_whose_host_name_resolves_to_loopback_advertises_its_network_address() {
     isolated(|| {
         Network::new(3);
         use_hosts("127.0.1.1 n2 n3\n");
@@ -82,7 +82,7 @@ fn joiners_whose_names_are_loopback_publish_their_network_addresses() {
 }
 
 #[test]
-fn an_address_behind_nat_is_reported_only_until_it_is_forwarded() {
+fn node_behind_nat_is_reported_unreachable_until_its_address_is_forwarded() {
     isolated(|| {
         Network::new(2);
         let mut cluster = bootstrap(&["10.77.0.1"], &[]);

@@ -1,4 +1,5 @@
-//! Datagrams for dead hosts wait for ARP, charged to the sender's buffer. Other traffic must not wait with them.
+//! Datagrams for dead hosts occupy the sender's socket buffer while they wait for ARP resolution. That must not block
+//! traffic to live hosts.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -15,8 +16,8 @@ use crate::network::{CLIENTS, Network, batch};
 
 const IPS: [&str; 5] = ["10.77.0.1", "10.77.0.2", "10.77.0.3", "10.77.0.4", "10.77.0.5"];
 
-/// Makes `host` queue datagrams for the `dead` from now on, as if their ARP entries had expired. Resolution outlasts the
-/// test instead of restarting every 3 s, so a sender that waits for it fails however fast the machine is.
+/// Deletes the ARP entries of the `dead` hosts on `host`, so that datagrams to them queue up. ARP then keeps probing
+/// for the whole test instead of giving up after 3 s, so a sender that blocks on the queue reliably fails the test.
 fn await_arp(network: &Network, host: &str, dead: &[&str]) {
     batch("ip", host, "ntable change name arp_cache dev eth0 mcast_probes 1000\n");
     let forget: Vec<_> =

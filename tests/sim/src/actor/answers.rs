@@ -10,7 +10,8 @@ use crate::check::{Check, Property, Violation, ensure};
 use crate::history::{self, Status};
 use crate::value::{self, Value};
 
-/// Checks that an expired session was not closed by its own client, which must first wait for all replies.
+/// Checks that a session reported as expired was not closed by its own client. A client may close a session only after
+/// it has received all replies.
 pub(super) fn not_closed(who: &str, record: &mut Record, session: SessionId, seq: u64) -> Check {
     let closed = record.references.group(session.group).model.is_closed(session);
     ensure!(!closed, Once, "{who} closed {session:?} while awaiting the reply to {seq}");

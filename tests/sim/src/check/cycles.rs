@@ -14,7 +14,8 @@ pub(crate) enum Edge {
     RealTime,
 }
 
-/// The first vertices are transactions. The rest are points in time, which keep the number of real-time edges linear.
+/// The dependency graph. The first `transactions` vertices are transactions. The rest are auxiliary points in time,
+/// which keep the number of real-time edges linear in the number of transactions.
 #[derive(Debug)]
 pub(crate) struct Graph {
     transactions: usize,
@@ -32,7 +33,7 @@ impl Graph {
         }
     }
 
-    /// Orders transactions, given with their starts and ends, by real time.
+    /// Adds the real-time edges. Each item of `spans` is `(transaction, start, end)`.
     pub(crate) fn add_real_time(&mut self, spans: impl Iterator<Item = (usize, u64, u64)>) {
         let mut spans: Vec<_> = spans.collect();
         spans.sort_unstable_by_key(|(at, _, end)| (*end, *at));

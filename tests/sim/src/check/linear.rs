@@ -1,10 +1,10 @@
 //! Exact search for a linearization of one key's history, without any help from the system under test.
 //!
-//! Just-in-time linearization (Lowe, "Testing for linearizability", 2017) over the register's specification: walk the
-//! history in time; keep every configuration (which pending operations have taken effect, and the register's
-//! value); when an operation returns, let pending ones take effect in any order until it has. Configurations are
-//! remembered, so none is explored twice (Wing, Gong; Lowe's memo). Operations of unknown outcome stay pending for
-//! ever, or until it is known that they will not take effect any more.
+//! The algorithm is just-in-time linearization (Lowe, "Testing for linearizability", 2017) for a register. It walks the
+//! history in time order, and tracks every possible configuration: the register's value, and which pending operations
+//! have taken effect. When an operation returns, it tries each order of pending operations that ends with the returning
+//! one. Configurations are memoized, so none is explored twice (Wing and Gong's search, with Lowe's memoization). An
+//! operation of unknown outcome stays pending unless it is known that it can no longer take effect.
 //!
 //! Two reductions keep the search small. Every write has a unique value, so a write of unknown outcome whose value was
 //! never observed can be omitted. Pending deletes of unknown outcome are interchangeable, so only the first is tried.
@@ -57,7 +57,7 @@ pub(crate) struct Call {
 pub(crate) enum Verdict {
     /// There is a linearization.
     Linearizable,
-    /// The history is linearizable only until the call with this index returns.
+    /// There is no linearization. The index identifies the first call whose reply cannot be explained.
     Violation(usize),
     /// The search exceeded its budget of configurations.
     TooLarge,

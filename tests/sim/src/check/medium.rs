@@ -85,7 +85,8 @@ pub(crate) struct Ledger {
     medium: Medium,
     /// The highest vote that the node has sent in each group.
     sent_votes: BTreeMap<GroupId, Claim>,
-    /// Each running replica's vote when it entered its accepted round, and whether that round has reached the disk.
+    /// For each running replica: its vote at the time when its current accepted round began, and whether that round is
+    /// on disk yet.
     rounds: BTreeMap<GroupId, (Claim, bool)>,
     /// Replicas created by a split but not yet on disk, with their parents and first slots.
     children: BTreeMap<GroupId, (GroupId, Slot)>,
@@ -166,7 +167,8 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether to replay after every disk write, because a split or a new round is still being persisted.
+    /// Whether the checker must replay the disk after every log write, because a split or a new round is still being
+    /// persisted.
     pub(crate) fn is_watching(&self) -> bool {
         !self.children.is_empty() || self.rounds.values().any(|(_, is_stored)| !is_stored)
     }

@@ -41,7 +41,7 @@ impl<'a> SessionOp<'a> {
         }
     }
 
-    /// The keys that must not be locked.
+    /// The keys that block this operation if a transaction has locked them.
     fn keys(self) -> Vec<&'a Bytes> {
         match self {
             Self::Fence(_) => Vec::new(),
@@ -57,9 +57,9 @@ impl<'a> SessionOp<'a> {
 /// Coverage counters for rare events in the log.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Rare {
-    /// Entries answered with the reply of an earlier one.
+    /// Duplicate entries that were answered with the cached reply.
     pub(crate) duplicates: u64,
-    /// Fences that ensured that an operation never applies.
+    /// Fences that arrived before their operation, and so prevented it from ever being applied.
     pub(crate) never_applies: u64,
     /// Fences that found their operation already applied.
     pub(crate) resolved: u64,

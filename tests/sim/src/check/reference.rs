@@ -1,4 +1,5 @@
-//! A group's reference log. The first replica to apply an index defines it, and all others are compared with it.
+//! A group's reference log. The first replica to apply an index defines the expected entry and state, and all other
+//! replicas must match them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -34,7 +34,7 @@ struct Seen {
     fingerprint: Option<Fingerprint>,
 }
 
-/// The inputs of a replica's checks, which are skipped while these are unchanged.
+/// The state that a replica's checks depend on. The checks are skipped while it is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fingerprint {
     view: ViewId,
@@ -245,8 +245,8 @@ impl Clusters {
         cluster.map_or(Ok(()), |cluster| self.note(who, cluster))
     }
 
-    /// Records that a node belongs to a cluster, or has persisted that it does. A bootstrap that crashes earlier does
-    /// not count, because no peer has learned of it.
+    /// Records that a node has joined `cluster` or persisted its ID, and checks that no other cluster was seen. A
+    /// bootstrap that crashes before persisting the ID does not count, because no peer has learned of it.
     pub(crate) fn note(&mut self, who: &str, cluster: ClusterId) -> Check {
         let first = *self.founded.get_or_insert(cluster);
         ensure!(

@@ -129,7 +129,7 @@ fn search_handles_many_unknown_outcomes() {
         calls.push(put(at + 1, at + 3, n + 1));
         calls.push(get(at + 4, at + 5, if n % 7 == 0 { None } else { Some(n + 1) }));
     }
-    // 100 pending deletes fit within `PENDING_MAX`; all 200 would not.
+    // Check only the first half: its 100 pending deletes fit within `PENDING_MAX`, whereas all 200 would not.
     assert_linearizable(&calls[..400]);
 }
 

@@ -46,7 +46,8 @@ impl Tally {
         self.endings.len() > count
     }
 
-    /// Checks that a replica decides nothing after a stop-sign, and leads only with the previous view's entries.
+    /// Checks that a replica decides nothing after a stop-sign, and does not lead before it has all of the previous
+    /// view's entries.
     pub(crate) fn check(&self, who: &str, group: &Group) -> Check {
         let broadcast = group.broadcast();
         if let Some(stop) = broadcast.stop_index() {

@@ -87,7 +87,7 @@ fn copy_state_directory(sim: &mut Cluster, host: usize) {
     if world.disks[host].life().is_some() || world.disks[from].life().is_none() {
         return;
     }
-    // A copy can displace only a node in memory mode.
+    // Record the original node if it is in memory mode: only then may the copy take its place in the cluster.
     world
         .roster
         .copied
@@ -156,7 +156,8 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     let opened = match opened {
         Ok(opened) => opened,
         Err(storage::Error::Relocated { .. }) => {
-            // Claiming the directory fails only under an injected disk fault, and the next start retries it.
+            // Ignore errors: claiming the directory fails only under an injected disk fault, and the next start retries
+            // it.
             let _ = storage::claim(&mut Files(&mut dir.files), storage::Claim::Copy);
             world.coverage.add("storage", "copy_claimed", 1);
             world.start_at(at, now + MILLIS);
@@ -204,7 +205,7 @@ fn open(sim: &mut Cluster, at: usize, config: Config, rng: Rng) -> Result<Option
     Ok(Some(node))
 }
 
-/// Starts an unchecked node from a copied disk. Returns `None` if the start fails.
+/// Starts a node from a copied disk, without the durability checks. Returns `None` if the start fails.
 fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<Node> {
     let (now, files) = (world.now(), &mut world.disks[at].files);
     let opened = storage::open(&mut Files(files), &config, now / MILLIS, Rng::from_u64(world.dice.u64()));

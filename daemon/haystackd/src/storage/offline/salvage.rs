@@ -14,7 +14,7 @@ use haystack_wire::slot::{SLOTS, slot_of};
 use super::source::{self, Replica};
 use crate::error::Failure;
 
-/// The best replicas for one slot, as indexes.
+/// The most up-to-date replicas of one slot, as indexes into `Selection::replicas`.
 #[derive(Clone, Copy, Default)]
 struct Candidates {
     /// The replica whose log a new leader would adopt.
@@ -23,7 +23,7 @@ struct Candidates {
     decided: Option<usize>,
 }
 
-/// The replicas that are the best for some slot.
+/// Tracks the most up-to-date replicas of each slot while the sources are read.
 struct Selection {
     /// A replica becomes `None` once it is no longer the best for any slot.
     replicas: Vec<Option<Replica>>,
@@ -62,7 +62,7 @@ impl Selection {
         both.max_by_key(|(_, replica)| (replica.position, replica.is_latest))
     }
 
-    /// Applies the updates of committed transactions to the keys that these still lock.
+    /// Completes committed transactions whose updates have not yet been applied on every participant partition.
     fn finish_transactions(&mut self) {
         for index in 0..self.replicas.len() {
             let Some(Replica { store, .. }) = &self.replicas[index] else { continue };
@@ -75,14 +75,15 @@ impl Selection {
         }
     }
 
-    /// The call that updates a participant, if the transaction's home has committed it.
+    /// Builds the call that applies a transaction's updates to `participant`. Returns `None` unless the transaction's
+    /// home partition has committed it.
     fn finish_call(&self, participant: &Store, id: TransactionId) -> Option<Call> {
         let (_, home) = self.best(id.home.0.into())?;
         let (_, updates) = home.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
         participant.finish_call(id, updates, Vec::new())
     }
 
-    /// Returns the number of records.
+    /// Writes each slot's records from its best replica, and returns the number of records written.
     fn write(&self, out: &mut impl Write) -> io::Result<u64> {
         let mut count = 0;
         for (index, replica) in self.replicas.iter().enumerate() {
@@ -144,7 +145,7 @@ fn note(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "haystackd: {text}");
 }
 
-/// The time to live is what remained at the replica's last entry.
+/// Writes one record as a JSON line. Its `ttl_ms` is the time that remained as of the replica's last log entry.
 fn write_record(out: &mut impl Write, key: &[u8], item: &Item) -> io::Result<()> {
     for (name, bytes) in [("{\"key", key), (",\"value", &item.value)] {
         match str::from_utf8(bytes) {

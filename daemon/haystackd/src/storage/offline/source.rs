@@ -1,4 +1,4 @@
-//! Reads what is readable of data directories and checkpoint files.
+//! Reads data directories and checkpoint files, skipping and recording any damaged parts.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -33,8 +33,8 @@ pub(super) struct Replica {
     pub(super) store: Store,
     /// The length of the log that `store` reflects.
     pub(super) position: LogIndex,
-    /// A voter's history, the start of its view and its accepted round, which say whose undecided entries prevail. `None` for
-    /// a state that has only decided entries.
+    /// A voter's history ID, view start index and accepted round. The undecided entries of the replica with the highest
+    /// tuple take precedence. `None` for a state that has only decided entries.
     pub(super) round: Option<(HistoryId, LogIndex, Ballot)>,
     /// Whether the replica's node is known to have stored nothing newer, and has not revoked its ID as outdated.
     pub(super) is_latest: bool,
@@ -74,7 +74,7 @@ pub(super) fn read_all(
                 "it holds no stored data"
             }));
         }
-        // A running daemon does not write to its quarantine.
+        // Only the data directory needs the lock: a running daemon does not write to quarantined files.
         let _lock = names.iter().any(|name| name == DATA).then(|| super::lock(dir)).transpose()?;
         for name in names {
             take(Source::read(dir, &name).map_err(Failure::storage(dir))?)?;

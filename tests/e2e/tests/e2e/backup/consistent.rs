@@ -1,7 +1,8 @@
 //! Point-in-time backups.
 //!
-//! With `HAYSTACK_BACKUPS=N`, the tests of transfers take N backups each at full size. Without faults, all must then be
-//! consistent and no write may take more than 200 ms, which needs a release build and an idle host.
+//! With `HAYSTACK_BACKUPS=N`, each transfer test takes N backups, with more clients, partitions and data. The test
+//! without faults then requires every backup to be consistent and every write to finish within 200 ms, which needs a
+//! release build and an idle host.
 #![expect(clippy::disallowed_methods, reason = "pauses are measured, and faults scattered, in real time")]
 
 use std::process::Stdio;
@@ -46,7 +47,7 @@ impl Load {
         }
     }
 
-    /// Waits for more transfers, and returns the longest since the previous call.
+    /// Waits for `more` transfers to complete, and returns the highest latency since the previous call.
     fn longest_after(&self, more: u64) -> Duration {
         let goal = self.transfers.load(Relaxed) + more;
         poll("transfers", || (self.transfers.load(Relaxed) >= goal).then_some(()));
@@ -73,7 +74,7 @@ fn back_up_transfers(has_faults: bool) {
         thread::spawn(move || load.run(options, seed))
     };
     let writers: Vec<_> = (0..clients).map(spawn).collect();
-    // The clients open their sessions.
+    // Discard the first latencies, which include opening the clients' sessions.
     load.longest_after(2 * clients * partitions);
 
     let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::from_u64(1));
@@ -139,7 +140,7 @@ fn backups_keep_transfers_atomic_under_kills_and_splits() {
 }
 
 #[test]
-fn a_full_store_gets_a_consistent_backup_unless_the_key_may_only_read() {
+fn backup_at_the_memory_limit_is_consistent_unless_the_client_key_is_read_only() {
     let cluster =
         Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=4", "--memory-limit=1MiB"]);
     let lines: String = (0..2000).map(|n| format!("{n}\t{n:01000}\n")).collect();
@@ -190,7 +191,7 @@ fn backup_interrupted_by_a_signal_leaves_no_temporary_file() {
     cluster.signal("n1", "STOP");
     let backups = ["INT", "HUP", "QUIT", "TERM"].map(|name| {
         let dir = tempfile::tempdir().unwrap();
-        // The tests themselves may run under `nohup`.
+        // Restore the default signal actions, in case the tests run under `nohup`.
         let mut command = std::process::Command::new("env");
         command
             .arg("--default-signal")

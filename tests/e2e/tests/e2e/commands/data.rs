@@ -41,7 +41,7 @@ fn keys_expire_and_counters_increment() {
 }
 
 #[test]
-fn the_example_transaction_runs_each_branch_and_a_refused_one_changes_nothing() {
+fn txn_help_example_runs_both_branches_and_rejected_transactions_change_nothing() {
     let cluster = &cluster();
     let help = text(&Command::new(binary("haystackctl")).args(["txn", "--help"]).output().unwrap().stdout);
     let example = help.split_once("echo '").unwrap().1.split_once('\'').unwrap().0;
@@ -90,7 +90,7 @@ fn an_interrupted_prefix_delete_says_how_many_keys_are_gone() {
         );
         delete.expect_exit(1);
     } else {
-        // A busy host delivered the signal after the last of about 30 batches.
+        // On a busy host, the delete can finish all its batches (about 30) before the signal arrives.
         assert_eq!((&*out, left), ("30000\n", 0));
     }
 }

@@ -1,4 +1,5 @@
-//! `lock`. A process has ended when the test sees the end of the output that it inherited.
+//! Tests of `haystackctl lock`. The locked command and its descendants inherit the output pipe, so end of file on that
+//! pipe shows that all of them have exited.
 
 use std::io::Write as _;
 
@@ -49,7 +50,7 @@ fn lock_serializes_commands_with_rising_tokens_and_forwards_stdin_and_status() {
 }
 
 #[test]
-fn signals_are_forwarded_and_an_ended_script_leaves_no_children() {
+fn lock_forwards_signals_and_kills_the_children_of_a_terminated_command() {
     let cluster = &cluster();
     let script = "trap 'echo usr1' USR1; sleep 600 & echo ready; wait; wait";
     let holder = spawn(&mut lock(cluster, "job --ttl 1h", script));
@@ -66,7 +67,7 @@ fn signals_are_forwarded_and_an_ended_script_leaves_no_children() {
 }
 
 #[test]
-fn the_command_reads_the_terminal_and_gets_ctrl_c_once() {
+fn locked_command_can_read_the_terminal_and_receives_ctrl_c_once() {
     let cluster = &cluster();
     let script = r#"trap "echo got interrupt" INT; read a </dev/tty; echo got $a; until read b; do :; done; echo got $b"#;
     let locked = lock(cluster, "job --ttl 1h", script);
@@ -83,7 +84,7 @@ fn the_command_reads_the_terminal_and_gets_ctrl_c_once() {
 }
 
 #[test]
-fn a_lock_is_renewed_and_its_loss_stops_every_process() {
+fn lock_is_renewed_and_losing_it_stops_the_command_and_its_descendants() {
     let cluster = &cluster();
     let holder = spawn(&mut lock(cluster, "job --ttl 6s", STUBBORN));
     holder.out.next();
@@ -103,7 +104,7 @@ fn a_lock_is_renewed_and_its_loss_stops_every_process() {
 }
 
 #[test]
-fn the_command_of_a_suspended_holder_is_gone_before_the_next_one_starts() {
+fn command_of_a_suspended_lock_holder_is_killed_before_the_next_holder_runs() {
     let cluster = &cluster();
     let holder = spawn(&mut lock(cluster, "job --ttl 9s", "echo $$; exec sleep 600"));
     let process = holder.out.next();

@@ -17,7 +17,8 @@ pub(super) fn backup(cluster: &Cluster) -> Vec<u8> {
     output.stdout
 }
 
-/// The same backup as if it had been taken `hours` later: see `docs/reference/backup-format.md`.
+/// Returns a copy of `backup` with its creation time shifted by `hours`. See `docs/reference/backup-format.md` for the
+/// layout.
 pub(super) fn redated(backup: &[u8], hours: i64) -> Vec<u8> {
     const FIRST_BLOCK: usize = 28;
     const CREATED: usize = FIRST_BLOCK + 5 + 24;
@@ -100,7 +101,7 @@ fn a_prefix_restore_loses_no_concurrent_write_and_survives_the_death_of_a_node()
     restore.child.stdin.take().unwrap().write_all(&file).unwrap();
     poll("the first key", || client.get("app/00000").unwrap());
     cluster.kill("n1");
-    // These writes start at the other end, so they cross those of the restore.
+    // Write in reverse key order, so that some writes land before the restore reaches their key and some after.
     let newer: String = (0..KEYS / 2).rev().map(|n| format!("app/{:05}\tnew\n", 2 * n)).collect();
     run(&cluster, "load -", newer, 0);
 
@@ -173,7 +174,7 @@ fn a_prefix_restore_needs_only_the_right_to_write() {
 }
 
 #[test]
-fn expired_keys_are_counted_and_dropped_on_request() {
+fn restore_counts_expired_keys_and_drops_them_only_with_drop_expired() {
     let source = &cluster();
     for line in ["put app/expired v --ttl 1h", "put app/live v --ttl 3h", "put app/plain v"] {
         ok(source, line);
@@ -193,7 +194,7 @@ fn expired_keys_are_counted_and_dropped_on_request() {
         }
     }
 
-    // A dropped record does not remove a key that has been renewed.
+    // Dropping an expired record from the backup must not delete a live key of the same name.
     restore(source, "--prefix app/ --overwrite --drop-expired", file, 0);
     assert_eq!(keys(source), 3);
     assert!(

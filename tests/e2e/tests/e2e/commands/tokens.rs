@@ -6,7 +6,8 @@ use haystack_e2e::is_whole;
 use super::restore::{backup, redated};
 use super::*;
 
-/// Checks that a new token and the versions of all partitions are above `last`, and advances it.
+/// Asserts that a new fencing token and new versions on all partitions exceed `last`, then sets `last` to the highest
+/// of them.
 #[track_caller]
 fn assert_above(cluster: &Cluster, last: &mut u64) {
     let client = BlockingClient::connect(cluster.client().timeout(PATIENCE)).unwrap();
@@ -51,7 +52,7 @@ fn tokens_rise_through_repeated_restores_older_backups_and_forced_recoveries() {
 }
 
 #[test]
-fn a_clock_behind_the_backup_is_refused_unless_the_highest_token_is_given() {
+fn restore_refuses_a_backup_dated_in_the_future_unless_tokens_above_is_given() {
     let target = &cluster();
     let file = redated(&backup(target), 24);
     let (_, said) = run(target, "restore -", &file, 3);
@@ -63,7 +64,7 @@ fn a_clock_behind_the_backup_is_refused_unless_the_highest_token_is_given() {
     assert_above(target, last);
     target.until_logged("n1", "fencing tokens are ahead");
 
-    // This backup is far ahead of the clock.
+    // Tokens must keep rising even from this backup, whose tokens are far above those derived from the clock.
     let file = backup(target);
     for _ in 0..2 {
         let target = cluster();

@@ -41,7 +41,7 @@ fn a_watch_prints_each_change_once_and_resumes_from_any_token() {
     assert_eq!(first["value"], "1");
     assert_eq!(next(&resume(first["resume_token"].as_str().unwrap()))["event"], "delete");
 
-    // The test itself may run under `nohup`.
+    // Restore the default action of SIGHUP, in case the test runs under `nohup`.
     let plain = command(cluster, "watch k");
     let watch = spawn(
         Command::new("env").arg("--default-signal=HUP").arg(plain.get_program()).args(plain.get_args()),
@@ -64,7 +64,7 @@ fn a_closed_pipe_ends_an_idle_watch_and_missed_changes_are_an_error() {
     drop(process.stdout.take());
     assert_eq!((said.rest(), process.wait().unwrap().code()), (String::new(), Some(0)));
 
-    // Each of 16 partitions keeps 4 MiB of changes.
+    // Write 6 MiB to overflow the change history, which holds 4 MiB per partition when there are 16.
     run(cluster, "load -", format!("k\t{}\n", "v".repeat(1 << 19)).repeat(12), 0);
     fails(cluster, &format!("watch k --resume {}", token(&established)), 3, "without --resume");
 }

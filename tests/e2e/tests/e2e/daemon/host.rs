@@ -1,4 +1,5 @@
-//! The daemon and its host: late addresses, kernel settings, a hung resolver, terminals.
+//! How the daemon handles its host environment: addresses that are not assigned yet, kernel settings, a hung resolver
+//! and terminals.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -36,7 +37,7 @@ fn isolated(dir: &TempDir, script: &str) -> Process {
 }
 
 #[test]
-fn a_missing_address_fails_with_a_status_that_systemd_restarts() {
+fn unassigned_address_exits_with_a_status_that_makes_systemd_restart_the_daemon() {
     for (settings, code) in [
         ("founders = [\"192.0.2.1\"]\nlisten = \"0.0.0.0\"", 75),
         ("founders = [\"192.0.2.1\"]\nlisten = \"192.0.2.1\"", 69),
@@ -52,11 +53,12 @@ fn a_missing_address_fails_with_a_status_that_systemd_restarts() {
 }
 
 #[test]
-fn the_own_address_is_found_with_and_without_ip_nonlocal_bind() {
+fn advertised_address_is_detected_with_and_without_ip_nonlocal_bind() {
     for (family, prefix, suffix) in [("ipv4", "192.0.2.", "/24"), ("ipv6", "2001:db8::", "/64 nodad")] {
         let dir = configured(&format!("founders = [\"{prefix}1\", \"{prefix}2\"]\nlisten = \"[::]\""));
         for nonlocal in [0, 1] {
-            // The wanted address is not the interface's preferred source.
+            // Add other addresses before and after the founder's, so that it is not the interface's preferred source
+            // address.
             let script = format!(
                 "echo {nonlocal} > /proc/sys/net/{family}/ip_nonlocal_bind
                  ip link add v0 type veth peer name v1; ip link set v0 up; ip link set v1 up
@@ -124,7 +126,7 @@ fn on_terminal(dir: &TempDir, command: &str) -> Process {
 }
 
 #[test]
-fn sighup_reloads_on_a_terminal() {
+fn sighup_reloads_the_config_when_the_daemon_runs_on_a_terminal() {
     let dir = configured(SINGLE_NODE);
     let terminal =
         on_terminal(&dir, "echo $$; exec setpriv --pdeathsig KILL \"$HAYSTACKD\" run --config h.toml");

@@ -68,7 +68,7 @@ fn config_and_key_files_may_have_a_byte_order_mark_or_be_utf16() {
 }
 
 #[test]
-fn failed_output_is_an_error() {
+fn failed_write_to_stdout_exits_with_71() {
     let config = file(FOUNDERS);
     for args in [&["--version"][..], &["--help"], &["check-config", config.path().to_str().unwrap()]] {
         let output = haystackd(args).stdout(File::create("/dev/full").unwrap()).output().unwrap();

@@ -13,7 +13,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use super::run::{alone, args, member};
 use haystack_e2e::process::{PATIENCE, Process, haystackd};
 
-/// A stream whose writes block for as long as the other end is kept.
+/// Returns a stream with a full buffer, and its reading end. Writes block while the reading end stays open and unread.
 fn full_stream() -> (OwnedFd, UnixStream) {
     let (mut writer, reader) = UnixStream::pair().unwrap();
     writer.set_nonblocking(true).unwrap();
@@ -77,7 +77,7 @@ fn full_notify_socket_does_not_block_startup_and_ready_is_sent_later() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let systemd = notify_socket(&mut command, dir.path());
-    // A new sender each time, so that the receiver's queue is what fills.
+    // Use a new socket for each datagram, so that the receiver's queue fills up before any sender's buffer does.
     let sender = || UnixDatagram::unbound().inspect(|socket| socket.set_nonblocking(true).unwrap()).unwrap();
     while sender().send_to(b"x", dir.path().join("notify")).is_ok() {}
     let daemon = Process::start(&mut command);
@@ -104,7 +104,7 @@ fn a_slow_replay_extends_the_start_timeout_and_can_be_stopped() {
     first.logs_until("ready: ");
     first.stop();
 
-    // The identity file is written again after the log has been read.
+    // This stalls the startup after the log replay, when the daemon rewrites its identity file.
     stall_disk(&state);
     let mut command = haystackd(&args(&flags));
     let systemd = notify_socket(&mut command, dir.path());
@@ -135,7 +135,7 @@ fn a_stalled_disk_does_not_stall_the_event_loop() {
 }
 
 #[test]
-fn idle_and_slow_connections_do_not_block_probes() {
+fn idle_and_slow_http_connections_do_not_block_health_checks() {
     let dir = tempfile::tempdir().unwrap();
     let mut command = haystackd(&args(&alone(ports::reserve(), dir.path())));
     let metrics = metrics_addr(&mut command);

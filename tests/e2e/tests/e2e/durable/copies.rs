@@ -12,7 +12,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Copies a running node's state directory at one instant.
 fn snapshot(cluster: &Cluster, name: &str, to: PathBuf) -> PathBuf {
     cluster.signal(name, "STOP");
-    // A thread that is in a system call stops only when that returns.
+    // Wait for every thread: SIGSTOP may take effect only after a thread's current system call returns.
     let is_stopped = |task: &PathBuf| {
         fs::read_to_string(task.join("status")).map_or(true, |status| status.contains("T (stopped)"))
     };
@@ -38,7 +38,7 @@ fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     records.extend(load(&production, "late", 200));
     let [n2, n3] = ["n2", "n3"].map(|name| snapshot(&production, name, drill.state_dir(name)));
     for name in NAMES {
-        // The claim makes the copy pass the local checks, as a block-level image does.
+        // `claim --moved` hides the copying from the node's local checks, which imitates a block-level disk image.
         storage(&["claim", "--moved"], &[drill.state_dir(name)], 0);
         assert_refuses(&mut drill, name, 65, &["is a copy", &production.address(name), "storage fork"]);
         assert_refuses(&mut drill, name, 65, &["restored from an image", "storage fork"]);
@@ -66,7 +66,7 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
     let (mut old, mut new) = (Cluster::durable(3, FLAGS), spare_hosts());
     let records = load(&old, "a", 100);
     old.kill_all();
-    // Each node gets another name too.
+    // Rotate the directories, so that each node's name changes along with its address.
     for (from, to) in [("n1", "n2"), ("n2", "n3"), ("n3", "n1")] {
         fs::rename(old.state_dir(from), new.state_dir(to)).unwrap();
     }
@@ -76,10 +76,11 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
 }
 
 #[test]
-fn recover_uses_the_quarantine_after_staggered_snapshots() {
+fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_times() {
     let mut cluster = Cluster::durable(5, &["--partitions", "16"]);
     let (records, names) = (load(&cluster, "a", 500), cluster.running());
-    // Each restart is a boot that the node's snapshot lacks, and that the later snapshots have witnessed.
+    // Snapshot and restart the nodes one by one. Later snapshots record the earlier nodes' restarts, so all nodes but
+    // the last are detected as rolled back.
     for name in &names {
         cluster.stop(name);
         copy(&cluster.state_dir(name), &cluster.state_dir(name).with_extension("snapshot"));
@@ -106,7 +107,8 @@ fn recover_uses_the_quarantine_after_staggered_snapshots() {
     assert_holds(&cluster, &records);
 }
 
-/// The manifest's inode number is made to match, as it does by chance on a fresh file system.
+/// A copy on a fresh file system can get the original manifest's inode number by chance. The test imitates that by
+/// claiming the copy and then restoring the original `stamp` file.
 #[test]
 fn a_copy_that_keeps_the_inode_number_is_refused() {
     let mut cluster = Cluster::durable(1, FLAGS);
@@ -121,7 +123,7 @@ fn a_copy_that_keeps_the_inode_number_is_refused() {
 }
 
 #[test]
-fn a_volume_at_the_data_directory_is_refused_with_the_remedy() {
+fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount() {
     let mut cluster = spare_hosts();
     let [mounted, linked] = ["n1", "n2"].map(|name| cluster.state_dir(name).join("data"));
     fs::create_dir_all(&mounted).and_then(|()| fs::create_dir(cluster.state_dir("n2"))).unwrap();

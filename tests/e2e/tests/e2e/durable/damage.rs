@@ -39,10 +39,10 @@ fn damage(cluster: &mut Cluster, name: &str, path: &Path, how: fn(&Path)) -> Str
 }
 
 #[test]
-fn a_damaged_log_on_one_node_at_a_time_heals() {
+fn node_with_a_damaged_log_is_rebuilt_from_its_peers_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let mut records = load(&cluster, "initial", 500);
-    // Every node is rebuilt, so the data at the end has passed through all repairs.
+    // Damage every node in turn, so that the final check reads only rebuilt replicas.
     for (name, how, cause) in [
         ("n1", (|path| flip_bit(path, 100)) as fn(&Path), "fails its checksum"),
         ("n2", truncate, "truncated"),
@@ -64,7 +64,7 @@ fn a_damaged_log_on_one_node_at_a_time_heals() {
 fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
     let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
     let records = load(&cluster, "a", 20_000);
-    // A node that is rebuilt receives a snapshot, and stores it as a checkpoint.
+    // Force a rebuild to get a checkpoint file: the node receives a snapshot, and stores it as a checkpoint.
     let dir = cluster.state_dir("n1");
     damage(&mut cluster, "n1", &dir.join("data/manifest"), remove);
     let id = node_id(&cluster, "n1");
@@ -117,7 +117,7 @@ fn a_copied_state_directory_is_refused_until_storage_claim() {
 }
 
 #[test]
-fn the_directory_of_another_node_is_reported_with_its_name() {
+fn starting_on_another_nodes_state_directory_logs_the_stored_name() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (from, to) = (cluster.state_dir("n2"), cluster.state_dir("n1"));
     // `inspect` takes the name from the partition map, which is stored a moment after the bootstrap.
@@ -135,7 +135,7 @@ fn the_directory_of_another_node_is_reported_with_its_name() {
     storage(&["claim", "--moved"], &[to], 0);
     cluster.start("n1");
     poll("a second warning", || (warnings(&cluster) == 2).then_some(()));
-    // From now on the directory is n1's.
+    // The directory now stores the name n1, so the next start does not warn.
     cluster.kill("n1");
     let starts = |cluster: &Cluster| cluster.log("n1").matches("state directory opened").count();
     let before = starts(&cluster);
@@ -145,7 +145,7 @@ fn the_directory_of_another_node_is_reported_with_its_name() {
 }
 
 #[test]
-fn a_rolled_back_directory_loses_its_vote_and_heals() {
+fn node_with_a_rolled_back_state_directory_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (mut records, dir) = (load(&cluster, "before", 100), cluster.state_dir("n1"));
     let (image, id) = (dir.with_extension("image"), node_id(&cluster, "n1"));
@@ -197,7 +197,7 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     assert_eq!(text(&storage(&["salvage"], &paths, 65).stdout).lines().count(), records.len());
     fs::write(&segment, intact).unwrap();
 
-    // Without its capabilities, root is subject to file modes too.
+    // Run the daemon in a user namespace without capabilities, so that file modes apply even to root.
     assert!(Command::new("chmod").arg("0").arg(&segment).status().unwrap().success());
     cluster.wrap("n1", &["unshare", "--user"]);
     assert_refuses(&mut cluster, "n1", 77, &[segment.to_str().unwrap(), "chown"]);
@@ -260,7 +260,7 @@ fn writes_that_a_forced_recovery_discarded_can_be_salvaged_from_quarantine() {
 fn storage_discard_drops_a_damaged_sole_replica() {
     let mut cluster = Cluster::durable(1, &["--partitions", "2"]);
     let (records, dir) = (load(&cluster, "a", 100), cluster.state_dir("n1"));
-    // A log above 256 MiB is checkpointed.
+    // Write filler until the log exceeds 256 MiB, which triggers checkpoints.
     let mut connection = Connection::connect(cluster.client().timeout(Duration::from_secs(60))).unwrap();
     for _ in (0..600).take_while(|_| files(&dir.join("data"), "checkpoint-").len() < 3) {
         connection.put("filler", vec![b'x'; 1 << 20]).unwrap();
@@ -280,7 +280,8 @@ fn storage_discard_drops_a_damaged_sole_replica() {
     let is_intact = |line: &&String| intact.contains(&format!("\"{}\"", line.split_once('\t').unwrap().0));
     let kept: Records = records.iter().filter(is_intact).cloned().collect();
     assert!(!kept.is_empty() && kept.len() < records.len());
-    // The consent does not extend to later damage, here of the directory's replica.
+    // `--accept-data-loss` covers only existing damage. Later damage, here to the directory group's checkpoint, blocks
+    // the start again.
     storage(&["discard", "--accept-data-loss"], &paths, 0);
     let other = files(&paths[0].join("data"), "checkpoint-").swap_remove(0);
     truncate(&other);

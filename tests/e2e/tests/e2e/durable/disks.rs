@@ -28,7 +28,7 @@ struct Volume {
 
 impl Volume {
     fn mount(dir: &Path) -> Self {
-        // mkfs.xfs accepts nothing smaller.
+        // 300 MiB is the smallest size that `mkfs.xfs` accepts.
         let script = r#"truncate -s 300M "$0.img"; mkfs.xfs -q -m reflink=1 "$0.img"; mount -o loop "$0.img" "$0"
             rm "$0.img"; echo; exec cat"#;
         let mut holder = Command::new("unshare")
@@ -50,7 +50,7 @@ impl Drop for Volume {
     }
 }
 
-/// Restarts `n1` with a fault in each sync of its log after the 50th.
+/// Restarts `n1` under strace, which injects `fault` into every sync of the log from the 50th on.
 fn inject(cluster: &mut Cluster, fault: &str) {
     cluster.stop("n1");
     let (segment, fault) =
@@ -72,7 +72,7 @@ fn write_until_logged(cluster: &Cluster, text: &str) -> super::Records {
     records
 }
 
-/// The strace of [`inject`]. Dropping it ends a stall.
+/// The ID of the strace process started by [`inject`]. Dropping this kills strace, which ends the injected fault.
 struct Tracer(u32);
 
 impl Drop for Tracer {
@@ -93,7 +93,7 @@ fn enable_metrics(cluster: &mut Cluster) -> String {
 }
 
 #[test]
-fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
+fn node_with_a_full_disk_refuses_writes_until_space_is_freed() {
     let mut cluster = Cluster::durable(1, FLAGS);
     cluster.stop("n1");
     use_tmpfs(&mut cluster, "4m");
@@ -115,7 +115,7 @@ fn a_full_disk_refuses_new_data_and_recovers_by_itself() {
     cluster.until_logged("n1", "refusing");
     assert_eq!(cluster.ctl(&["put", "data-refused", "x"]).status.code(), Some(3));
     assert_holds(&cluster, &records);
-    // Deleting keys would not help: they are not what fills the disk.
+    // The advice must not suggest deleting keys, since an unrelated file fills the disk.
     for advice in [text(&cluster.ctl(&["status"]).stdout), cluster.log("n1")] {
         assert!(advice.contains("or enlarge it") && !advice.contains("delete keys"), "{advice}");
     }
@@ -156,7 +156,8 @@ fn a_full_copy_on_write_disk_serves_reads_and_loses_nothing() {
     assert!(copy.unwrap().success());
     let mut filler = fs::File::create(volume.root.join("filler")).unwrap();
     poll("the log to run out of space", || {
-        // Also takes the space that the node frees for itself. Deletes reach the log even while puts are refused.
+        // Keep filling the disk, to consume the reserve that the node releases. Use deletes to write to the log, since
+        // puts are already refused.
         while filler.write_all(&[0; 4096]).is_ok() {}
         let deleted = cluster.ctl(&["delete", "absent", "--timeout", "1"]);
         (deleted.status.code() == Some(3)).then_some(())
@@ -187,7 +188,7 @@ fn a_failed_sync_ends_the_daemon_and_loses_nothing() {
 }
 
 #[test]
-fn a_log_that_cannot_be_overwritten_serves_reads_and_resumes() {
+fn enospc_on_log_sync_keeps_reads_working_and_writes_resume_when_it_clears() {
     let mut cluster = Cluster::durable(1, FLAGS);
     inject(&mut cluster, "error=ENOSPC");
     let pid = cluster.pid("n1");
@@ -210,7 +211,7 @@ fn a_log_that_cannot_be_overwritten_serves_reads_and_resumes() {
 }
 
 #[test]
-fn a_stalled_sync_holds_up_neither_the_cluster_nor_a_stop() {
+fn stalled_log_sync_blocks_neither_cluster_writes_nor_daemon_shutdown() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let metrics = enable_metrics(&mut cluster);
     inject(&mut cluster, "delay_enter=600s");

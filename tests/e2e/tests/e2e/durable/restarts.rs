@@ -1,4 +1,4 @@
-//! Nodes that return with their state directories.
+//! Durable nodes that restart from their existing state directories.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,8 @@ fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
         records.extend(load(&cluster, round, 2000));
     }
     let back = clients.now();
-    // A history that has reads after the last restart shows a lost or repeated write.
+    // Give the clients time to read after the last restart, so that their histories would reveal a lost or repeated
+    // write.
     records.extend(load(&cluster, "last", 2000));
     let seen = clients.stop();
     assert!(seen.failures.is_empty(), "{:#?}", seen.failures);
@@ -43,7 +44,7 @@ fn all_nodes_die_under_load_and_return_with_every_acknowledged_write() {
 }
 
 #[test]
-fn a_removed_node_rejoins_without_a_restart() {
+fn removed_node_that_starts_again_rejoins_under_a_new_id() {
     let mut cluster = Cluster::durable(4, FLAGS);
     let (records, id) = (load(&cluster, "a", 100), node_id(&cluster, "n4"));
     cluster.kill("n4");

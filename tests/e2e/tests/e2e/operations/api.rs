@@ -65,7 +65,7 @@ fn expiry_frees_memory_without_a_read() {
 }
 
 #[test]
-fn transactions_choose_a_branch_and_fail_as_a_whole() {
+fn transaction_runs_the_matching_branch_and_writes_nothing_if_an_operation_fails() {
     let node = Node::start();
     let client = node.connect();
     let [a, b, c, d] = &spread_keys("key", 4)[..] else { unreachable!() };
@@ -154,7 +154,7 @@ fn a_watcher_that_falls_behind_gets_an_error_instead_of_a_gap() {
     let client = node.connect();
     let watch = client.watch("big").unwrap();
     let token = watch.resume_token();
-    // The partition keeps 16 MiB of changes.
+    // Write 40 MiB to overflow the partition's change history, which holds 16 MiB.
     for number in 0..40 {
         client.put("big", vec![number; 1 << 20]).unwrap();
     }

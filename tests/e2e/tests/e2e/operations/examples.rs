@@ -11,7 +11,7 @@ fn start(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
     Process::start(command.args(args).args(cluster.addresses()).stdout(Stdio::piped()))
 }
 
-/// The rest of the next output line that contains `text`.
+/// Waits for an output line that contains `text`, and returns the part of the line after `text`.
 fn after(example: &Process, text: &str) -> String {
     example.until(text).pop().unwrap().split_once(text).unwrap().1.to_owned()
 }
@@ -46,7 +46,7 @@ fn config_watcher_follows_changes() {
 }
 
 #[test]
-fn transfer_keeps_the_total() {
+fn transfer_example_preserves_the_total_balance() {
     let cluster = cluster();
     let example = start(&cluster, "transfer", &[]);
     assert_eq!(after(&example, "total "), "300");

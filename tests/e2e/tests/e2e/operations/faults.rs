@@ -1,4 +1,4 @@
-//! The guarantees while daemons and clients are killed.
+//! Counters, transactions, locks and watches keep their guarantees while daemons and clients are killed.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::PATIENCE;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
 
-/// Kills each daemon in turn and splits a partition. `more` adds faults.
+/// Runs and checks the workload while each daemon is killed in turn and two partitions are split. `more` injects
+/// further faults before the final check.
 fn survive(mut cluster: Cluster, more: impl FnOnce(&mut Cluster, &Workload)) {
     let workload = Workload::start(&cluster.client(), Duration::from_millis(10));
     for (name, partition) in [("n1", Some("1")), ("n2", Some("4")), ("n3", None)] {
@@ -97,7 +98,7 @@ fn a_client_that_dies_at_any_step_of_a_transaction_leaves_no_key_locked() {
             break;
         }
     }
-    // How many transactions that left locks were aborted, and how many were committed.
+    // Counts the transactions that left keys locked, by final outcome: `[aborted, committed]`.
     let mut recovered = [0, 0];
     for (keys, was_locked) in &rounds {
         let results = client.txn(keys.iter().map(|key| Op::incr(key, 1)).collect()).unwrap().results;

@@ -1,4 +1,4 @@
-//! Sharing, backpressure, cancellation and closing.
+//! Client handles: sharing between tasks, backpressure, cancellation and closing.
 
 use std::net::UdpSocket;
 use std::time::Duration;
@@ -22,7 +22,7 @@ async fn narrow(node: &Node) -> Client {
 }
 
 #[test]
-fn calls_beyond_the_limit_wait_and_1000_watchers_do_not_block_them() {
+fn calls_beyond_the_in_flight_limit_queue_and_complete_despite_1000_open_watches() {
     let node = Node::start();
     block_on(async {
         let client = narrow(&node).await;
@@ -45,7 +45,7 @@ fn calls_beyond_the_limit_wait_and_1000_watchers_do_not_block_them() {
 }
 
 #[test]
-fn a_stalled_cluster_gives_a_ticket_or_a_definite_error() {
+fn write_to_a_stalled_cluster_fails_definitely_or_with_a_resolvable_ticket() {
     let node = Node::start();
     block_on(async {
         let client = narrow(&node).await;
@@ -86,7 +86,7 @@ fn dropped_futures_leave_no_lock_and_lose_no_event() {
         node.cluster.signal("n1", "CONT");
 
         let (own, options) = (client.clone(), options.wait(PATIENCE).label("second"));
-        // Spawning needs a future that is `Send`.
+        // Use `tokio::spawn` to check at compile time that the future is `Send`.
         let guard = tokio::spawn(async move { own.lock("l", options).await }).await.unwrap().unwrap();
         guard.release().await.unwrap();
         loop {
@@ -101,7 +101,7 @@ fn dropped_futures_leave_no_lock_and_lose_no_event() {
 }
 
 #[test]
-fn the_last_drop_releases_locks_and_closes_sessions() {
+fn dropping_the_last_client_handle_releases_locks_and_closes_sessions() {
     let node = Node::start();
     let client = node.connect();
     let watch = client.watch_prefix("").unwrap();

@@ -43,7 +43,8 @@ fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, 
 #[test]
 #[expect(clippy::disallowed_methods, reason = "histories are ordered by real time")]
 fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
-    // Rejoining takes most of the time, and five replicas allow two kills in a row.
+    // Use five replicas, so that two daemons can be killed before each wait for rejoining, which dominates the run
+    // time.
     let mut store = Store::start_with(5, &[], |_| {});
     let (start, shared) = (Instant::now(), Arc::new((<[AtomicU64; 8]>::default(), AtomicBool::new(false))));
     let clients = [0, 1, 2, 3, 4, 5, 6, 7].map(|client| {
@@ -96,7 +97,8 @@ fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
         assert_eq!(redis.ask(&["PING"]), "+PONG");
         reply
     };
-    // A write is refused for certain if the daemon has noticed the loss before it arrives.
+    // Retry until a write is uncertain. If the daemon has already noticed that its peers are paused, it refuses the
+    // write outright.
     let error = poll("an uncertain write", || {
         store.lead("count", "n1");
         let first = increment();

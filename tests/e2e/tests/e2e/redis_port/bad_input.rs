@@ -6,7 +6,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::raw::{Raw, encode};
 use super::{PATIENT, Store};
 
-/// Runs `abuse` against the first daemon, and checks that the cluster is as before.
+/// Runs `abuse` against the first daemon. Then checks that other clients are still served, no leader has changed, and
+/// peak memory stayed below 512 MiB.
 fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
     let store = Store::start_with(3, PATIENT, prepare);
     let leaders = || {
@@ -120,7 +121,8 @@ fn a_client_that_never_reads_is_disconnected() {
     );
 }
 
-/// Opens idle connections up to the limit, and one more. One is open already.
+/// Opens idle connections until there are `limit`, including the one that [`survives`] holds, and checks that the next
+/// is refused.
 fn fill(store: &Store, limit: usize) {
     let open = |_| {
         let mut redis = store.raw(0);
@@ -135,7 +137,7 @@ fn fill(store: &Store, limit: usize) {
 }
 
 #[test]
-fn the_connection_after_ten_thousand_idle_ones_is_refused() {
+fn new_connection_is_refused_while_ten_thousand_are_open() {
     let limit = getrlimit(Resource::Nofile);
     assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
     setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
@@ -190,7 +192,7 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
 }
 
 #[test]
-fn a_script_reaches_neither_the_host_nor_later_scripts() {
+fn script_cannot_access_the_host_or_affect_later_scripts() {
     let refused = [
         ("local function f() return 1 + f() end f()", "stack"),
         ("local function f() string.gsub('a', 'a', f) end f()", "stack"),

@@ -1,4 +1,4 @@
-//! Clients of all three daemons work on the same keys, with exact results.
+//! Clients of all three daemons update the same keys concurrently, and no update may be lost or repeated.
 
 use std::thread;
 
@@ -9,7 +9,8 @@ use super::{PATIENT, Store, TAGS};
 const CLIENTS: usize = 6;
 const ROUNDS: usize = 50;
 
-/// Runs `step` [`ROUNDS`] times for each client, and returns all results. Contention may cause `TRYAGAIN`, but rarely.
+/// Runs `step` [`ROUNDS`] times for each client, and returns all results. Each client may retry up to five `TRYAGAIN`
+/// errors.
 fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> RedisResult<T> + Sync) -> Vec<T> {
     let client = |client: usize| {
         let mut redis = store.connect(client % 3);

@@ -1,7 +1,8 @@
 //! The same requests get the same replies from a cluster and from a real server.
 //!
-//! `HAYSTACK_REDIS_SERVER` names another program than `redis-server`, and `HAYSTACK_REDIS_SEEDS` another number of seeds.
-//! A few later seeds hit a documented difference: WATCH misses an absent key that one commit sets and deletes.
+//! `HAYSTACK_REDIS_SERVER` overrides the reference server (default `redis-server`), and `HAYSTACK_REDIS_SEEDS` the
+//! number of random seeds. A few seeds beyond the default range hit a documented difference: WATCH does not notice when
+//! a single commit creates and deletes a key.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,7 +14,8 @@ use super::{PATIENT, Store, reserve_address};
 
 type Words = Vec<Vec<u8>>;
 
-/// An uppercase letter stands for a random word: see [`Generator::expand`].
+/// Comma-separated templates of data commands. An uppercase letter stands for a random argument: see
+/// [`Generator::expand`].
 const DATA: &str = "get K,get K,mget K K K,strlen K,getrange K I I,substr K I I,exists K K,touch K K,type K,set K V,set K V,\
     set K N,set K V O,set K V O O,set K V O O O,setnx K V,setex K S V,psetex K M V,getset K V,mset K V K N,msetnx K V K V,\
     getdel K,getex K,getex K E,getex K E E,del K,del K K K,unlink K K,incr K,decr K,incrby K N,decrby K N,append K V,\
@@ -28,24 +30,25 @@ const NUMBERS: &str = "0,1,-1,5,42,007,+1,-0,9223372036854775807,-92233720368547
 const FLOATS: &str = "0.1,-0.2,1e3,3.0e-5,5,.5,1.,-0,1e30,1e-30,1e5000,inf,nan,1e, 1,123456789.123456789";
 const JUNK: &str = ",x,0,-1,1.5,9223372036854775808,-9223372036854775808,nx";
 const PATTERNS: &str = r"*,?,[a-c],[^a],{a}*,*b,\a,k*,[,[]a],[c-a]*,a*?,";
-/// Each command also runs within a script, with all its words declared as keys.
+/// Scripts that run a generated command through Lua. The command's name and arguments are all passed as `KEYS`.
 const WRAPPERS: [&str; 3] = [
     "return redis.call(unpack(KEYS))",
     "return {redis.pcall(unpack(KEYS))}",
     "redis.setresp(3) return redis.pcall(unpack(KEYS))",
 ];
 
-/// Whether two replies to a command agree. These are the only differences that are allowed.
+/// Whether our reply matches the reference server's, apart from the differences tolerated below.
 fn agree(command: &Words, ours: &Frame, theirs: &Frame) -> bool {
     let has = |names: [&str; 2]| command.iter().any(|word| names.iter().any(|name| name.as_bytes() == word));
-    // The servers read their clocks at different moments.
+    // Allow times to differ by a minute, since the servers read their clocks at different moments.
     let slack =
         if has(["pttl", "pexpiretime"]) { 60_000 } else { 60 * u64::from(has(["ttl", "expiretime"])) };
     let time = |frame: &Frame| frame.line.strip_prefix(':')?.parse::<u64>().ok();
     if let (Some(ours), Some(theirs)) = (time(ours), time(theirs)) {
         return ours.abs_diff(theirs) <= slack;
     }
-    // Lua rounds the largest integers up to 2^63, whose conversion depends on the processor in Redis.
+    // Lua rounds the largest integers up to 2^63. We convert that to `i64::MAX`, whereas the result in Redis depends on
+    // the CPU.
     if has(["eval", "eval_ro"]) && time(ours) == Some(i64::MAX as u64) {
         return theirs.line == format!(":{}", i64::MIN);
     }
@@ -135,7 +138,7 @@ impl Pair {
             listed.sort();
             let scanned =
                 Raw::scan(|at| connection.call(&[b"scan", at.as_bytes(), b"match", pattern, b"count", b"2"]));
-            // Redis counts an expired key until something reads it.
+            // Scan all keys before DBSIZE: Redis counts an expired key until something reads it.
             let all = Raw::scan(|at| connection.call(&["scan", at, "type", "string"]));
             let listed: Vec<String> = listed.into_iter().map(|key| key.body).collect();
             format!("{listed:?} {scanned:?} {all:?} {}", connection.ask(&["dbsize"]))
@@ -180,7 +183,8 @@ impl Generator {
                 _ => (self.unix_seconds + seconds) * 1000,
             };
             let options = match word {
-                // For WATCH, Redis counts it as a change if an absent key is set and has expired already.
+                // Omit `pxat 1` with transactions: only Redis triggers WATCH when an absent key is set with an expiry
+                // in the past.
                 "O" if self.has_transactions => "nx,XX,get,keepttl,ex S,px M,exat T,pxat U",
                 "O" => "nx,XX,get,keepttl,ex S,px M,exat T,pxat U,pxat 1",
                 "E" => "persist,ex S,PX M,exat T,pxat U,exat 1",

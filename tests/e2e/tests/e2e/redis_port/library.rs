@@ -1,4 +1,4 @@
-//! Ordinary use through redis-rs, and what the port adds to Redis.
+//! Ordinary use of the Redis port through redis-rs, and the port's features that Redis lacks.
 
 use haystack_e2e::text;
 use redis::{Commands, ExistenceCheck, Script, SetExpiry, SetOptions};
@@ -7,7 +7,7 @@ use super::raw::Raw;
 use super::{PATIENT, Store};
 
 #[test]
-fn redis_rs_works_in_both_protocols() {
+fn redis_rs_works_over_resp2_and_resp3() {
     let store = Store::start(PATIENT);
     for protocol in ["resp2", "resp3"] {
         let client = redis::Client::open(format!("redis://{}/?protocol={protocol}", store.ports[0])).unwrap();
@@ -36,7 +36,7 @@ fn redis_rs_works_in_both_protocols() {
 }
 
 #[test]
-fn both_protocols_see_the_same_keys() {
+fn redis_port_and_haystackctl_see_the_same_keys() {
     let store = Store::start(PATIENT);
     let (mut redis, ctl) = (store.raw(0), |args: &[&str]| text(&store.cluster.ctl(args).stdout));
     assert_eq!(redis.ask(&["SET", "count", "41", "EX", "1000"]), "+OK");
@@ -70,14 +70,14 @@ fn each_holder_of_a_lock_gets_a_higher_token() {
 }
 
 #[test]
-fn a_cursor_works_on_every_daemon_and_across_splits() {
+fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
     let store = Store::start(PATIENT);
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();
     let () = store.connect(0).mset(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
     let (mut daemons, mut pages) = ([0, 1, 2].map(|daemon| store.raw(daemon)), 0);
     let found = Raw::scan(|cursor| {
         pages += 1;
-        // The partition that is being scanned, and one that is still ahead.
+        // Split the partition that is being scanned, and later one that the scan has not reached yet.
         if let Some((_, partition)) = [(3, "1"), (15, "4")].iter().find(|(page, _)| *page == pages) {
             store.cluster.order(&["split", partition, "--wait", "--timeout", "60"]);
         }

@@ -1,4 +1,4 @@
-//! A client that sends any bytes, and keeps the bytes of replies.
+//! A minimal Redis client that can send arbitrary bytes, and returns replies without interpreting them.
 
 use std::fmt;
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -83,7 +83,8 @@ impl Raw {
         self.call(words).to_string()
     }
 
-    /// The keys of a whole SCAN, sorted and without repeats. `page` gets the reply for a cursor.
+    /// Runs a SCAN to completion, and returns its keys sorted and deduplicated. `page` sends one SCAN with the given
+    /// cursor.
     pub(crate) fn scan(mut page: impl FnMut(&str) -> Frame) -> Vec<String> {
         let (mut cursor, mut keys) = ("0".to_owned(), std::collections::BTreeSet::new());
         loop {

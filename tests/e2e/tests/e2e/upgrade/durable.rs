@@ -1,4 +1,4 @@
-//! The second release, which has durable nodes, expiry and backups.
+//! Compatibility with the second release, which has durable nodes, expiry and backups.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ fn token(ctl: &Ctl) -> u64 {
     ctl.ok("lock job -- printenv HAYSTACK_FENCING_TOKEN").trim().parse().unwrap()
 }
 
-/// The commands of feature level 3.
+/// Checks that the commands of feature level 3 work.
 fn check_operations(ctl: &Ctl) {
     ctl.ok("put op/a 1 --ttl 1h");
     ctl.run("txn", r#"{"then": [{"op": "incr", "key": "op/a"}, {"op": "incr", "key": "op/b"}]}"#, 0);
@@ -43,7 +43,8 @@ fn single_node(haystackd: PathBuf, haystackctl: PathBuf) -> (Cluster, Ctl) {
     (cluster, ctl)
 }
 
-/// One field of every record, and whether the record expires. Those that do were written with an hour to live.
+/// Maps each key to the given field of its dump record, and to whether it expires. Asserts that expiring keys have 30
+/// to 60 minutes left.
 fn contents(ctl: &Ctl, field: &str) -> BTreeMap<String, (Value, bool)> {
     let entry = |line: &str| {
         let record: Value = serde_json::from_str(line).unwrap();
@@ -99,7 +100,8 @@ fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
         assert_eq!(new.json("upgrade finalize")["level"], LEVEL_MAX);
         check_operations(old);
     });
-    // Peers would hide an unreadable state directory by refilling it.
+    // Check the logs too: a node that could not read its state directory would quarantine it and be rebuilt by its
+    // peers, with no visible data loss.
     assert!(NODES.iter().all(|name| !cluster.log(name).contains("quarantine")));
 
     cluster.stop("n1");
@@ -113,7 +115,7 @@ fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
-fn old_state_directories_and_backups_open_whole() {
+fn new_release_reads_all_data_from_old_state_directories_and_backups() {
     let mut cluster = Cluster::bootstrap_keyed(SECOND.binary("haystackd"), 3, SECOND.flags);
     let old = &Ctl::new(SECOND.binary("haystackctl"), &cluster);
     let new = &Ctl::new(binary("haystackctl"), &cluster);
@@ -136,7 +138,8 @@ fn old_state_directories_and_backups_open_whole() {
     };
     let before = identities(&cluster);
 
-    // One directory is left as after a crash. The whole cluster then upgrades, rolls back and upgrades again.
+    // Kill n3, so that one state directory was not closed cleanly. The whole cluster then upgrades, rolls back and
+    // upgrades again.
     cluster.kill("n3");
     for haystackd in [binary("haystackd"), SECOND.binary("haystackd"), binary("haystackd")] {
         cluster.running().iter().for_each(|name| cluster.stop(name));
@@ -174,7 +177,8 @@ fn fencing_tokens_rise_through_restores_by_either_release() {
     restore(old("haystackd"), old("haystackctl"), "restore -", &file);
     restore(new("haystackd"), new("haystackctl"), "restore -", &file);
     let (_, timed) = restore(new("haystackd"), old("haystackctl"), "restore -", &file);
-    // Old daemons cannot use the clock, so they rely on the backup or on the operator.
+    // Old daemons do not derive fencing tokens from the clock, so the lower bound must come from the backup or from
+    // `--tokens-above`.
     let (said, _) = restore(old("haystackd"), new("haystackctl"), "restore -", &timed);
     assert!(said.contains("--tokens-above"), "{said}");
     restore(old("haystackd"), new("haystackctl"), &format!("restore - --tokens-above {}", last.get()), &file);

@@ -63,7 +63,7 @@ impl Draft {
     }
 }
 
-/// An absent key counts as 0. A value is a number only if printing the number reproduces it.
+/// Parses a value as an integer, accepting only the canonical decimal form. An absent key counts as 0.
 fn number(item: Option<Item>) -> Option<i64> {
     let Some(Item { value, .. }) = item else { return Some(0) };
     str::from_utf8(&value).ok()?.parse().ok().filter(|number: &i64| value == number.to_string())
