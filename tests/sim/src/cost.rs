@@ -14,7 +14,7 @@ use crate::scenario::shape::{Joiner, Provisioning};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-/// Larger clusters are bootstrapped by this many nodes, and the others join.
+/// The maximum number of initial members. In a larger cluster, the remaining nodes join after the bootstrap.
 const FOUNDERS_MAX: usize = 60;
 const IDLE_SECONDS: u64 = 5;
 /// The longest that a cluster may take to become stable.
@@ -32,9 +32,9 @@ pub struct Cost {
     pub datagrams: Spread,
     /// Bytes sent per second while idle.
     pub bytes: Spread,
-    /// Bytes of the whole map.
+    /// The encoded size of the full partition map, in bytes.
     pub map_bytes: usize,
-    /// Epochs from the loss of a node until its replicas were replaced.
+    /// The number of map epochs between the loss of a node and the replacement of its replicas.
     pub epochs: u64,
     /// Bytes of maps and deltas sent during the repair.
     pub map_traffic: Spread,
@@ -93,7 +93,8 @@ fn spread(world: &World, of: impl Fn(usize, &Node) -> u64) -> Spread {
     [all.iter().sum::<f64>() / all.len() as f64, all.iter().copied().fold(0.0, f64::max)]
 }
 
-/// Waits until exactly `live` nodes are up and hold the replicas, and all have had the latest map for some seconds.
+/// Waits until the cluster has been stable for three seconds: exactly `live` nodes are up, the replicas are spread over
+/// all of them, and every node has the latest map.
 fn settle(sim: &mut Cluster, live: usize) -> Check {
     let (deadline, mut stable_for) = (sim.world.now() + TIMEOUT, 0);
     while stable_for < 3 {
@@ -119,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn deltas_spread_the_same_maps_with_a_fraction_of_the_traffic() {
+    fn map_deltas_need_less_than_half_the_traffic_of_full_maps() {
         let [deltas, whole] = [true, false].map(|has_deltas| measure(9, 32, has_deltas).unwrap());
         assert!(
             deltas.map_traffic[0] > 0.0 && deltas.map_traffic[0] * 2.0 < whole.map_traffic[0],

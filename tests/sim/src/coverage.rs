@@ -5,7 +5,7 @@ use std::fmt;
 
 /// The counters that whole-cluster runs are not expected to reach, by component.
 const UNREACHABLE: [(&str, &[&str]); 13] = [
-    // These need a buggy peer: corrupted and forged datagrams are rejected earlier.
+    // Only a buggy peer can trigger these drops, because corrupted and forged datagrams are rejected earlier.
     ("broadcast", &["drop_implausible", "drop_misrouted", "drop_stranger"]),
     // A leader sends entries only to followers that have promised, starting at their decided index.
     ("broadcast", &["drop_unpromised", "drop_sync_below_decided"]),
@@ -19,7 +19,8 @@ const UNREACHABLE: [(&str, &[&str]); 13] = [
     ("client.link", &["drop_conflict", "drop_malformed", "violations"]),
     // This counter rises only in `--memory` runs.
     ("node", &["writes_refused_full"]),
-    // A dozen daemons never reach these limits, and always accept handshakes. The link tests cover them.
+    // The simulated clusters are too small to reach these limits, and their daemons always accept handshakes. The link
+    // tests cover these counters.
     (
         "link",
         &[
@@ -63,7 +64,7 @@ const UNREACHABLE: [(&str, &[&str]); 13] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     counts: BTreeMap<(&'static str, &'static str), u64>,
-    /// In how many runs each counter was above 0.
+    /// For each counter, the number of runs in which it was nonzero.
     runs: BTreeMap<(&'static str, &'static str), u64>,
 }
 
@@ -88,7 +89,7 @@ impl Coverage {
         found.map_or(0, |(_, count)| *count)
     }
 
-    /// Counts this run for every nonzero counter.
+    /// Finishes a run by incrementing the run count of every nonzero counter.
     pub fn end_run(&mut self) {
         for (key, count) in &self.counts {
             *self.runs.entry(*key).or_default() += u64::from(*count > 0);

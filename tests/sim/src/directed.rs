@@ -1,6 +1,6 @@
 //! Directed schedules: scripted interleavings that random seeds rarely or never reach.
 //!
-//! Each passes on the correct code, and reports a violation under its mutation.
+//! Each schedule passes on the correct code, and reports a violation when its mutation (a deliberate bug) is enabled.
 
 mod broadcast;
 mod consensus;
@@ -101,7 +101,7 @@ fn with_seed_0(play: fn(u64, Mutations) -> Check, mutations: Mutations) -> Check
     play(0, mutations)
 }
 
-/// Runs a whole-cluster schedule with several timings.
+/// Runs a whole-cluster schedule with eight seeds, each of which gives a different timing.
 fn over_seeds(play: fn(u64, Mutations) -> Check, mutations: Mutations) -> Check {
     (0..8).try_for_each(|seed| {
         play(seed, mutations).map_err(|violation| Violation {

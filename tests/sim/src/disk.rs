@@ -63,7 +63,8 @@ impl storage::Disk for Files<'_> {
         Ok(self.0.free_bytes())
     }
 
-    /// One to three shards, so that every count is exercised.
+    /// Runs `task` on one to three shards in turn. The count varies with the disk usage, so that all three cases are
+    /// tested.
     fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn storage::Disk, Shard) + Sync)) {
         let count = [1, 1, 1, 1, 1, 2, 3][self.0.used_bytes() as usize % 7];
         (0..count).for_each(|index| task(self, Shard { index, count }));

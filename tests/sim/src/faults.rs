@@ -50,12 +50,14 @@ type FollowUp = (Effect, u64, Fault);
 pub(crate) struct Injector {
     dice: Dice,
     ongoing: BTreeMap<u32, ActiveFault>,
-    /// Second stages, by the ID of the fault whose end starts them.
+    /// The pending second stages of two-stage faults, keyed by the first stage's ID. Each starts when its first stage
+    /// ends.
     follows: BTreeMap<u32, FollowUp>,
     begun: u32,
     /// Whether the fault phase has started.
     begun_storm: bool,
-    /// The ID of the current [`Fault::Carousel`] partition, and the time at which the rotation ends.
+    /// While a [`Fault::Carousel`] is active: the fault ID of its current network partition, and the carousel's end
+    /// time.
     carousel: Option<(u32, u64)>,
     /// Whether the fault phase is over.
     pub(crate) calm: bool,
@@ -78,7 +80,7 @@ impl Injector {
         }
     }
 
-    /// Starts the fault phase, and schedules the joiners.
+    /// Starts the fault phase, and schedules the start of the nodes that join later.
     pub(crate) fn begin_storm(&mut self, world: &mut World) {
         self.begun_storm = true;
         world.net.faults = world.scenario.network;
@@ -146,7 +148,7 @@ impl Injector {
         self.begun
     }
 
-    /// Counts the faults that are still active at the end of the run.
+    /// Adds the faults that are still active at the end of the run to the coverage table, if they had any effect.
     pub(crate) fn settle_all(&mut self, world: &mut World) {
         let ongoing = std::mem::take(&mut self.ongoing);
         ongoing.values().for_each(|lasting| count_if_effective(world, lasting));
@@ -198,7 +200,7 @@ impl Injector {
         }
     }
 
-    /// Picks the host of a running daemon, preferring leaders as the scenario says.
+    /// Picks the host of a running daemon. With the scenario's `at_leader` probability, picks only among leaders.
     fn victim(&mut self, world: &mut World) -> Option<usize> {
         if self.dice.chance(world.scenario.at_leader) {
             let leaders = leaders_of(world, |_| true);
@@ -280,8 +282,8 @@ impl Injector {
         }
         world.net.faults = world.scenario.network.healthy();
         world.net.reset_links(&healed);
-        // Message faults end on unhealed hosts too. Otherwise a leader there could keep losing the log that it adopts,
-        // while its heartbeats prevent a new election.
+        // Disable message faults on unhealed hosts too. Otherwise a leader on such a host could keep dropping the
+        // messages with the log that it must adopt, while its heartbeats prevent a new election.
         self.set_buggify(world);
         for at in (0..world.unused_host()).filter(|at| healed(*at)) {
             let host = &mut world.hosts[at];
@@ -307,7 +309,8 @@ impl Injector {
     }
 }
 
-/// The pseudo fault ID whose end cleans up after a daemon that exited on `host`.
+/// A reserved fault ID that stands for the exit of the daemon on `host`. Ending this fault removes the process, and
+/// schedules a restart unless the host is retired.
 pub(crate) const fn stopped(host: usize) -> u32 {
     u32::MAX - host as u32
 }
@@ -327,7 +330,7 @@ fn impact(world: &World, ongoing: &Effect) -> u64 {
     }
 }
 
-/// Counts a finished fault if it affected a datagram, a turn or a write.
+/// Adds a finished fault to the coverage table if it affected a datagram, a loop iteration or a disk write.
 fn count_if_effective(world: &mut World, lasting: &ActiveFault) {
     if let Some(fault) = lasting.fault.filter(|_| impact(world, &lasting.ongoing) > lasting.before) {
         world.count_fault(fault);

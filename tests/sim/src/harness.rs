@@ -1,5 +1,5 @@
-//! Runs and checks the replicas of one group, without links and nodes. Directed schedules drive this harness from a
-//! script, and `--views` from a seed.
+//! Runs and checks the replicas of one group, without the link and node layers. Directed schedules drive this harness
+//! from a script, and `--views` runs drive it randomly from a seed.
 
 mod host;
 
@@ -89,7 +89,8 @@ pub(crate) trait Harness {
         self.iterate(to, |host, now, sink| host.handle_message(now, id(from), message, sink))
     }
 
-    /// Submits a request, which the replica sees arriving at `now`. Bits 40 and up of its ID identify the client.
+    /// Submits a request to the replica on host `at`, with `now` as the arrival time. Bits 40 and up of the request ID
+    /// identify the client.
     fn submit(&mut self, at: usize, now: Instant, request: &Request) -> Result<Handled, Violation> {
         let origin = ReplyTo { handle: [request.id >> 40, 0], forwarded: false, received: Instant::ZERO };
         let mut handled = Handled::NotLeader(None);

@@ -12,11 +12,11 @@ use crate::value::{self, Value};
 /// How an operation ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Status {
-    /// No answer yet. At the end of a run that is an unknown outcome.
+    /// No answer has arrived yet. At the end of a run, this counts as an unknown outcome.
     Pending,
     /// The operation succeeded. For reads and deletes, holds the value found.
     Done(Held),
-    /// A CAS found this other value, and changed nothing.
+    /// A CAS found the given value instead of the expected one, and changed nothing.
     Mismatch(Held),
     /// The operation was not applied and never will be.
     Failed,
@@ -27,7 +27,8 @@ pub(crate) enum Status {
 /// An operation on one key.
 #[derive(Clone, Debug)]
 pub(crate) struct Op {
-    /// The client number. Each has one operation at a time, and is retired after an unknown outcome.
+    /// The logical client's number. A logical client runs one operation at a time, and its number is not used again
+    /// after an unknown outcome.
     pub(crate) client: u32,
     pub(crate) key: u32,
     pub(crate) action: Action,
@@ -38,7 +39,8 @@ pub(crate) struct Op {
     /// The time at which the operation was answered or resolved.
     pub(crate) end: Option<u64>,
     pub(crate) status: Status,
-    /// For an unknown write, the time after which it can no longer apply because its session has expired.
+    /// For a write with an unknown outcome, the time after which it can no longer be applied because its session has
+    /// expired.
     pub(crate) settled: Option<u64>,
     /// The group that answered.
     pub(crate) group: Option<GroupId>,
@@ -71,7 +73,7 @@ impl Op {
     }
 }
 
-/// The name and period of a fault, for the JSON output.
+/// The name, start time and end time of a fault, for the JSON output.
 #[derive(Clone, Debug)]
 pub(crate) struct Note {
     pub(crate) what: &'static str,
@@ -88,7 +90,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Records the period of a fault.
+    /// Records when a fault starts and ends.
     pub(crate) fn note(&mut self, what: &'static str, start: u64, end: u64) {
         self.notes.push(Note { what, start, end });
     }
@@ -129,7 +131,7 @@ impl History {
         self.ops.len() - 1
     }
 
-    /// The numbers of answered, failed and open operations.
+    /// The numbers of answered, failed and open (pending or unknown) operations.
     pub(crate) fn counts(&self) -> (usize, usize, usize) {
         self.ops.iter().fold((0, 0, 0), |(done, failed, open), op| match op.status {
             Status::Done(_) | Status::Mismatch(_) => (done + 1, failed, open),
@@ -149,7 +151,7 @@ impl History {
     /// Writes the history as JSON lines.
     ///
     /// # Errors
-    /// If it cannot be written.
+    /// If writing to `out` fails.
     pub(crate) fn write(&self, keys: &[String], out: &mut impl Write) -> io::Result<()> {
         for op in &self.ops {
             let mut line = Map::new();

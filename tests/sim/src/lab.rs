@@ -30,7 +30,7 @@ use crate::verdict::{self, SearchCounts};
 
 pub(super) const SEGMENT: u64 = 32 << 10;
 
-/// A durable cluster with small log segments, so that checkpoints and recycling happen within a second.
+/// A durable cluster with small log segments, so that checkpoints and segment reuse happen within a second.
 pub(crate) fn scenario(founders: usize, partitions: u32) -> Scenario {
     let mut scenario = calm(founders, partitions, false);
     let limits = StorageLimits {
@@ -84,7 +84,8 @@ fn administer(
     Ok(false)
 }
 
-/// Requires every group to be repaired and writable, and checks the history, which ends with a read of every key.
+/// Ends a scenario: heals all faults, requires every group to be repaired and writable, reads every key, and checks the
+/// clients' history.
 fn finish(sim: &mut Cluster) -> Check {
     restore_power(sim)?;
     sim.heal(|_| true);
@@ -130,7 +131,7 @@ pub(crate) fn calm(founders: usize, partitions: u32, apart: bool) -> Scenario {
     scenario
 }
 
-/// Cuts every direction between initial members for which `keep(from, to)` is false.
+/// Cuts every one-way link between initial members for which `keep(from, to)` is false.
 fn keep_links(sim: &mut Cluster, keep: impl Fn(usize, usize) -> bool) {
     for from in sim.world.founders() {
         for to in sim.world.founders().filter(|to| *to != from && !keep(from, *to)) {

@@ -1,4 +1,5 @@
-//! The latency of 64 clients on a network that loses packets, as the netem scenario `writers` measures it.
+//! Measures the latency of 64 clients under packet loss. This is the simulated counterpart of the netem scenario
+//! `writers`.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_requests_recover_quickly_from_heavy_loss() {
+    fn p99_latency_of_small_requests_stays_below_500_ms_at_20_percent_loss() {
         let [_, p99, _] = latencies(1, 4, 20).unwrap();
         assert!(p99 < Duration::from_millis(500), "{p99:?}");
     }

@@ -91,8 +91,9 @@ pub fn gossip(plan: &Plan) -> Outcome {
     measure(sim, plan)
 }
 
-/// Simulated seconds per table row: for the failure detector, for SWIM with crashes, and for SWIM without. They give
-/// enough crashes for a 95th percentile, and keep the whole table within two minutes.
+/// The simulated seconds per table row for three runs: the failure detector, SWIM with crashes, and SWIM without
+/// crashes. These durations give enough crashes for a 95th percentile, and let the whole table finish within two
+/// minutes.
 fn spans(nodes: usize) -> (f64, f64, f64) {
     let hours = match nodes {
         0..=8 => (4.0, 4.0, 4.0),

@@ -1,4 +1,4 @@
-//! Checks safety properties during every turn of a daemon.
+//! Checks safety properties in every event-loop iteration of a daemon.
 
 pub(crate) mod media;
 
@@ -26,9 +26,9 @@ use media::{check_sent, majority_holds};
 #[derive(Debug, Default)]
 pub(crate) struct Monitor {
     pub(crate) clusters: Clusters,
-    /// The group that started a view in the current turn.
+    /// The group that started a view in the current loop iteration.
     pub(crate) begun: Option<GroupId>,
-    /// Set before a forced recovery, after which the reference logs no longer apply.
+    /// Whether the checks are turned off. Set before a forced recovery, after which the reference logs no longer apply.
     pub(crate) is_disabled: bool,
 }
 
@@ -73,8 +73,8 @@ impl Monitor {
                     check_event(world, who, daemon.node.id(), &event)?;
                     world.coverage.add("cluster", event.name(), 1);
                 }
-                // Record the view now: a directory replica on this node may refer to it before the turn's replica
-                // check.
+                // Record the view now, because a directory replica on this node may refer to it before `check_replicas`
+                // runs at the end of this iteration.
                 NodeEvent::View(start) => world.record.references.began(who, &start)?,
                 NodeEvent::HandingOver | NodeEvent::Peer { .. } | NodeEvent::Leaves(_) => {}
             }
@@ -82,7 +82,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Checks a daemon's replicas and map after its turn, and reports new leaders and views to the injector.
+    /// Checks a daemon's replicas and map after a loop iteration, and reports new leaders and views to the fault
+    /// injector.
     pub(crate) fn check_replicas(
         &mut self,
         world: &mut World,
@@ -104,8 +105,8 @@ impl Monitor {
         Ok(())
     }
 
-    /// Checks a durable daemon's replicas against its ledger, and samples whether a majority has stored decided
-    /// entries.
+    /// Checks a durable daemon's replicas against its `Ledger`. In a random sample of calls, also checks that a
+    /// majority has synced the entries that this daemon decided as leader.
     pub(crate) fn watch_disk(&mut self, world: &mut World, at: usize, node: &Node) -> Check {
         let local = world.hosts[at].clock.at(world.now());
         let Some(ledger) = world.disks[at].ledger.as_mut().filter(|_| !self.is_disabled) else {
@@ -189,7 +190,8 @@ fn check_event(world: &World, who: &str, me: NodeId, event: &ClusterEvent) -> Ch
     Ok(())
 }
 
-/// Checks that a majority of a new view holds the log of the earlier views. Dead replicas count as holders.
+/// Checks that a majority of a new view's replicas hold the log of the earlier views. Replicas that are not running are
+/// assumed to hold it.
 pub(crate) fn check_view_start(world: &World, group: GroupId) -> Check {
     let newest = world.record.references.views(group).and_then(Tally::newest);
     let Some(start) = newest.filter(|start| start.view > ViewId(0)) else { return Ok(()) };

@@ -17,10 +17,11 @@ const SEEDS: u64 = 20;
 /// The number of `--views` seeds per mutation. A thousand take a few seconds.
 const VIEWS: &str = "20000";
 
-/// The number of seeds per mutation of durable mode or feature level 3. Most are caught in the first few.
+/// The number of seeds per mutation of durable mode or feature level 3. Most of these mutations are caught within the
+/// first few seeds.
 const TARGETED: &str = "100";
 
-/// The reason why only a directed schedule can catch a mutation, if that is the case.
+/// Explains why no random seed can catch `mutation`, or returns `None` if a seed can.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
@@ -33,7 +34,7 @@ fn of_views(mutation: Mutation) -> bool {
     Mutation::VIEWS.contains(&mutation) || mutation == Mutation::AppendPastStop
 }
 
-/// The workload whose own checker must catch a mutation of feature level 3 that has no schedule.
+/// For a feature level 3 mutation without a directed schedule, the workload whose checker must catch it.
 const fn workload_for(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::RenewalIgnored => Some("locks"),

@@ -29,7 +29,7 @@ use crate::scenario::{MICROS, Scenario};
 use calls::{Call, Outcome};
 pub(crate) use user::User;
 
-/// The drift that the design tolerates, in parts per million.
+/// The clock drift that the store is designed to tolerate, in parts per million.
 const TOLERATED_DRIFT: u64 = 500;
 
 /// The workloads' recorded history, which survives client crashes.
@@ -42,7 +42,7 @@ pub(crate) struct Observed {
     tenures: Vec<locks::Tenure>,
     /// The keys of the expiry workload, in the order of their creation.
     expiring: Vec<Bytes>,
-    /// Attempts to append to a list.
+    /// The number of attempted appends, across all lists.
     pub(crate) appends: u64,
     /// The last number that `Io::unique` returned.
     numbers: u64,

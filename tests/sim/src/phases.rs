@@ -1,5 +1,5 @@
-//! The phases of a random run: bootstrap, faults (the storm), healing of a majority of each group (the core), and
-//! healing of all hosts.
+//! The phases of a random run, in order: the bootstrap, the fault phase (called the storm), healing a set of hosts that
+//! includes a majority of each group (called the core), and healing all hosts.
 
 pub(crate) mod bootstrap;
 mod deadlines;
@@ -29,9 +29,9 @@ use workloads::{settle_gateways, settle_operations};
 
 /// The deadline for a bootstrap without faults.
 const BOOTSTRAP_WITHIN: u64 = 3 * SECONDS;
-/// The deadline after healing for an interrupted bootstrap, including its elections.
+/// The time after healing within which an interrupted bootstrap must complete, including its elections.
 pub(crate) const HEALED_BOOTSTRAP_WITHIN: u64 = 6 * SECONDS;
-/// After healing every group has a leader within this time.
+/// The time after healing within which every group must have a leader.
 const LEADER_WITHIN: u64 = 2 * SECONDS;
 /// The deadline after healing for all operations to be answered and replicas to converge.
 pub(crate) const SETTLED_WITHIN: u64 = 10 * SECONDS;
@@ -72,7 +72,7 @@ pub(crate) fn restore_power(sim: &mut Cluster) -> Check {
     })
 }
 
-/// Destroys a majority of the initial members, or all daemons, at once.
+/// Crashes a majority of the initial members, or all daemons, at once. They restart without their data.
 fn lose_majority(world: &mut World) {
     let mut hosts: Vec<usize> = world.daemons().collect();
     if world.scenario.losses == Losses::Majority {
@@ -145,7 +145,8 @@ fn core_recovers(sim: &mut Cluster) -> Check {
     }
     ensure!(leads, Live, "no leader {} ms after the core {core:?} healed: {}", within / MILLIS, sim.world);
     sim.world.coverage.add("live", "leader_after_ms", (sim.world.now() - healed_at) / MILLIS);
-    // Shift the remaining deadlines by the excess election time and the time to drain the links.
+    // Postpone the remaining deadlines by the time that elections took beyond `LEADER_WITHIN`, plus the time that
+    // lagging replicas need to receive their missing entries.
     let healed_at = healed_at.max(sim.world.now().saturating_sub(LEADER_WITHIN)) + backlog_time(&sim.world);
     extend_deadlines(&mut sim.world, healed_at + SETTLED_WITHIN);
     sim.run(sim.world.now().max(healed_at + HEALED_LOAD_TIME))?;
@@ -203,7 +204,8 @@ fn audit(sim: &mut Cluster, healed_at: u64) -> Check {
     sim.run_until(left, is_answered).map(drop)
 }
 
-/// Checks that no operation that started well after healing failed or is still pending.
+/// Checks that operations on live groups neither failed nor are still pending if they started at least `LEADER_WITHIN`
+/// after healing.
 fn no_refusals(world: &World, healed_at: u64) -> Check {
     use crate::history::Status;
     let calm = healed_at + LEADER_WITHIN;

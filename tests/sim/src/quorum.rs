@@ -1,7 +1,8 @@
 //! Decides from the global state which groups have a quorum, and so must make progress.
 //!
-//! A group must make progress while a majority of its current view is alive. During a view change both views count: the
-//! next one as soon as any log ends in its stop-sign, and the old one until a majority of the next one votes.
+//! A group must make progress while a majority of its current view is alive. During a view change, both views need a
+//! live majority: the new view as soon as any log ends in the stop-sign that announces it, and the old view until a
+//! majority of the new view's replicas can vote.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub(crate) type LiveGroups = BTreeMap<GroupId, BTreeSet<usize>>;
 /// The progress that a healed cluster must make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Expectation {
-    /// None: too much was lost, and an operator has to intervene.
+    /// No progress is required: so much was lost that an operator has to intervene.
     Nothing,
     /// The cluster must bootstrap and then serve.
     Founding,
@@ -100,8 +101,8 @@ pub(crate) fn expectation(world: &World) -> Expectation {
     }
 }
 
-/// Picks a random set of hosts that includes a majority of every live group. Picks all if a replica has yet to
-/// start.
+/// Picks the hosts to heal first: a random set that includes a majority of every live group. Picks all hosts if any
+/// replica has not started yet.
 pub(crate) fn choose_core(world: &mut World) -> BTreeSet<usize> {
     let mut core: BTreeSet<usize> = world.daemons().collect();
     let live = live_groups(world);
@@ -208,7 +209,7 @@ fn takes_part(world: &World, living: &LiveNodes, node: NodeId, group: GroupId, v
     })
 }
 
-/// Whether every group that the scenario protects keeps its quorum without `node`.
+/// Whether losing `node` preserves the quorum of every group that the scenario's `Losses` setting protects.
 fn may_lose_member(world: &World, node: NodeId) -> bool {
     let most = if world.scenario.losses == Losses::Minority { u32::MAX } else { 0 };
     let living = world.alive();
@@ -238,7 +239,8 @@ pub(crate) fn may_lose(world: &World, at: usize) -> bool {
     if world.record.references.map().is_some() {
         return may_lose_member(world, id);
     }
-    // During bootstrap, the smallest group of every proposal that the node has granted must keep a majority.
+    // During bootstrap, any proposal that this node has granted may be decided, so even the smallest group of each such
+    // proposal must keep a majority.
     daemon.granted.iter().all(|list| {
         let founders: Vec<NodeId> = list.founders.iter().map(|founder| founder.node).collect();
         let least = directory_replicas(list).len().min(list.degree as usize);
@@ -246,7 +248,7 @@ pub(crate) fn may_lose(world: &World, at: usize) -> bool {
     })
 }
 
-/// Whether a host's daemon may be stopped. A durable one always may, as it returns with its data.
+/// Whether a host's daemon may be stopped. A durable daemon can always be stopped, because it restarts with its data.
 pub(crate) fn may_end(world: &World, at: usize) -> bool {
     world.hosts[at].daemon().is_some_and(|daemon| daemon.node.id().is_durable() && !daemon.stopping)
         || may_lose(world, at)

@@ -46,7 +46,7 @@ fn count_faults(world: &World, coverage: &mut Coverage) {
     ];
     let counted_elsewhere = ["early_wakeups", "joiners", "drift", "versions", "unknown_frames"];
     coverage.add_all("fault", network.into_iter());
-    // List the faults that never had an effect too.
+    // Add a zero count for every fault, so that faults that never had an effect appear in the table too.
     let names = Fault::ALL.iter().map(|fault| fault.name()).chain(counted_elsewhere);
     names.for_each(|name| coverage.add("fault", name, 0));
     coverage.add("net", "lost_in_cuts", hits.cut);

@@ -59,24 +59,24 @@ pub(crate) enum Contacts {
 /// The clients' workload.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Load {
-    /// The number of clients, excluding the auditor.
+    /// The number of clients, excluding the auditor (the client that makes the final reads).
     pub(crate) clients: usize,
     pub(crate) contacts: Contacts,
     /// The range of the number of concurrent operations per client.
     pub(crate) depth: (u64, u64),
     /// The number of keys, which all clients share.
     pub(crate) keys: usize,
-    /// Shares of get, put, delete, cas, stale get, scan.
+    /// The relative weights of get, put, delete, CAS, stale get and scan, in this order.
     pub(crate) mix: [u32; 6],
     /// Mean nanoseconds between two operations of one worker.
     pub(crate) think: u64,
-    /// Length of ordinary values.
+    /// The minimum and maximum length of ordinary values, in bytes.
     pub(crate) small: (u64, u64),
-    /// Share and length of large values.
+    /// The share of values that are large, and their maximum length in bytes.
     pub(crate) large: (Ppm, u64),
     /// The range of operation timeouts, in nanoseconds.
     pub(crate) patience: (u64, u64),
-    /// Share of unknown writes that are resolved at once.
+    /// The share of writes with an unknown outcome that the client tries to resolve immediately.
     pub(crate) resolve: Ppm,
     /// Share of operations before which the client closes its sessions.
     pub(crate) close: Ppm,
@@ -85,7 +85,7 @@ pub(crate) struct Load {
 /// The CPU time that a process uses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cpu {
-    /// Nanoseconds per turn.
+    /// Nanoseconds per event-loop iteration.
     pub(crate) turn: u64,
     /// Nanoseconds per datagram in or out.
     pub(crate) datagram: u64,
@@ -109,7 +109,7 @@ pub(crate) enum Losses {
 /// The kind of scenario that a seed generates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Profile {
-    /// A random mix of faults. Some seeds become consensus storms or churn.
+    /// A random mix of faults. Some seeds use the `Storm` or `Churn` profile instead.
     #[default]
     Swarm,
     /// Rapid leader changes while logs differ.
@@ -142,7 +142,7 @@ pub(crate) struct Scenario {
     /// The rates at which daemons drop, duplicate and delay group messages internally.
     pub(crate) buggify: FaultRates,
     pub(crate) session_ttl: Duration,
-    /// The smallest memory limit among the daemons, unless they have the default.
+    /// The smallest of the daemons' memory limits, or `None` if they use the default limit.
     pub(crate) memory_limit: Option<u64>,
     /// The network's behaviour during the fault phase.
     pub(crate) network: Faults,
@@ -176,9 +176,9 @@ pub(crate) struct Scenario {
     pub(crate) later: Ppm,
     /// Hosts whose daemons support only the first feature level.
     pub(crate) first_release: Vec<usize>,
-    /// The share of turns in which a daemon's timeout handler is called early.
+    /// The share of loop iterations in which a daemon's timeout handler is called before it is due.
     pub(crate) early_wakeups: Ppm,
-    /// Nanoseconds that a write to disk takes.
+    /// The minimum and maximum duration of a disk write, in nanoseconds.
     pub(crate) disk: (u64, u64),
     /// `None` if all daemons run in memory mode.
     pub(crate) storage: Option<Storage>,
@@ -192,7 +192,8 @@ pub(crate) struct Scenario {
 }
 
 impl Scenario {
-    /// Replaces the fault weights. Each of `kinds` that is picked and enabled gets a weight up to its maximum.
+    /// Replaces all fault weights. Each fault in `kinds` that passes `is_picked` and `enabled` gets a random weight up
+    /// to its listed maximum. All other faults get 0.
     fn draw_weights(
         &mut self,
         dice: &mut Dice,
@@ -356,7 +357,7 @@ fn links(dice: &mut Dice) -> link::Limits {
     limits
 }
 
-/// Draws the read lease from a separate random stream. Two in five seeds have one.
+/// Draws the read lease duration from a separate random stream. Leases are enabled in 40 % of the seeds.
 pub(crate) fn lease(seed: u64, enabled: &impl Fn(&str) -> bool) -> Duration {
     let mut dice = Dice::new(seed, "lease");
     let millis = dice.range(u64::from(LEASE_MIN), u64::from(LEASE_MAX));
@@ -391,8 +392,8 @@ fn network(dice: &mut Dice, enabled: &impl Fn(&str) -> bool) -> Faults {
         link_delay: (Duration::from_nanos(far / 20), Duration::from_nanos(far)),
         jitter: Duration::from_nanos(jitter),
         fifo: true,
-        // The MTUs of tunnels, Ethernet and jumbo frames. Derived from the jitter, as a new draw would change every
-        // seed.
+        // The MTUs of tunnels, Ethernet and jumbo frames. The choice is derived from the jitter, because drawing
+        // another random number would change the scenario of every existing seed.
         mtu: [1252, 1452, 1472, 8972][(jitter % 4) as usize],
         bandwidth: dice.magnitude(2_000_000, 1_000_000_000),
         queue_max: Duration::from_millis(dice.magnitude(2, 100)),

@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn applying_a_size_limit_twice_changes_nothing_more() {
+    fn applying_a_size_limit_is_idempotent() {
         let mut drawn = Scenario::draw(3, &Options::default());
         for (size, _) in Size::ALL {
             let at_most = AtMost { size: *size, most: 1 };

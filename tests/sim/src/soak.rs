@@ -73,7 +73,7 @@ pub fn soak(
     });
 }
 
-/// Runs `count` seeds from 1 on, on two threads. No seed begins after a violation.
+/// Runs the seeds 1 to `count` on two threads. No further seed starts after a violation.
 pub fn first_seeds(count: u64, options: &Options) -> Soak {
     let total = Mutex::default();
     soak((1, count + 1), 2, options, &total, |report| match report.violation {

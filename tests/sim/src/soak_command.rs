@@ -20,7 +20,8 @@ enum Clients {
     Redis,
 }
 
-/// Each kind of seed: its profile, whether it has disks, its clients, and how many are run in a row.
+/// The kinds of run in each round: the profile, whether daemons are durable, the kind of clients, and the number of
+/// seeds.
 const KINDS: [(Profile, bool, Clients, u64); 13] = [
     (Profile::Swarm, false, Clients::Plain, 100),
     (Profile::Swarm, false, Clients::Operations, 40),

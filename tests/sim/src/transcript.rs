@@ -1,8 +1,8 @@
 //! Transcripts: scripts that drive a small cluster step by step on a fault-free network, and record its messages.
 //!
-//! Lines that begin with `>` are steps, and those with `#` are comments. All others are messages caused by the
-//! preceding step, with the elapsed milliseconds. Lost datagrams appear only under the topic `links`. Replaying a
-//! transcript reproduces its text, so protocol changes show up in review.
+//! Lines that begin with `>` are steps, and lines that begin with `#` are comments. Every other line is a message
+//! caused by the preceding step, prefixed with the milliseconds since that step began. Lost datagrams appear only under
+//! the topic `links`. Replaying a transcript regenerates its text, so a protocol change shows up as a diff.
 
 mod format;
 

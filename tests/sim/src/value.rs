@@ -27,7 +27,7 @@ pub(crate) fn name(value: Value, length: usize) -> String {
     format!("v{value}/{length}")
 }
 
-/// The number of the value that has exactly these bytes.
+/// Returns the number that `bytes` encode, or `None` if they are corrupted or truncated.
 pub(crate) fn decode(bytes: &[u8]) -> Option<Value> {
     let colon = bytes.iter().take(32).position(|byte| *byte == b':')?;
     let words = std::str::from_utf8(&bytes[..colon]).ok()?;

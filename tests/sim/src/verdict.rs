@@ -138,8 +138,8 @@ fn unanswered(at: usize, op: &Op, index: u64) -> Placed {
     }
 }
 
-/// Finds the operation behind a logged write, by its unique value or by session and sequence number. A delete from a
-/// crashed client may match none.
+/// Finds the client operation that caused a logged write. A put or CAS is matched by its unique value, and a delete by
+/// its session and sequence number. A delete from a crashed client may have no match.
 fn find<'a>(record: &'a Record, effective: &Effective) -> Result<Option<(usize, &'a Op)>, Violation> {
     let ops = &record.history.ops;
     let key = key_of(record, effective)?;

@@ -1,4 +1,4 @@
-//! Random view changes of one group. The replicas run without links and nodes, so a run takes milliseconds.
+//! Random view changes of one group. The replicas run without the link and node layers, so a run takes milliseconds.
 //!
 //! A run injects the faults that its seed enables while clients work and coordinators propose reconfigurations. It then
 //! heals the network, and checks that a final reconfiguration completes and all obsolete replicas are dropped.

@@ -36,10 +36,12 @@ use roster::Roster;
 use setup::Setup;
 use state_dir::StateDir;
 
-/// The most datagrams that a process reads, and sends, in one turn. Matches the daemon's limit.
+/// The maximum number of datagrams that a process reads in one loop iteration, and also the maximum that it sends.
+/// Matches the daemon's limit.
 pub(crate) const TURN_DATAGRAMS: u64 = 512;
 
-/// A process that neither receives nor sends for this many consecutive turns is reported as a busy loop.
+/// A process that runs this many loop iterations in a row without sleeping, receiving or sending is reported as being
+/// in a busy loop.
 const IDLE_TURNS_MAX: u32 = 50;
 
 /// An entry of the event queue. `boot` identifies the process on the host (see [`Host::boot`]).
@@ -82,7 +84,7 @@ impl Trace {
     }
 }
 
-/// An upper bound on the modifying disk calls in a typical disk job.
+/// An upper bound on the number of calls that modify the disk in a typical disk job.
 const JOB_CALLS: u64 = 6;
 
 /// Maps running nodes to their hosts.
@@ -235,7 +237,8 @@ impl World {
             && self.hosts[at].daemon().is_none_or(|daemon| daemon.stopping || daemon.stopped)
     }
 
-    /// Schedules a turn for a host's process, unless it is paused or already has one scheduled.
+    /// Schedules a loop iteration for a host's process, unless the process is paused or an iteration is already
+    /// scheduled.
     pub(crate) fn schedule_turn(&mut self, at: usize) {
         let host = &mut self.hosts[at];
         if host.runs() && !host.turn_scheduled {
@@ -288,12 +291,13 @@ impl World {
         host.inbox_bytes = 0;
         let unread = std::mem::take(&mut host.inbox);
         unread.into_iter().for_each(|packet| self.packets.drop(packet));
-        // The scheduled turn and timer belonged to the killed process.
+        // Forget the scheduled loop iteration and timer, which belonged to the killed process.
         self.hosts[at].timer_at = u64::MAX;
         self.hosts[at].turn_scheduled = false;
     }
 
-    /// Runs a random prefix of each disk job of a killed daemon. The page cache survives.
+    /// Interrupts each disk job of a killed daemon after a random number of disk calls. Unsynced writes stay in the
+    /// page cache.
     fn end_durable(&mut self, at: usize, daemon: &mut Daemon) {
         let dir = &mut self.disks[at];
         for job in daemon.jobs.iter_mut().filter_map(Option::take) {
@@ -321,7 +325,7 @@ impl World {
         self.hosts.iter_mut().filter_map(Host::actor_mut).for_each(|actor| actor.active = false);
     }
 
-    /// Counts a fault that had an effect in the coverage table.
+    /// Records in the coverage table that a fault had an effect.
     pub(crate) fn count_fault(&mut self, fault: Fault) {
         self.coverage.add("fault", fault.name(), 1);
     }

@@ -52,7 +52,8 @@ fn false_suspicions_from_bursts_and_pauses_subside() {
 
 #[test]
 fn swim_detects_a_crash_faster_than_memberlist() {
-    // memberlist 0.5 at 5 nodes: first detection in 5.0 s at no loss and 6.0 s at 30 %, in the median.
+    // For comparison, the median time to first detection of memberlist 0.5 with 5 nodes is 5.0 s without loss and 6.0 s
+    // at 30 % loss.
     for (nodes, percent, suspected, dead) in [(5, 0, 2.5, 9.0), (5, 30, 2.5, 15.0), (32, 0, 2.5, 12.0)] {
         let seen = gossip(&plan(nodes, Condition::Loss(percent * 10_000), true, 60.0));
         assert!(seen.first.percentile(50) <= Some(suspected), "{:?}", seen.first.percentile(50));
@@ -62,7 +63,7 @@ fn swim_detects_a_crash_faster_than_memberlist() {
 }
 
 #[test]
-fn no_live_node_is_declared_dead() {
+fn swim_declares_no_live_node_dead_under_loss_one_way_cuts_or_pauses() {
     let networks = [
         Condition::Loss(0),
         Condition::Loss(300_000),
@@ -79,8 +80,8 @@ fn no_live_node_is_declared_dead() {
     }
 }
 
-/// Regression seeds: a joining node's request is lost, or it learns of a false death from a node that had no peer for
-/// indirect probes.
+/// These seeds are regression cases. In each, either a join request is lost, or the joining node receives a false death
+/// report from a node that had no peer for indirect probes.
 #[test]
 fn no_live_node_is_declared_dead_while_others_crash_and_restart() {
     let loss = Condition::Loss(300_000);

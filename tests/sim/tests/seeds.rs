@@ -3,7 +3,7 @@
 use haystack_sim::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
-fn properties_hold_for_the_first_seeds() {
+fn safety_and_liveness_hold_under_random_faults() {
     let soak = first_seeds(8, &Options::default());
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
     assert_eq!(soak.seeds, 8);
@@ -19,14 +19,14 @@ fn same_seed_gives_the_same_trace() {
 }
 
 #[test]
-fn properties_hold_in_consensus_storms() {
+fn safety_and_liveness_hold_under_rapid_leader_changes() {
     let options = Options { profile: Profile::Storm, ..Options::default() };
     let soak = first_seeds(2, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
 }
 
 #[test]
-fn properties_hold_under_membership_churn() {
+fn safety_and_liveness_hold_under_membership_churn() {
     let options = Options { profile: Profile::Churn, ..Options::default() };
     let soak = first_seeds(4, &options);
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -34,7 +34,7 @@ fn properties_hold_under_membership_churn() {
 }
 
 #[test]
-fn expiry_transactions_watches_and_locks_keep_their_guarantees() {
+fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() {
     let memory = Options { operations: true, twice: true, ..Options::default() };
     let durable = Options { operations: true, durable: true, profile: Profile::Churn, ..Options::default() };
     let mut reached = Coverage::default();
@@ -58,7 +58,7 @@ fn expiry_transactions_watches_and_locks_keep_their_guarantees() {
 }
 
 #[test]
-fn redis_gateways_keep_their_guarantees() {
+fn redis_gateway_workloads_pass_their_checks_under_faults() {
     let memory = Options { redis: true, twice: true, ..Options::default() };
     let durable = Options { redis: true, durable: true, profile: Profile::Churn, ..Options::default() };
     let mut reached = Coverage::default();
@@ -87,7 +87,7 @@ fn initial_members_bootstrap_exactly_one_cluster_under_faults() {
 }
 
 #[test]
-fn properties_hold_across_random_view_changes() {
+fn safety_and_liveness_hold_across_random_view_changes() {
     let none = haystack_core::mutation::Mutations::none();
     let (seeds, violations, coverage) = views_soak(1, 1_000, 2, false, none, |run| println!("{run:?}"));
     assert_eq!((seeds, violations), (1_000, 0));

@@ -130,7 +130,7 @@ fn broadcast(bencher: Bencher<'_, '_>) {
     });
 }
 
-/// A store with all keys, and the position of its next entry.
+/// Returns a store filled with `KEYS` keys, and the log index of its next entry.
 fn store() -> (Store, u64) {
     let mut store = Store::new(GroupId(1), Slot(0), Slot(16_383), Limits::default());
     store.apply(LogIndex(0), &RequestBody::command(&Command::OpenSession));

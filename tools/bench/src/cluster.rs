@@ -9,7 +9,7 @@ use haystack_e2e::Dev;
 
 use crate::process;
 
-/// The daemon beside this program.
+/// The path of the `haystackd` executable in the same directory as this program.
 pub(crate) fn haystackd() -> Result<PathBuf, String> {
     let mut daemon = std::env::current_exe().map_err(|error| error.to_string())?;
     daemon.set_file_name("haystackd");
@@ -19,7 +19,7 @@ pub(crate) fn haystackd() -> Result<PathBuf, String> {
     Ok(daemon)
 }
 
-/// A local cluster, which ends when this is dropped.
+/// A local cluster that is stopped on drop.
 pub(crate) struct Cluster {
     addresses: Vec<SocketAddr>,
     processes: Vec<u32>,
@@ -35,14 +35,14 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// `haystackd dev` with these flags, once it is ready.
+    /// Starts `haystackd dev` with `flags`, and waits until it is ready.
     ///
     /// # Errors
-    /// If it is not built.
+    /// If `haystackd` has not been built.
     pub(crate) fn start(flags: &[&str]) -> Result<Self, String> {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]).arg(haystackd()?).args(["dev", "--port", "0"]).args(flags);
-        // Otherwise only root may read the memory maps of the daemons.
+        // Without `HAYSTACK_DUMPABLE`, only root may read the memory maps of the daemons.
         let dev =
             Dev::spawn(command.env("HAYSTACK_DUMPABLE", "1").stdin(Stdio::null()).stdout(Stdio::piped()));
         let daemons =

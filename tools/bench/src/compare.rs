@@ -1,4 +1,4 @@
-//! The installed configuration beside the UDP baseline and other systems, measured in one run.
+//! Compares haystack's default configuration with a raw UDP baseline and with other systems, all in one run.
 
 mod chart;
 mod table;
@@ -19,21 +19,22 @@ use crate::report::{Measured, machine};
 use crate::stream;
 use crate::turns::{self, Run, WARM_UP};
 
-/// Every system holds these keys before anything is measured.
+/// The number of keys loaded into each system before the measurements.
 const KEYS: u64 = 1_000_000;
-/// The keys of the store's best case.
+/// The number of keys for [`Subject::BestCase`].
 const FEW_KEYS: u64 = 10_000;
 /// The longest that storing the keys may take.
 const FILL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Bytes of a request to the baseline: a value and its overhead.
 const REQUEST: usize = 160;
-/// The baseline's bulk transfer: bytes per datagram, about what the kernel takes in one call, and datagrams in flight.
+/// The datagram size in bytes and the number of datagrams in flight for the baseline's bulk transfer. The size is close
+/// to the most that the kernel accepts in one call.
 const BULK: (usize, usize) = (60_000, 16);
-/// Bulk transfers start new processes for each turn, so they have few.
+/// The number of time slices in the bulk transfer measurement. It is small because each slice starts new processes.
 const BULK_TURNS: u32 = 3;
 const CORES: usize = 2;
 
-/// Clients, and operations in flight from each.
+/// The number of clients, and the number of operations that each keeps in flight.
 type Clients = (usize, usize);
 const ONE: Clients = (1, 1);
 const MANY: Clients = (64, 1);
@@ -51,9 +52,9 @@ enum Subject {
     ReadLease,
     /// The installed configuration, with CAS instead of PUT.
     Cas,
-    /// A bare UDP relay with the datagrams of a replicated write.
+    /// A raw UDP relay that exchanges the same pattern of datagrams as a replicated write.
     Relay,
-    /// One bare round trip.
+    /// A single raw UDP round trip.
     Echo,
     Other(Other),
 }
@@ -96,14 +97,15 @@ impl Workload {
 /// Everything that one run measured.
 #[derive(Debug, Default)]
 struct Results {
-    /// The machine, the network and the versions.
+    /// A description of the machine, the network and the software versions.
     setup: String,
     /// The systems that are installed, ours first, with their names.
     systems: Vec<(Subject, String)>,
     measured: Vec<(Workload, Subject, Measured)>,
-    /// Resident memory of the fullest host in MB: idle, and with [`KEYS`] records.
+    /// Resident memory in MB of the host that uses the most: first when empty, then with [`KEYS`] records.
     memory: Vec<(Subject, [f64; 2])>,
-    /// Bytes per second in one direction: over a link, and bare. The baseline's datagrams fit only loopback.
+    /// One-way bulk throughput in bytes per second: first over a haystack link, then over raw UDP. Measured only on
+    /// loopback, because the baseline's datagrams exceed other networks' MTU.
     bulk: Option<[f64; 2]>,
 }
 
@@ -125,13 +127,13 @@ struct Bench<'a> {
     port: u16,
     ours: Vec<(Subject, Daemons)>,
     others: Vec<Running>,
-    /// A plain relay for one client, and a batching one for many.
+    /// A plain relay for single-client workloads, and a batching relay for workloads with many clients.
     relays: [Relay; 2],
     echo: Relay,
     over: &'a AtomicBool,
 }
 
-/// Measures everything, prints the tables, and writes the chart if there is a file for it.
+/// Runs all measurements and prints the tables. If `chart` is given, also writes an SVG chart to that path.
 pub(crate) fn run(hosts: Hosts, port: u16, duration: Duration, chart: Option<&Path>) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
     let cores = pin()?;
@@ -161,7 +163,7 @@ pub(crate) fn run(hosts: Hosts, port: u16, duration: Duration, chart: Option<&Pa
     })
 }
 
-/// Restricts this process and its children to [`CORES`] cores, and returns how many it has.
+/// Restricts this process and its children to at most [`CORES`] cores, and returns the number of cores selected.
 fn pin() -> Result<usize, String> {
     let allowed =
         sched_getaffinity(None).map_err(|error| format!("cannot read the CPU affinity: {error}"))?;
@@ -208,7 +210,7 @@ impl<'a> Bench<'a> {
         &self.ours.iter().find(|(other, _)| *other == subject).unwrap_or(&self.ours[0]).1
     }
 
-    /// Stores the keys in every system, and returns its memory before and after.
+    /// Loads the keys into every system, and returns each system's resident memory before and after.
     fn fill(&self) -> Result<Vec<(Subject, [f64; 2])>, String> {
         let mut memory = Vec::new();
         for (subject, daemons) in &self.ours {

@@ -1,4 +1,5 @@
-//! Three daemons, by default as they are installed: 64 partitions, encrypted. They can be killed and started again.
+//! A cluster of three daemons that can be killed and restarted. Unless overridden, it has the settings of a normal
+//! installation: 64 partitions and encryption.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,11 +24,12 @@ use crate::turns;
 
 /// Bytes of each value.
 pub(crate) const VALUE: usize = 100;
-/// Connections, and operations in flight on each, when only throughput matters.
+/// The number of connections and of operations in flight per connection, for loads where only throughput matters.
 pub(crate) const BULK: (usize, usize) = (4, 512);
 /// The longest that a start or a load may take.
 const PATIENCE: Duration = Duration::from_secs(1800);
-/// The timeout of one attempt to read every partition. A new connection each time keeps backoff out of the measurement.
+/// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
+/// backoff does not inflate the measured start-up time.
 const ATTEMPT: Duration = Duration::from_millis(100);
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -68,7 +70,8 @@ impl Daemons {
         Self::create(Hosts::Loopback, &std::env::temp_dir(), settings, Some(("--metrics", first)), over)
     }
 
-    /// `service` is the flag of a TCP service, and the first of its consecutive ports.
+    /// Configures and starts the cluster. `service` optionally enables a TCP listener, given as its command-line flag
+    /// and the first daemon's port. The other daemons use the following ports.
     fn create(
         hosts: Hosts,
         parent: &Path,
@@ -134,7 +137,7 @@ impl Daemons {
         NAMES.map(|name| self.cluster.state_dir(name))
     }
 
-    /// PUTs to random keys, without a limit or a warm-up.
+    /// Describes a load of PUTs to random keys, with no limit on the number of operations and no warm-up.
     pub(crate) fn puts(&self, name: &str, (connections, outstanding): (usize, usize), keys: u64) -> Load {
         Load {
             name: name.to_owned(),
@@ -155,7 +158,7 @@ impl Daemons {
         Config { keys: self.keys.clone(), ..Config::new(self.addresses.clone()) }
     }
 
-    /// Writes each of this many keys.
+    /// Fills the cluster with `keys` keys, in the order given by `choice`.
     pub(crate) fn fill(&self, keys: u64, choice: Choice, over: &AtomicBool) -> Result<Measured, String> {
         let operations = keys + (BULK.0 * BULK.1) as u64;
         let load = Load { choice, operations, ..self.puts(&format!("{keys} records"), BULK, keys) };
@@ -180,7 +183,7 @@ impl Daemons {
 
 impl Drop for Daemons {
     fn drop(&mut self) {
-        // Warnings explain a failed start or a disturbed measurement.
+        // Print the daemons' logs, since their warnings can explain a failed start or a disturbed measurement.
         self.cluster.running().iter().for_each(|name| eprint!("{}", self.cluster.log(name)));
     }
 }

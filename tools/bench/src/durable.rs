@@ -1,4 +1,4 @@
-//! Durable mode beside memory mode, a bare sync, etcd and Redis, all on one disk in one run.
+//! Compares durable mode with memory mode, a raw write and sync, etcd and Redis, all on one disk in one run.
 
 mod checkpoints;
 mod syncs;
@@ -17,11 +17,11 @@ use crate::turns::{self, Run, WARM_UP};
 use checkpoints::Split;
 use syncs::Files;
 
-/// Keys that PUTs are drawn from.
+/// The number of keys from which each PUT picks one.
 const KEYS: u64 = 1_000_000;
 const CLIENTS: usize = 64;
 
-/// PUTs to durable mode, memory mode, etcd and Redis. The last two may not be installed.
+/// The PUT results for durable mode, memory mode, etcd and Redis. The last two are `None` if not installed.
 type Row = [Option<Measured>; 4];
 
 struct Systems<'a> {
@@ -92,7 +92,7 @@ pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), Strin
 }
 
 impl Systems<'_> {
-    /// Measures PUTs to every system, in turns with `more`.
+    /// Measures PUTs to every system and the additional runs in `more`, in alternating time slices.
     fn measure(&self, clients: usize, more: Vec<Run<'_>>) -> Result<(Row, Vec<Measured>), String> {
         let what = &format!("PUT x {clients}");
         let mut runs: Vec<Run<'_>> = Vec::new();

@@ -15,7 +15,7 @@ use crate::report::{Measured, Stopwatch};
 /// A request without a reply after this time counts as dropped, and is resent.
 const LOST: Duration = Duration::from_millis(200);
 
-/// The relay's three processes, ended when dropped.
+/// The relay's child processes, which are terminated on drop.
 #[derive(Debug)]
 pub(crate) struct Relay {
     processes: Vec<Process>,
@@ -127,7 +127,7 @@ pub(crate) fn run(
             while let Some((len, _)) = relay::receive(&client.socket, &mut buf)? {
                 if buf[..len].first_chunk::<MARK>() == Some(&client.number.to_be_bytes()) {
                     measured.record(client.sent.elapsed());
-                    // A later datagram raises a new event.
+                    // Stop without draining the socket: any later datagram raises a new readiness event.
                     answered.push(event.token().0);
                     break;
                 }

@@ -12,19 +12,20 @@ use crate::process::Process;
 
 /// The number of hosts. A system's server number `n` runs on host `n % HOSTS`.
 pub(crate) const HOSTS: u16 = 3;
-/// Set for this program once it runs in its own namespaces.
+/// The environment variable that tells this program that it has already been re-executed in its own namespaces.
 const INSIDE: &str = "HAYSTACK_BENCH_UNSHARED";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosts {
     Loopback,
-    /// Veth pairs with an MTU of 1,500 bytes join them to a bridge, where the clients are.
+    /// One network namespace per host. Veth pairs with an MTU of 1,500 bytes connect the hosts to a bridge in the
+    /// clients' namespace.
     Namespaces,
 }
 
 impl Hosts {
-    /// Runs this program again in network and mount namespaces of its own, and creates the hosts there. The kernel removes
-    /// them when the program ends.
+    /// Re-executes this program in new network and mount namespaces, and creates the hosts there. The kernel removes
+    /// all the namespaces when the program exits.
     pub(crate) fn unshare() -> Result<Self, String> {
         if std::env::var_os(INSIDE).is_none() {
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
@@ -37,7 +38,7 @@ impl Hosts {
                 .exec();
             return Err(format!("unshare: {error}; install util-linux"));
         }
-        // The names of namespaces are files in /run.
+        // Mount a private `/run`, because `ip netns` stores named namespaces as files there.
         execute("mount", &["-t", "tmpfs", "hosts", "/run"], "")?;
         let mut switch = "link set lo up\nlink add name switch up type bridge\n".to_owned();
         switch += "address add 10.77.0.254/24 dev switch\n";
@@ -62,7 +63,7 @@ impl Hosts {
         }
     }
 
-    /// A port on the host of a server.
+    /// The socket address of `port` on the host that runs server number `server`.
     pub(crate) fn addr(self, server: u16, port: u16) -> SocketAddr {
         let ip = match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
@@ -76,7 +77,7 @@ impl Hosts {
         (0..count).map(|server| self.addr(server, port + server)).collect()
     }
 
-    /// A reserved port on the host of a daemon.
+    /// Reserves a port for daemon number `server`, and returns the address and network namespace in which to start it.
     pub(crate) fn place(self, server: u16) -> Place {
         let mut place = Place::at(self.addr(server, ports::reserve()).to_string());
         if self == Self::Namespaces {
@@ -101,7 +102,7 @@ impl Hosts {
     }
 }
 
-/// The resident memory of the fullest host, in MB.
+/// The resident memory in MB of the host whose servers use the most in total.
 pub(crate) fn resident(servers: &[Process]) -> Result<f64, String> {
     (0..HOSTS.into()).try_fold(0.0, |most: f64, host| {
         let on_host = servers.iter().skip(host).step_by(HOSTS.into());

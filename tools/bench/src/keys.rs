@@ -10,16 +10,16 @@ const SCATTER: u64 = 2_654_435_761;
 /// The distribution of keys.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Choice {
-    /// In ascending order, again and again.
+    /// Ascending order, wrapping around after the last key.
     Sequential,
-    /// Like [`Self::Sequential`], but in no order: each key once per round.
+    /// Each key once per pass, like [`Self::Sequential`], but in a fixed scattered order.
     Permuted,
     Uniform,
     /// See [`Self::zipfian`].
     Zipfian {
         /// The sum of all keys' weights.
         zeta: f64,
-        /// The method's constant for keys beyond the first two.
+        /// The constant with which the method of Gray et al. computes ranks beyond the first two.
         eta: f64,
     },
 }

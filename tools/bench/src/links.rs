@@ -1,4 +1,4 @@
-//! Link goodput on a long, lossy path. It runs in virtual time, so the figures are reproducible.
+//! Measures link goodput on a high-latency, lossy path. It runs in virtual time, so the figures are reproducible.
 
 use std::time::Duration;
 

@@ -34,11 +34,12 @@ const TIMERS: Duration = Duration::from_millis(4);
 /// The timer period for connections that have enough bytes in flight to be paced.
 const PACED_TIMERS: Duration = Duration::from_millis(1);
 const PACED_BYTES: usize = 8 << 10;
-/// Connections opened at once. Each writes to every partition, so thousands would flood the cluster.
+/// The number of connections opened at a time. Each new connection writes to every partition, so opening thousands at
+/// once would flood the cluster.
 const ENTERING: usize = 64;
 /// Queued datagram bytes that trigger a send before the end of the loop iteration.
 const GATHERED: usize = 64 << 10;
-/// Longer than a client delays an acknowledgement.
+/// How long to keep polling after the last operation, so that the clients send their delayed acknowledgements.
 const LAST_ACKS: Duration = Duration::from_millis(40);
 /// How often the progress line is updated.
 const LIVE: Duration = Duration::from_millis(500);
@@ -83,17 +84,17 @@ struct Member {
     socket: UdpSocket,
     /// Operations in flight, with their send times and pipeline slots, roughly in the order of their replies.
     sent: VecDeque<(OpId, Instant, usize)>,
-    /// For each pipeline slot, the key that only it writes by CAS, and that key's current value.
+    /// For each pipeline slot, the key reserved for that slot's CAS operations, and the key's current value.
     owned: Vec<(Bytes, Option<Bytes>)>,
     /// Whether the socket may hold unread datagrams.
     unread: bool,
 }
 
-/// Datagrams of several connections, one after another.
+/// A batch of datagrams from several connections, stored back to back in one buffer.
 #[derive(Default)]
 struct Mail {
     bytes: Vec<u8>,
-    /// Each datagram's connection, destination and range in the buffer.
+    /// Each datagram's connection index, remote address and range in `bytes`.
     letters: Vec<(usize, SocketAddr, Range<usize>)>,
 }
 
@@ -123,7 +124,7 @@ impl Member {
         Ok(now())
     }
 
-    /// Records completed operations. If there is a source, replaces each with a new one.
+    /// Records completed operations. If `source` is given, submits a new operation for each completed one.
     fn go_on(
         &mut self,
         mut source: Option<&mut Source<'_>>,
@@ -209,8 +210,8 @@ pub(crate) fn run_observed(
     fleet.measure(load, over, &now, observe)
 }
 
-/// A load that is measured in turns with others. Its connections stay open, so that the cluster holds the sessions of these
-/// clients only, and not those of every earlier turn.
+/// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
+/// slices, because reconnecting would leave the sessions of every earlier slice in the cluster.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn in_turns(load: Load, over: &AtomicBool) -> Result<Run<'_>, String> {
     let origin = Wall::now();
@@ -240,7 +241,7 @@ struct Fleet {
     rng: Rng,
     inbound: Vec<u8>,
     arrived: Mail,
-    /// Datagrams that did not fit into the socket buffer, kept for the next iteration.
+    /// Outgoing datagrams that have not been sent yet, including those that did not fit into a socket buffer.
     leaving: Mail,
     events: Events,
     /// The timer period of all connections.
@@ -255,7 +256,7 @@ impl Fleet {
         let mut seed = [0; 32];
         getrandom::fill(&mut seed).map_err(|error| format!("generating a seed: {error}"))?;
         let mut rng = Rng::from_seed(seed);
-        // Random, so that the CAS keys do not collide with those of an earlier run.
+        // Number the CAS keys from a random start, so that they do not collide with those of an earlier run.
         let number = rng.below(1 << 39);
         let mut members = Vec::with_capacity(load.connections);
         for token in 0..load.connections {
@@ -296,8 +297,8 @@ impl Fleet {
         })
     }
 
-    /// Lets every connection write once to every partition, so that links, map and sessions are there before
-    /// anything is measured.
+    /// Writes once to every partition from every connection, so that the links, the partition map and the sessions are
+    /// set up before the measurement starts.
     fn connect(&mut self, over: &AtomicBool, now: &dyn Fn() -> Instant) -> Result<(), String> {
         let key = |number: u32| Bytes::from(format!("bench-warm-{number}"));
         self.enter(0..1, &[key(0)], over, now)?;
@@ -399,8 +400,8 @@ impl Fleet {
         Ok(measured)
     }
 
-    /// One loop iteration: sends, waits, reads, and then calls `go_on` for each connection with input. System calls are
-    /// grouped as in the daemon, because each evicts the processor's caches.
+    /// One loop iteration: sends, waits, reads, and then calls `go_on` for each connection with input. As in the
+    /// daemon, system calls are made back to back, because each one evicts data from the CPU caches.
     fn turn(
         &mut self,
         now: &dyn Fn() -> Instant,
@@ -479,7 +480,7 @@ impl Fleet {
 }
 
 impl Drop for Fleet {
-    /// Ends the links. Otherwise the daemons would probe them while another system is measured.
+    /// Closes the links. Otherwise the daemons would keep probing them while another system is measured.
     fn drop(&mut self) {
         let now = since(self.origin);
         for member in 0..self.members.len() {

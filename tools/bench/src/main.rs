@@ -1,6 +1,7 @@
 //! `haystack-bench`: closed-loop benchmarks of a cluster, with baselines from the same run.
 
-// The link tests assert their bounds on the same simulated path.
+// The simulated network path is shared with the link tests, so that they and this benchmark measure the same
+// conditions.
 #[path = "../../../wire/tests/bottleneck/mod.rs"]
 mod bottleneck;
 mod cluster;

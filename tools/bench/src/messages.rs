@@ -10,15 +10,17 @@ use bytes::Bytes;
 
 use crate::bottleneck::{address, endpoints};
 
-/// The message sizes for measuring bytes and time.
+/// The message sizes in bytes: `WEIGHED` for measuring the overhead on the wire, and `TIMED` for measuring CPU time.
 const WEIGHED: usize = 100;
 const TIMED: usize = 128;
-/// Messages per batch, batches per run, and runs. The median run is reported; runs are short, so few are preempted.
+/// Messages per batch (`AT_ONCE`), batches per run (`TURNS`) and the number of runs (`RUNS`). Runs are short so that
+/// few are preempted, and the median is reported.
 const AT_ONCE: usize = 256;
 const TURNS: usize = 4;
 const RUNS: usize = 999;
 
-/// Longer than the ACK delay at zero round-trip time, and shorter than a probe timeout.
+/// The virtual time that passes after each exchange. It is long enough for delayed ACKs to be sent, but shorter than a
+/// probe timeout.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Two endpoints that exchange datagrams in memory.
@@ -34,7 +36,8 @@ impl Ends {
         let endpoints = endpoints(Limits::default(), keys, &mut Rng::from_u64(1));
         let mut ends = Self { endpoints, link: LinkId(0), now: Instant::ZERO, datagram: Vec::new() };
         ends.endpoints[0].connect(ends.now, address(1));
-        // Complete the handshake, the initial credit and delayed ACKs.
+        // Run until the handshake is complete, and the initial flow-control credit and delayed ACKs have been
+        // exchanged.
         for _ in 0..10 {
             ends.turn();
         }

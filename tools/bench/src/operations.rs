@@ -1,4 +1,5 @@
-//! Counters, transactions, watches and expiry in the default configuration, beside etcd.
+//! Measures counters, transactions, watches and expiry in the default configuration, and compares them with etcd or
+//! with plain PUTs.
 
 mod expiry;
 mod watchers;
@@ -16,9 +17,9 @@ use crate::turns::{self, Run, WARM_UP};
 use crate::watch::{self, Audience};
 use watchers::Watchers;
 
-/// Keys that transactions and PUTs are drawn from, and keys that expire at once.
+/// The size of the key space for transactions and PUTs, and also the number of keys that expire at once.
 const KEYS: u64 = 1_000_000;
-/// Keys, each with its partner, that all clients contend for.
+/// The number of key pairs that all clients share in the high-contention transaction workload.
 const HOT_KEYS: u64 = 4;
 const CLIENTS: usize = 64;
 
@@ -29,7 +30,8 @@ struct Systems<'a> {
     over: &'a AtomicBool,
 }
 
-/// Measures everything and prints the table. With `dir`, both systems sync to its disk; otherwise neither does.
+/// Runs all measurements and prints the table. If `dir` is given, haystack and etcd both sync to the disk that holds
+/// it. Otherwise both keep their data in memory.
 pub(crate) fn run(dir: Option<&Path>, port: u16, duration: Duration) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
     let parent = dir.unwrap_or(Path::new(MEMORY));

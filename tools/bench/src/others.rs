@@ -1,4 +1,5 @@
-//! The systems that ours is compared with, as they are found on the PATH. Valkey is preferred to Redis.
+//! Runs the systems that haystack is compared with, if their executables are on the `PATH`. Valkey is preferred to
+//! Redis.
 
 mod drive;
 mod etcd;
@@ -28,7 +29,7 @@ pub(crate) const MEMORY: &str = "/dev/shm";
 pub(crate) enum Other {
     /// An unreplicated Redis.
     Redis,
-    /// Redis with two replicas; a write counts once one of them has it, too.
+    /// Redis with two replicas. A write is complete once one replica has acknowledged it (`WAIT 1`).
     RedisWait,
     /// Redis Cluster with a primary on each host, each replicated like [`Self::RedisWait`].
     RedisCluster,
@@ -75,7 +76,7 @@ impl Other {
         let directory = directory.map_err(|error| format!("{}: {error}", parent.display()))?;
         let version = Command::new(&program).arg("--version").output().map_err(|error| error.to_string())?;
         let version = String::from_utf8_lossy(&version.stdout);
-        // "etcd Version: 3.4.23" or "Redis server v=7.0.15 sha=...".
+        // The version is the third word, as in `etcd Version: 3.4.23` or `Redis server v=7.0.15 sha=...`.
         let version = version.split_whitespace().nth(2).unwrap_or_default().trim_start_matches("v=");
         let redis = redis::Servers { program: &program, hosts, port, directory: directory.path(), durable };
         let (variant, servers, processes) = match self {
@@ -95,7 +96,7 @@ impl Other {
     }
 }
 
-/// Closed-loop load on a Redis port of ours.
+/// Runs a closed-loop load against a haystack daemon's Redis port.
 ///
 /// # Errors
 /// If an operation fails, or `over` is set.
@@ -121,7 +122,7 @@ pub(crate) struct Running {
     pub(crate) name: String,
     /// The product's name and version.
     pub(crate) version: String,
-    /// The primaries, or the members of etcd.
+    /// The addresses of the Redis primaries or of the etcd members.
     servers: Vec<SocketAddr>,
     processes: Vec<Process>,
     _directory: TempDir,
@@ -144,16 +145,16 @@ impl Running {
         }
     }
 
-    /// Watchers at etcd's leader.
+    /// Starts watchers that are connected to etcd's leader.
     ///
     /// # Errors
-    /// If this is not etcd, or it does not serve.
+    /// If this system is not etcd, or etcd is unavailable.
     pub(crate) fn watchers(&self, audience: Audience) -> Result<impl Watched + use<>, String> {
         let watchers = etcd::watch::Watchers::start(etcd::leader(&self.servers)?, audience);
         watchers.map_err(|error| format!("starting etcd's watchers: {error}"))
     }
 
-    /// Resident memory of its fullest host, in MB.
+    /// The resident memory in MB of the host on which this system uses the most.
     ///
     /// # Errors
     /// If a process has exited.

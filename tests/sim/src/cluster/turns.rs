@@ -161,7 +161,7 @@ impl Cluster {
     }
 }
 
-/// Runs a client's tasks. If one begins a transaction, a fault may be scheduled to interrupt it.
+/// Runs a client's workload tasks. If a task begins a transaction, may schedule a fault that interrupts the client.
 fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
     let (Some(mix), Some(user)) = (world.scenario.operations, &mut actor.user) else { return Ok(()) };
     let (host, now) = (&world.hosts[at], world.now());

@@ -1,5 +1,5 @@
-//! Schedules that drive `Broadcast` directly, for rules that a scripted group cannot break: its election never reuses a
-//! ballot, and it proposes no stop-sign.
+//! Schedules that drive `Broadcast` directly. They cover the rules that `Script` cannot exercise, because its leader
+//! election never reuses a ballot and it never proposes a stop-sign.
 
 use bytes::Bytes;
 use haystack_core::broadcast::{Broadcast, Config, Output, ProposeError};
@@ -18,7 +18,7 @@ const NOW: Instant = Instant::from_nanos(1_000_000_000);
 struct Replicas {
     replicas: Vec<Broadcast>,
     network: Network<BroadcastMessage>,
-    /// Each entry as it was first applied by any replica.
+    /// The reference log: for each index, the entry applied by the first replica to reach that index.
     reference: Vec<Entry>,
 }
 
@@ -103,8 +103,8 @@ impl Replicas {
     }
 }
 
-/// Rule 8: a replica that has promised a higher ballot must not lead in its old one, because the new leader relies on
-/// that promise.
+/// Rule 8: a replica that has promised a higher ballot must not lead again with its old ballot, because the new leader
+/// relies on that promise.
 pub(super) fn a_ballot_led_twice(mutations: Mutations) -> Check {
     let mut group = Replicas::new(mutations);
     group.link_only(&[0, 1]);
@@ -133,7 +133,7 @@ pub(super) fn a_ballot_led_twice(mutations: Mutations) -> Check {
     // Replica 0 reuses its old ballot with replica 2, which has not seen the higher one.
     group.link_only(&[0, 2]);
     group.lead(0, 3)?;
-    // Without the mutation, replica 0 is not the leader and refuses this.
+    // Without the mutation, replica 0 is not the leader and rejects this proposal.
     let _ = group.propose(0, entry("b"))?;
     group.link_only(&[1, 2]);
     let prepare = BroadcastMessage::Prepare {

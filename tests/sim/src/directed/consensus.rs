@@ -51,7 +51,8 @@ pub(super) fn hold_if(held: bool) -> Delivery {
     if held { Delivery::Held } else { Delivery::Arrive }
 }
 
-/// Rule 7: a former leader with undecided entries learns of a higher decided index before the Sync that replaces them.
+/// Rule 7: a former leader must not apply its stale undecided entries when it learns of a higher decided index before
+/// the `Sync` that replaces those entries arrives.
 pub(super) fn decided_before_the_sync(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.link_only(&[]);
@@ -62,7 +63,7 @@ pub(super) fn decided_before_the_sync(mutations: Mutations) -> Check {
     script.link_only(&[0, 1, 2]);
     script.filter(|packet| hold_if(packet.to == 0 && is_sync(packet)));
     script.run_until(|script| script.held() > 0)?;
-    // Accepts follow the Sync at once, and overtake it.
+    // The leader sends the `Accept` for this write at once, so it overtakes the delayed `Sync`.
     script.write(1, 1)?;
     script.release()?;
     script.end()
@@ -112,7 +113,8 @@ pub(super) fn an_adoption_that_breaks_off(mutations: Mutations) -> Check {
     script.link_only(&[0, 2]);
     script.write(0, 4)?;
     ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
-    // Replica 0 moves the same log to a later round. Replica 1 promises, but does not receive the log.
+    // Replica 0 is re-elected, which raises its accepted round without changing its entries. Replica 1 promises, but
+    // does not receive the log.
     script.depose(0)?;
     script.link_only(&[0, 1]);
     script.filter(|packet| lose_if(is_sync(packet)));
@@ -154,7 +156,7 @@ pub(super) fn a_snapshot_before_its_sync(mutations: Mutations) -> Check {
     ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     let decided = |script: &Script, replica: usize| script.group(replica).broadcast().decided() - first;
     ensure!(decided(&script, 1) == 3 && decided(&script, 2) == 0, Live, "unexpected decided indexes");
-    // Replica 1 leads twice, so that its accepted round differs from replica 2's and forces a full Sync.
+    // Replica 1 is elected twice, so that its accepted round differs from replica 2's, which forces a full `Sync`.
     for majority in [[1, 3, 4], [1, 2, 3]] {
         script.link_only(&majority);
         script.filter(move |packet| {
@@ -180,7 +182,7 @@ fn is_later_sync_chunk(packet: &Packet) -> bool {
     matches!(broadcast(packet), Some(BroadcastMessage::Sync { from, first, .. }) if first > from)
 }
 
-/// Rule 2: a peer's promise must stop counting if pulling its log fails.
+/// Rule 2: if a candidate fails to pull a peer's log, it must stop counting that peer's promise towards its majority.
 pub(super) fn a_source_that_falls_silent(mutations: Mutations) -> Check {
     let mut script = Script::new(5, small(), mutations)?;
     script.link_only(&[0, 2, 3]);
@@ -216,7 +218,7 @@ pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
     script.end()
 }
 
-/// Rule 4: a late duplicate of a Sync must not truncate entries accepted since.
+/// Rule 4: a late duplicate of a `Sync` must not truncate the entries accepted after the original arrived.
 pub(super) fn a_sync_that_comes_again(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.depose(0)?;

@@ -26,7 +26,7 @@ const KEY: &[u8] = b"k0";
 const STEP: Duration = Duration::from_millis(5);
 /// The maximum number of steps to wait for a condition.
 const STEPS_MAX: u32 = 1_000;
-/// More messages than this in one step count as a busy loop.
+/// The maximum number of messages in one step. Exceeding it is reported as a busy loop.
 const MESSAGES_MAX: u32 = 100_000;
 
 /// A schedule's decision on how to deliver a message.
@@ -55,7 +55,7 @@ pub(super) struct Script {
     filter: Option<Filter>,
     references: ReferenceLogs,
     session: SessionId,
-    /// The client's operations. The one at index `i` has request ID `i + 1`.
+    /// The client's operations. The operation at index `i` has request ID `i + 1`.
     calls: Vec<Call>,
     moment: u64,
 }
@@ -230,7 +230,8 @@ impl Script {
         self.read_with_clock(at, self.clock(at))
     }
 
-    /// Reads at a replica whose last clock reading is `now`. An old reading simulates a pause.
+    /// Submits a read to a replica whose clock shows `now`. Passing an earlier time simulates a replica that was paused
+    /// just after checking its clock.
     pub(super) fn read_with_clock(&mut self, at: usize, now: Instant) -> Check {
         self.call(at, now, Action::Get, RequestBody::Get { key: Bytes::from_static(KEY), stale: false })?;
         self.settle()
@@ -245,7 +246,7 @@ impl Script {
         self.act(replica, |group, now, sink| group.succeed(now, Some(id(replica)), sink))
     }
 
-    /// A leader asks another replica to take over.
+    /// Makes the leader `from` hand its leadership over to the replica `to`.
     pub(super) fn hand_over(&mut self, from: usize, to: usize) -> Check {
         self.act(from, |group, now, sink| _ = group.hand_over_to(now, id(to), sink))
     }

@@ -9,7 +9,7 @@ use crate::scenario::faults::Fault;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 use crate::world::{Event, World};
 
-/// An upper bound on the modifying disk calls in a typical daemon start.
+/// An upper bound on the number of calls that modify the disk during a typical daemon start.
 const START_CALLS: u64 = 40;
 
 impl Injector {
@@ -87,7 +87,8 @@ impl Injector {
         }
     }
 
-    /// Sometimes cuts the power during or just after a disk job. Background jobs are rarer, so their chance is higher.
+    /// Sometimes cuts the power during or just after a disk job. Background jobs are rarer than log writes, so each is
+    /// targeted with a higher probability.
     pub(crate) fn aim_at_job(&mut self, world: &mut World, at: usize, lane: Lane, takes: u64) {
         let share = if lane == Lane::Log { 300 } else { 2_000 };
         if self.dice.chance(share) {

@@ -16,7 +16,8 @@ use crate::world::host::{Process, moved};
 use crate::world::{Event, World};
 
 impl Injector {
-    /// One step of a rolling restart: stops the daemon on host `at`, or retries soon if a quorum depends on it.
+    /// One step of a rolling restart: stops the daemon on host `at`. If a quorum depends on that daemon, retries
+    /// shortly instead.
     pub(crate) fn roll(&mut self, world: &mut World, at: usize) {
         let Some(pace) = world.scenario.rolling.filter(|_| !self.calm) else { return };
         let spared = world.hosts[at].daemon().is_none() || stop_daemon(world, at);
@@ -56,8 +57,9 @@ impl Injector {
         for at in &victims {
             let host = &mut world.hosts[*at];
             host.pauses += 1;
-            // Key expiry assumes that the clock is read after a request arrives. With `--operations`, the stale reading
-            // therefore applies only to datagrams that are already queued.
+            // On resuming, a paused daemon uses the time that it read before the pause. Key expiry assumes that the
+            // clock is read after a request arrives, so with `--operations` the stale time applies only to datagrams
+            // that are already queued.
             let stale = if world.scenario.operations.is_some() { host.inbox.len() as u64 } else { u64::MAX };
             host.paused_at.get_or_insert((host.clock.at(now), stale));
         }
@@ -184,7 +186,7 @@ impl Injector {
     }
 }
 
-/// Stops a daemon gracefully if the cluster can spare it, and returns whether it did.
+/// Stops a daemon gracefully if the cluster can tolerate its absence. Returns whether the shutdown was started.
 pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
     let local = world.hosts[at].clock.at(world.now());
     if !may_end(world, at) {
@@ -193,7 +195,7 @@ pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
     world.hosts[at].paused_at = None;
     let Process::Daemon(daemon) = &mut world.hosts[at].process else { return false };
     daemon.stopping = true;
-    // A node in memory mode no longer counts towards any quorum.
+    // A node in memory mode loses its state when it stops, so it no longer counts towards any quorum.
     world.roster.dead.extend(Some(daemon.node.id()).filter(|node| !node.is_durable()));
     // This fails only if the daemon is already stopping, which `may_end` rules out.
     let _ = daemon.node.handle_command(local, Command::Stop);
@@ -201,7 +203,7 @@ pub(crate) fn stop_daemon(world: &mut World, at: usize) -> bool {
     true
 }
 
-/// The hosts of nodes that an open plan adds to a group.
+/// The hosts of the nodes that a pending reconfiguration plan adds to a group.
 fn learners(world: &World) -> Vec<usize> {
     let references = &world.record.references;
     let plans = references.directory().plans().values();

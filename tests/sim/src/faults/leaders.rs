@@ -126,7 +126,8 @@ impl Injector {
         self.turn_carousel(world, until);
     }
 
-    /// Connects only a random majority of the initial members, until it elects a leader or a timeout passes.
+    /// Cuts all links between initial members except within a random majority, until that majority elects a leader or a
+    /// timeout passes.
     pub(super) fn turn_carousel(&mut self, world: &mut World, until: u64) {
         let mut row: Vec<usize> = world.founders().collect();
         self.dice.shuffle(&mut row);
@@ -141,8 +142,8 @@ impl Injector {
         self.carousel = Some((fault, until));
     }
 
-    /// Pauses a leader and delays the replies to it. When it resumes, it may have been replaced, but receives
-    /// acknowledgements from before that.
+    /// Pauses a leader and delays the messages sent to it. By the time it resumes, another leader may have been
+    /// elected, but the old leader still receives acknowledgements sent before that election.
     pub(super) fn make_zombie(&mut self, world: &mut World, now: u64) {
         let leaders = leaders_of(world, |_| true);
         let Some(leader) = self.dice.pick(&leaders) else { return };

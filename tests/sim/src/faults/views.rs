@@ -12,7 +12,7 @@ use crate::scenario::{MICROS, MILLIS, SECONDS};
 use crate::world::host::Process;
 use crate::world::{Event, World};
 
-/// The chance that a step triggers a fault, per unit of the fault's weight.
+/// The chance that a reconfiguration step triggers a fault, per unit of the fault's weight.
 const TURNOVER: Ppm = 50_000;
 
 impl Injector {

@@ -1,4 +1,4 @@
-//! Copies, clones and reverts of the disks of whole clusters.
+//! Scenarios in which a cluster's disks are copied to other hosts or reverted to earlier images.
 
 #[cfg(test)]
 mod tests;
@@ -38,7 +38,7 @@ pub(crate) fn a_restore_drill(seed: u64, mutations: Mutations) -> Check {
     }
     pass_apart(&mut sim, 4 * SECONDS)?;
     sim.heal(|_| true);
-    // Each restart leaves a gap in which a copy could take the node's place.
+    // Restart each original node. While it is down, its copy has a chance to take its place.
     for at in sim.world.founders().rev() {
         sim.world.kill(at);
         pass_apart(&mut sim, 1_200 * MILLIS)?;
@@ -50,7 +50,8 @@ pub(crate) fn a_restore_drill(seed: u64, mutations: Mutations) -> Check {
     finish_original(&mut sim, &ids)
 }
 
-/// A running cluster with three replicas, and idle hosts for copies of its first disks.
+/// Starts a cluster with a replication factor of three, plus `copies` idle hosts that can boot copies of the first
+/// nodes' disks.
 fn with_spare_hosts(
     seed: u64,
     nodes: usize,

@@ -1,4 +1,4 @@
-//! Directed schedules for durable mode. Each holds for any seed, which varies only the timing.
+//! Directed schedules for durable mode. Each must pass with any seed.
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ pub(crate) fn a_disk_that_is_rolled_back(seed: u64, mutations: Mutations) -> Che
     if seed & 2 == 0 {
         sim.world.restart(0);
     }
-    // Peers must remember even a boot that ends before the node's first tick.
+    // The 100 ms case checks that peers remember a boot even if it ends before the node's first tick.
     sim.pass(if seed & 6 == 0 { 100 * MILLIS } else { 3 * SECONDS })?;
     if seed & 4 == 0 {
         sim.cut_power(&[0])
@@ -199,7 +199,7 @@ pub(crate) fn a_view_that_waits_for_its_leader(seed: u64, mutations: Mutations) 
     finish(&mut sim)
 }
 
-/// Followers restart quickly while their leader is cut off with a lease.
+/// Both followers restart quickly while their leader, which still holds a read lease, is cut off from them.
 pub(crate) fn a_lease_across_a_restart(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 1);
     scenario.lease = std::time::Duration::from_secs(1);
@@ -213,7 +213,8 @@ pub(crate) fn a_lease_across_a_restart(seed: u64, mutations: Mutations) -> Check
     finish(&mut sim)
 }
 
-/// The feature level cannot rise while a version 0.1.0 node is a member. Once raised, it keeps such nodes out.
+/// The feature level cannot be raised while a version 0.1.0 node is a member. Once the level is raised, such nodes
+/// cannot join.
 pub(crate) fn a_level_that_waits_for_all(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 1);
     (scenario.storage, scenario.first_release) = (None, vec![2, 3]);

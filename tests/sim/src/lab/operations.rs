@@ -1,4 +1,4 @@
-//! Directed schedules for expiry, transactions, prefixes and watches. Each holds for any seed, which varies only the timing.
+//! Directed schedules for expiry, transactions, prefixes and watches. Each must pass with any seed.
 
 pub(crate) mod backups;
 
@@ -93,7 +93,7 @@ pub(crate) fn a_read_between_commit_and_finish(seed: u64, mutations: Mutations) 
     finish_operations(&mut sim)
 }
 
-/// A transfer between two partitions with different leaders.
+/// A cluster set up for a bank transfer between accounts in two partitions with different leaders.
 struct Transfer {
     sim: Cluster,
     /// The account keys in the participant partition and in the home partition.
@@ -133,7 +133,7 @@ impl Transfer {
     }
 }
 
-/// A transaction's client stalls while holding a lock, until the participant partition times out and releases it.
+/// A transaction's client stalls while holding a lock, until the participant partition times out and releases the lock.
 pub(crate) fn a_coordinator_that_stalls(seed: u64, mutations: Mutations) -> Check {
     let mut transfer = Transfer::new(seed, scenario(3, mutations), mutations)?;
     transfer.begin(0);

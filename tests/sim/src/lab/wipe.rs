@@ -25,7 +25,7 @@ pub struct Wipe {
     pub founders: usize,
     /// Whether the initial members stop gracefully instead of crashing.
     pub clean_stop: bool,
-    /// What happens to the joiners meanwhile.
+    /// What happens to the joiners while the initial members are down.
     pub survivors: Survivors,
 }
 
@@ -36,7 +36,8 @@ pub enum Survivors {
     Running,
     /// The joiners restart one by one, with seeds that name no initial member.
     Restarted,
-    /// The joiners are the initial members' seeds, and are paused when those return.
+    /// The initial members list the joiners as their seeds, but the joiners are paused when the initial members
+    /// restart.
     PausedSeeds,
 }
 

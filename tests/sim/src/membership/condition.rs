@@ -41,7 +41,7 @@ impl Condition {
         }
     }
 
-    /// A local network under load, with this condition's loss.
+    /// The network settings for this condition: its packet loss, and the delays of a loaded local network.
     pub(super) fn faults(self) -> Faults {
         let bursts = Some(Bursts::Timed(Duration::from_secs(5), Duration::from_millis(250)));
         let mut faults = match self {

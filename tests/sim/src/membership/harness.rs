@@ -1,4 +1,5 @@
-//! Runs a membership protocol through crashes, pauses and cuts, and scores its reports against the truth.
+//! Runs a membership protocol through crashes, pauses and link cuts, and scores its reports against the hosts' actual
+//! state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use super::outcome::Outcome;
 use super::{Condition, Plan};
 use crate::scenario::{MILLIS, SECONDS};
 
-/// Datagrams queued for a paused process, equivalent to a socket buffer of 208 KiB.
+/// The maximum number of datagrams queued for a paused process, equivalent to a socket buffer of 208 KiB.
 const SOCKET_DATAGRAMS: usize = 256;
 /// How long a host stays down after a crash.
 const OUTAGE: u64 = 60 * SECONDS;
@@ -18,9 +19,9 @@ const OUTAGE: u64 = 60 * SECONDS;
 const CALM: (u64, u64) = (25 * SECONDS, 40 * SECONDS);
 /// How long a process is paused.
 const PAUSE: u64 = 2 * SECONDS;
-/// How long a direction is cut.
+/// How long a one-way link cut lasts.
 const CUT: u64 = 30 * SECONDS;
-/// Hosts per concurrent one-way cut. There is always at least one cut.
+/// One one-way cut runs at a time for every this many hosts, with a minimum of one cut.
 const CUTS_PER: usize = 8;
 /// The mean interval between a host's pauses.
 const PAUSE_EVERY: u64 = 120 * SECONDS;
@@ -97,9 +98,10 @@ struct Host {
     /// The time of the host's last restart.
     returned: u64,
     sent: u64,
-    /// The time and the peer of an unavoidable false death: the peer was cut off and had no third node to ask.
+    /// When and by which peer this live host was last declared dead unavoidably, because that peer was cut off from it
+    /// and had no third node for indirect probes.
     doubted: Option<(u64, usize)>,
-    /// Whether any peer has suspected its crash yet.
+    /// Whether any peer has suspected this host since its latest crash.
     noticed: bool,
 }
 
@@ -267,8 +269,8 @@ impl<P: Protocol> Shared<P> {
         self.cuts.get(&(from, to)).copied().unwrap_or(0)
     }
 
-    /// Whether a false death is unavoidable: the two were recently cut off from each other with no third node to ask,
-    /// or the report stems from such a pair.
+    /// Whether `by` could not avoid declaring the live host `about` dead: either their link was recently cut with no
+    /// third node available for indirect probes, or `by` repeats the report of another node in that situation.
     fn alone(&self, now: u64, by: usize, about: usize) -> bool {
         let there =
             |host: &&Host| host.crashed.is_none() && (host.returned == 0 || host.returned + CUT < now);

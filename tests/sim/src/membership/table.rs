@@ -48,8 +48,8 @@ pub(super) fn heading(nodes: usize) -> String {
     )
 }
 
-/// A run with crashes and one without. False positives are measured in the latter, because a restart resets a
-/// detector's adapted timeouts, and a crash can leave a small cluster without a node for indirect probes.
+/// A run with crashes and a run without. False positives are measured in the run without crashes, because a restart
+/// resets a detector's adapted timeouts, and a crash can leave a small cluster without a node for indirect probes.
 pub(super) struct Pair {
     pub(super) crashing: Outcome,
     pub(super) calm: Outcome,

@@ -41,8 +41,8 @@ pub(crate) fn check_notices(world: &mut World, at: usize, node: NodeId, notices:
     Ok(())
 }
 
-/// Checks that the state reported in an outgoing message is on disk. Replaying a disk is costly, so only a sample of
-/// acknowledgements triggers a replay, which then checks all earlier ones too.
+/// Checks that the state reported in an outgoing message is on disk. Replaying a disk is costly, so only some
+/// acknowledgements trigger a replay, which also verifies all earlier acknowledgements.
 pub(super) fn check_sent(world: &mut World, at: usize, node: &Node, message: &PeerMessage) -> Check {
     match message {
         PeerMessage::Broadcast { group, view, message } => {
@@ -76,8 +76,8 @@ pub(super) fn check_sent(world: &mut World, at: usize, node: &Node, message: &Pe
     }
 }
 
-/// Checks that a majority of `voters` has synced the entries below `len`. Lost and memory-mode nodes count as
-/// holders.
+/// Checks that a majority of `voters` has synced the entries below `len`. Lost nodes and memory-mode nodes are assumed
+/// to have them.
 pub(super) fn majority_holds(
     world: &mut World,
     at: usize,

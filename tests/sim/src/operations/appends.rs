@@ -1,7 +1,8 @@
 //! Lists that transactions append to, checked for dependency cycles (Kingsbury and Alvaro, "Elle", VLDB 2020).
 //!
-//! A list is a value of numbers, each followed by a space. An append puts the list that was read, with a unique number
-//! added, on condition that its version is unchanged. The longest list therefore gives the order of a key's writes.
+//! A list is stored as a value that consists of numbers, each followed by a space. An append reads the list, adds a
+//! unique number, and writes it back if the key's version is unchanged. The longest list observed under a key therefore
+//! gives the order of that key's writes.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::io::Io;
 use crate::check::cycles::{Edge, Graph};
 use crate::check::{Check, ensure};
 
-/// Lists in use at a time.
+/// The number of lists in use at any time.
 const LISTS: u64 = 4;
 /// After this many attempts to append, the oldest list is replaced by a new one.
 const ROTATION: u64 = 16;
@@ -77,7 +78,8 @@ pub(super) fn check(calls: &[&Call]) -> Check {
     let writers: BTreeMap<(&Bytes, &[u8]), usize> =
         numbered().flat_map(|(at, call)| writes(call).map(move |list| (list, at))).collect();
 
-    // A call of unknown outcome has committed if anyone saw one of its appends. Then its other appends exist too.
+    // A call with an unknown outcome has committed if any client saw one of its appends. In that case its other appends
+    // must have been applied too.
     let mut has_written: Vec<bool> = calls.iter().map(|call| call.has_applied()).collect();
     let acknowledged = calls.iter().filter(|call| call.has_applied()).flat_map(|call| writes(call));
     let mut seen: Vec<_> = calls.iter().flat_map(|call| reads(call)).chain(acknowledged).collect();

@@ -1,4 +1,4 @@
-//! Point-in-time backups beside the other workloads, and their checker.
+//! A workload that takes point-in-time backups while the other workloads run, and its checker.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,8 @@ use crate::scenario::{MILLIS, SECONDS};
 #[derive(Debug)]
 pub(crate) struct File {
     start: u64,
-    /// When the client began to read pages. The backup's point in time is earlier.
+    /// When the client began to read pages. The backup must show the state at some instant between `start` and this
+    /// time.
     fixed: u64,
     /// The number of attempts that reached the page-reading phase.
     pub(crate) attempts: u32,
@@ -36,9 +37,10 @@ type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
 /// Lets a schedule stop a backup at a chosen step.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// Blocks matching requests until it is set to `None`.
+    /// Selects the requests to block. Setting the filter to `None` releases them.
     pub(crate) filter: Option<Filter>,
-    /// Whether matching requests are sent once before they wait, to simulate a lost reply.
+    /// Whether matching requests are first sent and their replies discarded before they are blocked, to simulate lost
+    /// replies.
     pub(crate) loses_answers: bool,
     pub(crate) waiting: Vec<(Tag, Request)>,
 }

@@ -10,7 +10,7 @@ use super::io::Io;
 use crate::check::{Check, ensure};
 
 pub(crate) const ACCOUNTS: u64 = 6;
-/// Accounts start empty, so the total is 0. Each may be overdrawn by this much.
+/// The overdraft limit of each account. Accounts start empty, so the balances always sum to 0.
 const CREDIT: i64 = 100;
 
 pub(crate) fn account(number: u64) -> Bytes {
@@ -27,7 +27,7 @@ pub(crate) fn transfer(io: &Io, payer: &Bytes, payees: &[Bytes], amount: i64) ->
     let total = amount * payees.len() as i64;
     let credits = payees.iter().map(|payee| op(payee, Action::Increment(amount)));
     Transaction {
-        // The second condition always holds, and identifies the transfer in the log.
+        // The second condition always holds. Its unique bound identifies this transfer in the log.
         conditions: vec![
             condition(payer, Test::AtLeast(total - CREDIT)),
             condition(payer, Test::AtMost(i64::MAX - io.unique().cast_signed())),

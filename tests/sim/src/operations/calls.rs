@@ -39,13 +39,13 @@ impl Outcome {
     }
 }
 
-/// A transaction and its outcome. Times are true simulated times.
+/// A transaction and its outcome. Times are global simulation times, unaffected by clock drift.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     pub(crate) workload: Workload,
     pub(crate) transaction: Transaction,
     pub(crate) start: u64,
-    /// `u64::MAX` while the outcome is unknown.
+    /// The completion time, or `u64::MAX` while the outcome is unknown.
     pub(crate) end: u64,
     pub(crate) outcome: Outcome,
 }
@@ -107,7 +107,7 @@ pub(crate) fn cas(key: &Bytes, test: Test, value: impl Into<Bytes>) -> Transacti
     }
 }
 
-/// The condition that a key is still as it was read.
+/// The test that a key still has `version`, or is still absent if `version` is `None`.
 pub(crate) fn unchanged(version: Option<Version>) -> Test {
     version.map_or(Test::Absent, Test::Version)
 }

@@ -1,4 +1,4 @@
-//! Counters: every increment counts exactly once.
+//! The counter workload, which checks that every increment is applied exactly once.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +46,7 @@ pub(crate) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// The values that a call saw in a counter, and what it added.
+/// One call's access to a counter: the value before the call, if known, and the amount that the call added.
 #[derive(Debug)]
 struct Step<'a> {
     call: &'a Call,
@@ -73,8 +73,9 @@ fn steps(call: &Call) -> Vec<(&Bytes, Step<'_>)> {
     read.chain(added).collect()
 }
 
-/// Checks that each counter lies between the sums of its acknowledged and its requested increments, and that the value
-/// ranges of two increments never overlap.
+/// Checks that each observed counter value is at least the sum of the increments acknowledged so far and at most the
+/// sum of those requested so far. Also checks that no two increments cover overlapping ranges of values, which would
+/// indicate a lost update.
 pub(super) fn check(calls: &[&Call]) -> Check {
     let mut counters: BTreeMap<&Bytes, Vec<Step<'_>>> = BTreeMap::new();
     for (key, step) in calls.iter().flat_map(|call| steps(call)) {

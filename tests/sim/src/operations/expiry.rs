@@ -1,7 +1,7 @@
-//! The TTL workload: no key may expire early in true time, or reappear after expiry.
+//! The TTL workload: no key may expire before its TTL has elapsed in global simulation time, or reappear after expiry.
 //!
-//! Each key is created once. Only its creator updates it, conditional on its existence, and stops after the first
-//! unknown outcome.
+//! Each key is created once, and only the task that created it updates it. Updates are conditional on the key's
+//! existence, and stop after the first unknown outcome.
 
 use std::collections::BTreeMap;
 
@@ -98,7 +98,7 @@ fn found(call: &Call) -> Option<bool> {
     }
 }
 
-/// The expiry that a call sets, if it may have set one.
+/// The expiry that a call sets. `None` if the call sets no expiry or was definitely not applied.
 fn sets(call: &Call) -> Option<Expiry> {
     match call.transaction.then[0].action {
         Action::Put { expiry, .. } | Action::Expire(expiry) => call.may_apply().then_some(expiry),

@@ -43,7 +43,7 @@ pub(crate) struct Mailbox {
     pub(crate) now: u64,
     pub(crate) clock: Clock,
     pub(crate) map: Option<Rc<PartitionMap>>,
-    /// Whether workloads begin new work.
+    /// Whether workloads may start new operations.
     pub(crate) is_active: bool,
     /// When the task wants to be polled, unless a reply comes first.
     pub(crate) wakes: u64,
@@ -95,7 +95,7 @@ impl Io {
         self.mailbox.borrow().is_active
     }
 
-    /// The client's map, as soon as it has one.
+    /// Waits until the client has a partition map, and returns it.
     pub(crate) async fn map(&self) -> Rc<PartitionMap> {
         loop {
             if let Some(map) = self.mailbox.borrow().map.clone() {
@@ -157,7 +157,8 @@ impl Io {
         }
     }
 
-    /// Runs a transaction and records it. If an equivalent plain operation exists, that is often sent instead.
+    /// Runs a transaction and records it. If an equivalent plain operation exists, sends that operation instead with
+    /// the probability `mix.plain`.
     pub(crate) async fn run(
         &mut self,
         workload: Workload,

@@ -1,4 +1,5 @@
-//! Prefix listings while keys come and go. Each key is created once and deleted at most once.
+//! A workload that lists prefixes while keys are created and deleted. Each key is created once and deleted at most
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +61,7 @@ pub(crate) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Lists a prefix with a pause after each key, and continues after the last key if the listing fails.
+/// Lists a prefix with a pause after each key. If a request fails, resumes the listing after the last key received.
 pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
     let (start, values) = (io.now(), io.dice.chance(800_000));
     let mut keys: Vec<Bytes> = Vec::new();
@@ -89,8 +90,8 @@ pub(crate) async fn list(io: &mut Io, prefix: Bytes, pause: u64) -> Check {
     Ok(())
 }
 
-/// Checks that each listing is sorted, includes every key that existed throughout, and only keys that existed during
-/// it.
+/// Checks that each listing is sorted, includes every key that existed for its whole duration, and includes no key that
+/// was absent for its whole duration.
 pub(super) fn check(calls: &[&Call], listings: &[Listing]) -> Check {
     let (mut created, mut deleted) = (BTreeMap::new(), BTreeMap::new());
     for call in calls.iter().filter(|call| call.may_apply()) {

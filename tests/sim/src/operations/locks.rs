@@ -1,4 +1,5 @@
-//! Named locks: holders exclude each other in true time, tokens rise, and fenced writes do not interleave.
+//! The named-lock workload. It checks that no two clients hold a lock at the same time, that fencing tokens increase,
+//! and that the fenced writes of different holders do not interleave.
 
 use std::time::Duration;
 
@@ -29,7 +30,8 @@ pub(crate) struct Tenure {
     refused: Option<u64>,
 }
 
-/// A write to the resource that a lock protects. Depending on `lock`, it checks the fencing token or the lock's key.
+/// Builds a write to the resource that a lock protects. For lock 0, the write requires that the lock's key still names
+/// `owner`. For other locks, it requires that the resource has seen no higher fencing token.
 fn fenced_write(lock: u64, name: &Bytes, owner: &Bytes, token: u64) -> Transaction {
     let (count, fence) = (format!("r/{lock}").into(), format!("r/{lock}/token").into());
     let guard = match lock {
@@ -73,8 +75,8 @@ pub(super) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Renews the most recently acquired lock for a while, and writes. The holder may stall between checking its lease and
-/// writing.
+/// Keeps renewing the most recently acquired lock for a random time, while repeatedly running `write`. The holder may
+/// stall between checking its lease and writing.
 async fn hold(io: &mut Io, driver: &mut Driver<Lease>, write: Transaction, ttl: u64) -> Check {
     let number = io.observed().tenures.len() - 1;
     let ends = io.now() + io.dice.magnitude(10 * MILLIS, 3 * ttl);

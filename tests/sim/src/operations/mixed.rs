@@ -70,7 +70,8 @@ pub(super) async fn work(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Scans a page that begins at some workload's keys. Only the reference log checks the answer.
+/// Scans one page of a random partition, starting at a random workload's key prefix. The answer is checked only against
+/// the reference log.
 async fn scan(io: &mut Io) {
     let map = io.map().await;
     let slots = map.partitions[io.dice.index(map.partitions.len())].slots();

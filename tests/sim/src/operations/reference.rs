@@ -104,7 +104,8 @@ fn without_ttl(mut verdict: Verdict) -> Verdict {
     verdict
 }
 
-/// Every acknowledged write took effect in exactly one entry, and no failed one did. Equal transactions are counted together.
+/// Checks that every acknowledged write took effect in exactly one log entry, and that no failed write took effect.
+/// Identical transactions cannot be told apart in the log, so their totals are compared.
 pub(super) fn check_once(calls: &[Call], references: &ReferenceLogs) -> Check {
     let mut logged: BTreeMap<Bytes, usize> = BTreeMap::new();
     for (_, reference) in references.iter() {

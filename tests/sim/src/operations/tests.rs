@@ -1,11 +1,12 @@
-//! The history checkers, on histories with known anomalies.
+//! Tests the history checkers on histories with known anomalies.
 
 use haystack_wire::message::data::{Action, Item, OpResult, UNCOMMITTED, Verdict};
 
 use super::calls::{self, Call, Outcome, op};
 use super::{Workload, appends};
 
-/// A transaction of steps such as `x=1 ` (reads that list) and `x+1 2 ` (writes it).
+/// Builds a completed transaction from `steps`. The step `"x=1 "` reads the list `"1 "` from key `x`, and `"x+1 2 "`
+/// writes the list `"1 2 "` to it.
 fn call((start, end): (u64, u64), steps: &[&'static str]) -> Call {
     let step = |step: &&'static str| {
         let (key, list) = (step[..1].into(), &step[2..]);
@@ -47,13 +48,13 @@ fn checker_finds_cycles_through_each_kind_of_dependency() {
 }
 
 #[test]
-fn a_lost_update_is_found() {
+fn checker_detects_a_lost_update() {
     let history = [call(AT_ONCE, &["x+1 "]), call(AT_ONCE, &["x+2 "])];
     assert!(anomaly(&history).is_some_and(|what| what.contains("held both")));
 }
 
 #[test]
-fn checker_rejects_partial_unanswered_and_applied_failed_transactions() {
+fn checker_rejects_reads_that_see_part_of_a_transaction_or_a_failed_transaction() {
     let write = |outcome| Call { outcome, ..call((0, u64::MAX), &["x+1 ", "y+1 "]) };
     let read = |steps: &[&'static str]| call((5, 6), steps);
     assert_eq!(anomaly(&[write(Outcome::Unknown), read(&["x=", "y="])]), None);

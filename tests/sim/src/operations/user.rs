@@ -1,4 +1,4 @@
-//! The tasks of one client process, which share its `Client` with the plain workload.
+//! Runs the workload tasks of one client process. They share the process's `Client` with the plain key-value workload.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,7 +16,7 @@ use crate::check::references::ReferenceLogs;
 use crate::check::{Check, ensure};
 use crate::clock::Clock;
 
-/// More polling rounds than this in one loop iteration count as a busy loop.
+/// The maximum number of polling rounds in one loop iteration. Exceeding it is reported as a busy loop.
 const ROUNDS_MAX: usize = 1_000;
 
 struct Task {

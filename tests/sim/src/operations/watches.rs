@@ -1,4 +1,5 @@
-//! Watchers that stall, crash and resume from tokens: each sees every change once, in order per key.
+//! The watch workload. Watchers stall, crash and resume from tokens, and each must still see every change exactly once,
+//! in order for each key.
 
 use std::collections::BTreeMap;
 
@@ -36,7 +37,7 @@ pub(crate) struct Watch {
     pub(crate) is_lost: bool,
 }
 
-/// How a watcher misbehaves.
+/// How often and for how long a watcher stalls.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Habits {
     /// The probability per step that the watcher stalls, after which it may restart from its saved token.
@@ -137,8 +138,8 @@ pub(crate) async fn flood(mut io: Io) -> Check {
     Ok(())
 }
 
-/// Whether `event` matches `changes[0]`. A watch reports an expiry only when the key is freed, so its version may lie
-/// anywhere between the expiry in the reference log and the key's next change.
+/// Whether `event` matches `changes[0]`. A watch reports an expiry only when the key is freed, so an expiry event's
+/// version may lie anywhere between the expiry in the reference log and the key's next change.
 fn reports(event: &Event, changes: &[Changed]) -> bool {
     match changes {
         [] => false,
@@ -162,7 +163,8 @@ pub(crate) fn check(watches: &[Watch], references: &ReferenceLogs, is_settled: b
     for watch in watches {
         let what = format!("the watch of {:?} on host {}", watch.pattern, watch.host);
         let Some(established) = watch.established else {
-            // A watch can fail with `HistoryLost` before it is established. Its replacement is checked instead.
+            // A watch can fail with `HistoryLost` before it is established. The watch that replaces it is checked
+            // instead.
             ensure!(!is_settled || watch.is_lost, Live, "{what} is never established");
             continue;
         };

@@ -19,7 +19,8 @@ pub(crate) fn finish_bootstrap(sim: &mut Cluster) -> Check {
     let before =
         if replica_sets(&sim.world).is_empty() { "founding_after_healing" } else { "founding_before" };
     sim.world.coverage.add("founding", before, 1);
-    // An operator may still wipe a directory that a restart finds damaged.
+    // `wiped` is checked again after the wait, because the simulated operator wipes a state directory that turns out to
+    // be damaged on restart.
     let one = !sim.world.roster.wiped && sim.run_until(HEALED_BOOTSTRAP_WITHIN, is_one_cluster)?;
     if sim.world.roster.wiped {
         sim.world.coverage.add("founding", "state_directory_lost", 1);
@@ -45,7 +46,8 @@ pub(crate) fn finish_bootstrap(sim: &mut Cluster) -> Check {
     Ok(())
 }
 
-/// Whether every initial member has joined a cluster. The monitor checks that it is the same one.
+/// Whether every initial member has joined a cluster. The monitor checks separately that they all joined the same
+/// cluster.
 fn is_one_cluster(world: &World) -> bool {
     let belong: BTreeSet<usize> =
         world.nodes().filter(|(_, node)| node.cluster().is_some()).map(|(at, _)| at).collect();

@@ -21,12 +21,13 @@ const LARGE_VALUE_DELAY: u64 = 8 * SECONDS;
 /// The time after which a replica requests a missing snapshot chunk again.
 const SNAPSHOT_RETRY: u64 = 3 * SECONDS;
 
-/// The maximum size of an entry without a large value. A smaller chunk carries a single entry.
+/// The maximum size of an entry without a large value. If the chunk limit is below this size, each chunk is assumed to
+/// carry a single entry.
 const ENTRY_BYTES: u64 = 512;
 
-/// The time allowed for elections: four of the longest current election timeout
-/// (docs/internals/consensus.md#election), and at least 2 s. Unhealed hosts count too, since they can delay an
-/// election while they follow the old leader.
+/// The time allowed for elections: four times the longest current election timeout
+/// (docs/internals/consensus.md#election), and at least 2 s. The timeouts of unhealed hosts are included, since those
+/// hosts can delay an election while they follow the old leader.
 pub(super) fn election_deadline(world: &World) -> u64 {
     let nodes = world.daemons().filter_map(|at| world.hosts[at].daemon());
     if expectation(world) == Expectation::Founding {
@@ -37,7 +38,7 @@ pub(super) fn election_deadline(world: &World) -> u64 {
     });
     // Links are ordered, so large values from the old leader delay the new leader's messages.
     let large = if world.scenario.load.large.0 > 0 { LARGE_VALUE_DELAY + backlog_time(world) } else { 0 };
-    // Followers promise no new leader until the leases that they granted expire.
+    // Followers do not promise to a new candidate until the leases that they granted have expired.
     let lease = (world.scenario.lease.as_nanos() as u64).max(restart_delay(world));
     let least = LEADER_WITHIN + lease + large + adoption_time(world);
     timeouts.max().map_or(least, |longest| least.max(longest.as_nanos() as u64 * 4))
@@ -48,8 +49,8 @@ fn restart_delay(world: &World) -> u64 {
     world.scenario.storage.map_or(0, |_| u64::from(LEASE_MAX) * MILLIS)
 }
 
-/// The time allowed to send lagging replicas their missing entries: four times the transfer time, since groups
-/// share links and a new leader starts over.
+/// The time allowed to send lagging replicas their missing entries. It is four times the raw transfer time, because
+/// groups share links and a new leader restarts the transfer.
 pub(super) fn backlog_time(world: &World) -> u64 {
     let lack = |(id, hosts): (&GroupId, &BTreeSet<usize>)| {
         let logs = hosts.iter().filter_map(|at| Some(world.replica(*at, *id)?.broadcast().log_bytes()));

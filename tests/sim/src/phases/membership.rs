@@ -12,10 +12,10 @@ use crate::quorum::live_groups;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-/// The deadline after healing. Each node probes one of up to a dozen presumed-dead members every 10 s, and the
-/// coordinator then waits for a hold-down of up to 10 s.
+/// The time after healing within which all daemons must agree on the membership. Every 10 s, each node probes one of
+/// the up to a dozen members that it presumes dead. The coordinator then waits for a hold-down period of up to 10 s.
 const AGREED_WITHIN: u64 = 60 * SECONDS;
-/// Extra time for each dead node that is still believed alive: the length of an unanswered probe.
+/// Extra time for each dead node that is still believed alive: the time that a probe takes to time out.
 const PROBE: u64 = 9 * SECONDS;
 /// The polling interval.
 const STEP: u64 = 200 * MILLIS;
@@ -45,7 +45,8 @@ pub(super) fn await_membership(sim: &mut Cluster) -> Check {
 
 /// Describes the first error in any daemon's view of the membership.
 fn membership_problem(world: &World) -> Option<String> {
-    // Skip lost nodes, including those that a copy of their state directory may yet displace.
+    // Skip lost nodes. These include nodes that may still be displaced by a daemon started from a copy of their state
+    // directory.
     let nodes: Vec<(&str, &Node)> = world
         .nodes()
         .filter(|(at, node)| {

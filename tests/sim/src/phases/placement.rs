@@ -12,8 +12,9 @@ use crate::quorum::{are_all_live, is_answered};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::{LiveNodes, World};
 
-/// The deadline after healing. It covers failure detection (60 s), the timeout of a stuck plan (30 s), the back-off
-/// before a failed target is retried (300 s), and the delay before a group without spare nodes shrinks (60 s).
+/// The time after healing within which placement must converge. It covers failure detection (60 s), the timeout of a
+/// stuck plan (30 s), the back-off before a failed target is retried (300 s), and the delay before a group without
+/// spare nodes shrinks (60 s).
 const PLACED_WITHIN: u64 = 460 * SECONDS;
 /// The polling interval.
 const STEP: u64 = 100 * MILLIS;
@@ -52,8 +53,8 @@ fn placement_problem(world: &World) -> Option<String> {
         return Some(format!("there is still a plan: {plan:?}"));
     }
     let alive = running(world);
-    // While repairs are paused, a down node keeps its replicas, and its groups are not reconfigured for a drain
-    // either.
+    // While repairs are paused, a down node keeps its replicas, and its groups are not reconfigured even to drain
+    // another node.
     let spared = |state| state == NodeState::Down && map.settings.pause_repairs;
     let is_spared = |node: &NodeId| map.record(*node).is_some_and(|row| spared(row.state));
     let up = |row: &NodeRecord| row.state == NodeState::Up && alive.contains_key(&row.info.node);
@@ -119,8 +120,8 @@ pub(super) fn restart_released(world: &mut World) {
     }
 }
 
-/// Whether at least half of the nodes are missing without proof of their death. That looks like a network
-/// partition, so the coordinator repairs nothing until an administrator removes them.
+/// Whether at least half of the nodes are missing but not known to be dead. The coordinator cannot tell this from a
+/// network partition, so it makes no repairs until an administrator removes the missing nodes.
 fn looks_cut_off(world: &World) -> bool {
     let Some(map) = world.record.references.map() else { return false };
     let alive = running(world);
@@ -155,7 +156,8 @@ fn write_everywhere(sim: &mut Cluster) -> Check {
     Ok(())
 }
 
-/// The running members. Unlike [`World::alive`], this includes copied and expendable nodes.
+/// The running members. Unlike [`World::alive`], this includes nodes whose state directory was copied and nodes that an
+/// administrator is allowed to remove.
 fn running(world: &World) -> LiveNodes {
     let runs = |node: &NodeId| !world.roster.dead.contains(node) && !world.roster.released.contains(node);
     world.nodes().map(|(at, node)| (node.id(), at)).filter(|(node, _)| runs(node)).collect()

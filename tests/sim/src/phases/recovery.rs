@@ -1,7 +1,7 @@
 //! Forced recovery of the groups that have permanently lost their majority.
 //!
 //! Recovery starts a new history, so the usual checks are disabled. Instead, a group must contain exactly the data of
-//! its best survivor, and sessions of the old history must not write to the new one.
+//! its most up-to-date surviving replica, and sessions of the old history must not write to the new history.
 
 use bytes::Bytes;
 use haystack_client::Error;
@@ -30,7 +30,7 @@ const TIMEOUT: u64 = 10 * SECONDS;
 const TRIES: u32 = 5;
 /// The polling interval.
 const STEP: u64 = 20 * MILLIS;
-/// Log indexes of a recovered history start above this one.
+/// A lower bound on the log indexes of a history that a forced recovery started.
 const FORKED: LogIndex = LogIndex(1 << 40);
 
 /// A group that lost its majority, and its most up-to-date surviving replica.
@@ -43,7 +43,8 @@ struct Lost {
     left: Vec<(Bytes, Vec<Option<Bytes>>)>,
 }
 
-/// The groups without a majority, each with its best survivor, in the order of recovery.
+/// The groups without a majority, each with its most up-to-date surviving replica, in the order in which to recover
+/// them.
 fn lost_groups(world: &World) -> Vec<Lost> {
     let live = live_groups(world);
     let parts = replica_sets(world).into_iter().filter(|part| !live.contains_key(&part.group));
@@ -135,7 +136,8 @@ pub(crate) fn recover_lost(sim: &mut Cluster) -> Check {
             recovered.push(lost);
         }
     }
-    // Check only now: clients learn of new histories from the directory, which may be recovered last.
+    // Check the groups only after all recoveries, because clients learn of new histories from the directory, which may
+    // be recovered last.
     for lost in recovered {
         check_contents(sim, &lost)?;
         begins_new_sessions(sim, &lost)?;
@@ -150,7 +152,7 @@ fn will_stay(world: &World, node: NodeId) -> bool {
     !world.roster.dead.contains(&node) && !is_given_up
 }
 
-/// If no directory replica is left, picks a member from whose cached map to recover the directory.
+/// If no directory replica is left, picks a member whose cached partition map is used to recover the directory.
 fn lost_directory(world: &World) -> Option<Lost> {
     let group = GroupId::DIRECTORY;
     let is_left = world.nodes().any(|(at, _)| world.replica(at, group).is_some_and(Group::votes));
@@ -199,7 +201,8 @@ fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
             sim.world.coverage.add("recovery", "told_forked", 1);
             completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;
         }
-        // The client may have opened a new session for an earlier write, and let it expire since.
+        // The client may have opened a session in the new history for an earlier write. If that session has since
+        // expired, retry once.
         let is_new = completion.session.is_some_and(|(session, _)| session.index >= FORKED);
         if is_new && matches!(completion.outcome, Err(Error::SessionExpired { maybe_applied: false, .. })) {
             completion = ask(sim, at, |core, now, due| core.submit(now, write(), due))?;

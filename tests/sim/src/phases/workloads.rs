@@ -15,7 +15,7 @@ use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 use crate::world::host::Process;
 
-/// In a healed cluster, tasks end and watchers catch up within this time.
+/// The time within which tasks must end and watchers must catch up in a healed cluster.
 const IDLE_WITHIN: u64 = 60 * SECONDS;
 
 /// Extra time allowed for recovering a timed-out lock or freeing an expired key. It far exceeds a tick period.

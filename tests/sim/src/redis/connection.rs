@@ -19,7 +19,7 @@ pub(super) type Command = Vec<String>;
 #[derive(Debug, Default)]
 pub(super) struct Socket {
     pub(super) now: u64,
-    /// Whether workloads begin new work.
+    /// Whether workloads may start new commands.
     pub(super) is_active: bool,
     /// When the task wants to be polled.
     pub(super) wakes: u64,
@@ -41,7 +41,7 @@ pub(super) fn command(line: &str) -> Command {
     line.split(' ').map(str::to_owned).collect()
 }
 
-/// Takes one RESP2 reply, if it is complete and well-formed.
+/// Decodes one RESP2 reply and advances `bytes` past it. Returns `None` if the reply is incomplete or malformed.
 pub(super) fn decode(bytes: &mut &[u8]) -> Option<Reply> {
     let end = bytes.windows(2).position(|pair| pair == b"\r\n")?;
     let (kind, text) = std::str::from_utf8(&bytes[..end]).ok()?.split_at_checked(1)?;
@@ -84,7 +84,8 @@ impl Connection {
         .await
     }
 
-    /// Sends commands and waits for their replies. A final `ECHO` shows whether one was lost or added.
+    /// Sends commands and waits for their replies. Half of the pipelines end with an `ECHO` of a random marker, which
+    /// reveals a missing or extra reply.
     pub(super) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
         let mark = self.dice.coin().then(|| self.dice.u64().to_string());
         commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));

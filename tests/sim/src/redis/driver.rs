@@ -1,4 +1,5 @@
-//! A gateway's process: it carries the bytes of its connections, runs its scripts, and times its replies.
+//! Simulates a gateway process: moves bytes between the gateway and its clients, runs scripts, and checks that replies
+//! meet their deadlines.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -21,9 +22,10 @@ use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::scenario::{MICROS, MILLIS, SECONDS};
 
-/// A reply may be this late: the gateway checks some deadlines only every 50 ms.
+/// The time by which a reply may exceed its deadline, because the gateway checks some deadlines only every 50 ms.
 const LATENESS: Duration = Duration::from_millis(60);
-/// A process that wakes later than this was paused, or its clock has jumped.
+/// If the process wakes up more than this long after its requested time, it was paused or its clock jumped, and reply
+/// timing starts over.
 const OVERSLEEP: Duration = Duration::from_millis(3);
 /// The memory that an idle connection may keep: two buffers and a request's argument list.
 const IDLE_BYTES: u64 = 9 << 10;
@@ -94,7 +96,7 @@ impl Driver {
         self.links.values().all(|link| link.task.is_none())
     }
 
-    /// One iteration of the daemon's loop. Returns whether a pipeline has begun.
+    /// Runs one iteration of the gateway's event loop. Returns whether a client has started a new pipeline.
     pub(crate) fn turn(&mut self, now: u64, clock: Clock, is_active: bool) -> Result<bool, Violation> {
         let local = clock.at(now);
         if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
@@ -150,7 +152,8 @@ impl Driver {
                 leaver = leaver.or((is_active && self.dice.chance(DISCONNECTS)).then_some(*id));
             }
         }
-        // Disconnect the oldest connection rather than the sender, so that it may have a command in progress.
+        // Disconnect the oldest connection rather than the one that just sent, so that the disconnect can hit a command
+        // in progress.
         if leaver.is_some()
             && let Some((id, _)) = self.links.pop_first()
         {
@@ -187,7 +190,7 @@ impl Driver {
         Ok(())
     }
 
-    /// The time of the next loop iteration. The gateway must not sleep past a reply's deadline.
+    /// Returns the time of the next loop iteration, and checks that the gateway does not sleep past a reply's deadline.
     pub(crate) fn sleep(&mut self, now: u64, clock: Clock) -> Result<Option<u64>, Violation> {
         let local = clock.at(now);
         let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
@@ -198,7 +201,8 @@ impl Driver {
             if let Some((command, following)) = socket.pending.front()
                 && socket.unsent.len() <= *following
             {
-                // Each request of a SCAN has its own timeout, and the last is repeated after a split.
+                // Allow three timeouts for a `SCAN`: each of its requests to the cluster has its own timeout, and the
+                // last request is repeated after a split.
                 let limit = self.settings.timeout * if command[0] == "SCAN" { 3 } else { 1 } + LATENESS;
                 let turn = *link.turn.get_or_insert(local);
                 ensure!(

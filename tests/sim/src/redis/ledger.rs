@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
-/// The number of writes per counter or string. Each write owns two bits or one letter, so duplicates are visible.
+/// The number of writes per counter or string. Each write increments its own two-bit field of a counter or appends its
+/// own letter to a string, so a write that is applied twice shows in the value.
 pub(super) const TALLY_WRITES: usize = 20;
 /// The number of keys to which each connection writes its ascending sequence.
 pub(super) const SEQUENCE_KEYS: usize = 4;
@@ -22,7 +23,8 @@ pub(super) enum WriteOutcome {
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) fates: Vec<WriteOutcome>,
-    /// The number of applied writes that each reply implied. Two replies must never imply the same number.
+    /// The position of each acknowledged write among the key's applied writes, derived from its reply. No two writes
+    /// may have the same position.
     pub(super) ranks: BTreeSet<i64>,
 }
 
@@ -44,9 +46,10 @@ pub(super) struct Scan {
 
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// The number of writes to each series of keys. Even series hold counters, and odd ones strings.
+    /// The number of writes to each of four series of keys. A series moves to its next key after `TALLY_WRITES` writes.
+    /// Series 0 and 2 hold counters, and series 1 and 3 hold strings.
     pub(super) lanes: [usize; 4],
-    /// Keyed by the series (an index into `lanes`) and the key's number in it.
+    /// The writes to each key, by series (an index into `lanes`) and the key's number within that series.
     pub(super) tallies: BTreeMap<(usize, usize), Tally>,
     /// Per connection, the key and outcome of each write. A write's value is its position, starting at 1.
     pub(super) sequences: Vec<Vec<(usize, WriteOutcome)>>,
@@ -90,7 +93,8 @@ impl Ledger {
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
     }
 
-    /// A read that sees a connection's write must see all of its earlier acknowledged writes, and no failed one.
+    /// Checks that a read that sees a connection's write also sees that connection's earlier acknowledged writes, and
+    /// that no read sees a failed write.
     pub(crate) fn check(&self) -> Check {
         for look @ SequenceRead { sequence, after, values } in &self.looks {
             let writes = &self.sequences[*sequence];

@@ -8,7 +8,8 @@ use crate::check::{Check, Violation, ensure};
 
 /// Keys that are always written and deleted together.
 const GROUP: &str = "g/0 g/1 g/2 g/3";
-/// Accounts start absent, so the total is 0. Most transfers delete an account that becomes empty.
+/// The keys of the bank accounts. They start absent, so the balances sum to 0. Most transfers delete an account that
+/// becomes empty.
 const ACCOUNTS: &str = "m/0 m/1 m/2 m/3";
 const STABLE_KEYS_MAX: u64 = 40;
 
@@ -244,7 +245,8 @@ async fn read_bank(io: &mut Connection) -> Result<bool, Violation> {
     Ok(true)
 }
 
-/// Changes the scanned keys, or continues a scan that any gateway has begun.
+/// Writes or deletes one of the keys that `SCAN` covers, or continues a scan, which may have started on another
+/// gateway.
 async fn scan(io: &mut Connection) -> Check {
     let key = format!("s/{}", io.dice.below(STABLE_KEYS_MAX));
     let line = match io.dice.below(12) {

@@ -1,5 +1,6 @@
 //! The bootstrap profile (`--founding`): crashes, partitions and heavy loss while the cluster bootstraps. The initial
-//! members must never form two clusters, and must form one if all run and no state directory was lost.
+//! members must never form two clusters. They must form a cluster if all of them are running and no state directory was
+//! lost.
 
 use std::time::Duration;
 
@@ -44,7 +45,7 @@ pub(crate) fn apply(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) 
     let wipes = dice.chance(150_000);
     scenario.draw_weights(dice, &FAULTS, Dice::coin, enabled);
     scenario.faults[Fault::CrashAndWipe as usize] *= u32::from(wipes);
-    // With `Losses::Any` the cluster may become unavailable, but there must still be only one.
+    // With `Losses::Any` the cluster may become unavailable, but a second cluster must still never form.
     scenario.losses = if dice.coin() && enabled("losses") { Losses::Any } else { Losses::Minority };
     scenario.storm = dice.range(2 * SECONDS, 6 * SECONDS);
     scenario.strikes = dice.magnitude(40 * MILLIS, 600 * MILLIS);

@@ -10,7 +10,7 @@ use super::faults::Fault;
 use super::shape::{Joiner, Provisioning};
 use super::{Losses, MILLIS, SECONDS, Scenario, buggify};
 
-/// The share of default seeds that use this profile.
+/// The share of seeds that use this profile when no profile is requested.
 const SHARE: Ppm = 200_000;
 const DAEMONS_MAX: usize = 9;
 
@@ -65,7 +65,7 @@ pub(crate) fn apply(seed: u64, always: bool, scenario: &mut Scenario, enabled: &
     let joins = |dice: &mut Dice| Joiner {
         starts: dice.range(MILLIS, scenario.storm),
         provisioning: Provisioning::Own,
-        // All initial members may have left by the time this node joins.
+        // Use every host as a seed, because all initial members may have left by the time this node joins.
         seeds: (0..founders + joiners).collect(),
     };
     shape.joiners = (0..if enabled("joiners") { joiners } else { 0 }).map(|_| joins(dice)).collect();

@@ -48,7 +48,7 @@ faults! {
     Split = "split",
     /// The daemons split into two sides, and one daemon reaches both.
     Bridge = "bridge",
-    /// Each daemon reaches only its neighbours in a row (docs/internals/consensus.md#election).
+    /// The daemons form a chain in which each reaches only its neighbours (docs/internals/consensus.md#election).
     Chain = "chain",
     /// All daemons reach only one hub daemon (the quorum-loss scenario of Omni-Paxos).
     Star = "star",
@@ -66,7 +66,8 @@ faults! {
     Zombie = "zombie",
     /// A follower falls behind, and then becomes the only daemon that reaches a majority (Omni-Paxos).
     Constrained = "constrained",
-    /// Only one majority of the daemons is connected at a time. It changes as soon as it elects a leader.
+    /// Only one majority of the daemons is connected at a time. As soon as it elects a leader, a new random majority is
+    /// chosen.
     Carousel = "carousel",
     /// A client is cut off from a daemon.
     CutClient = "cut_client",

@@ -58,13 +58,14 @@ pub(crate) struct Mix {
     pub(crate) resolve: Ppm,
     /// The share of transactions across partitions during which the client crashes, stalls or is cut off.
     pub(crate) interrupts: Ppm,
-    /// Whether large values overflow the history of changes.
+    /// Whether a client writes enough large values to overflow the change history that watches read.
     pub(crate) has_bulk: bool,
-    /// Whether answers are compared with the reference log. Without that, only each workload's own checker is left.
+    /// Whether answers are compared with the reference log. If not, only each workload's own checker runs.
     pub(crate) has_reference: bool,
 }
 
-/// Uses a separate random stream, so that a seed has the same faults with and without these workloads.
+/// Adds the `--operations` workloads to a scenario. Uses a separate random stream, so that a seed has the same faults
+/// with and without them.
 pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let dice = &mut Dice::new(seed, "operations");
     let is_drawn = Workload::ALL.map(|(_, name)| (dice.chance(600_000), enabled(name)));
@@ -89,14 +90,14 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
     };
     scenario.operations = Some(mix);
     if !mix.has_reference {
-        // Scans compare the keys of all workloads with the reference log.
+        // Disable scans, because they would compare the keys of all workloads with the reference log.
         load.mix[5] = 0;
     }
     if mix.has_bulk {
         // 16 partitions reduce each change history's limit to the 4 MiB minimum, so that large values overflow it.
         (scenario.shape.partitions, load.large) = (16, (1, 100 << 10));
         (scenario.limits, scenario.network.bandwidth) = (Limits::default(), 1_000_000_000);
-        // A full page of changes does not fit in the small windows that some seeds have.
+        // Use the default link windows, because a full page of changes does not fit in the small windows of some seeds.
         scenario.links.classes = link::Limits::default().classes;
     }
     prepare_cluster(dice, scenario, enabled);
@@ -104,9 +105,10 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
 
 /// Disables the faults under which feature level 3 gives no guarantees, and adds splits and short session timeouts.
 pub(crate) fn prepare_cluster(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
-    // A forced recovery voids the guarantees.
+    // Losing a majority would require a forced recovery, after which the guarantees do not hold.
     scenario.losses = Losses::Minority;
-    // A cluster starts below feature level 3 if an initial member is unreachable when it bootstraps.
+    // Bootstrap without faults, because a cluster starts below feature level 3 if an initial member is unreachable
+    // during the bootstrap.
     scenario.bootstrap_in_storm = false;
     scenario.storm = scenario.storm.min(dice.range(12, 30) * SECONDS);
     if dice.chance(300_000) {

@@ -76,7 +76,7 @@ macro_rules! sizes {
         }
 
         impl Size {
-            /// Every dimension with the limits that shrinking tries, most effective first.
+            /// Every dimension, with the limits that `--shrink` tries for it. The most effective reductions come first.
             pub(crate) const ALL: &[(Self, &[u64])] = &[$((Self::$variant, &$smaller),)*];
 
             /// The name used by `--at-most`.

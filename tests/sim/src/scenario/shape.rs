@@ -14,9 +14,9 @@ const JOINED: Ppm = 400_000;
 pub(crate) enum Provisioning {
     /// A unique name and an empty state directory.
     Own,
-    /// The same name as this initial member.
+    /// The name of the initial member with the given index, which causes a name conflict.
     UsedName(usize),
-    /// A copy of this initial member's state directory.
+    /// A copy of the state directory of the initial member with the given index.
     CopiedState(usize),
 }
 
@@ -31,7 +31,7 @@ pub(crate) struct Joiner {
 }
 
 impl Joiner {
-    /// Restricts the joiner's references to the first `count` initial members.
+    /// Adjusts the joiner's seeds and provisioning so that they refer only to the first `count` initial members.
     pub(crate) fn know_founders(&mut self, count: usize) {
         self.seeds.retain(|at| *at < count);
         if self.seeds.is_empty() {

@@ -9,7 +9,7 @@ use haystack_kit::{Dice, Ppm};
 use super::faults::Fault;
 use super::{Load, Losses, MICROS, MILLIS, SECONDS, Scenario};
 
-/// The share of default seeds that use this profile.
+/// The share of seeds that use this profile when no profile is requested.
 const SHARE: Ppm = 200_000;
 
 /// Faults that change leaders while logs differ, each with its maximum weight.
@@ -45,7 +45,7 @@ pub(crate) fn apply(seed: u64, always: bool, scenario: &mut Scenario, enabled: &
     let kinds: &[(Fault, u32)] = if make_zombie { &OUTLIVING } else { &DIVERGING };
     scenario.draw_weights(dice, kinds, |dice| dice.chance(750_000), enabled);
     scenario.losses = Losses::Minority;
-    // If every node replicates every group, each fault affects all groups.
+    // In most seeds, let every node replicate every group, so that each fault affects all groups.
     if dice.chance(800_000) {
         let founders = dice.pick(&[3, 3, 3, 5, 5]).unwrap_or(3);
         (scenario.shape.founders, scenario.shape.degree) = (founders, founders as u32);

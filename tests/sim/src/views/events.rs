@@ -30,10 +30,10 @@ use crate::harness::{self, GROUP, Harness, Host, Message, Packet, SLOTS, id, ind
 const GRID: u64 = 10 * MS;
 /// The coordinator's network address.
 const COORDINATOR: usize = usize::MAX;
-/// More events than this within one millisecond count as a busy loop.
+/// The limit on events within one simulated millisecond. Reaching it is reported as a busy loop.
 const EVENTS_MAX: u32 = 50_000;
-/// How long a leader may consider a crashed peer alive: the leader may pause for five seconds and then receive old
-/// messages.
+/// The longest that a leader may consider a crashed peer alive. It allows for a leader that pauses for five seconds and
+/// then receives messages sent before the crash.
 const CRASH_DETECTION_MAX: u64 = 8_000 * MS;
 /// [`CRASH_DETECTION_MAX`] for networks that delay some messages by seconds.
 const LATE_CRASH_DETECTION_MAX: u64 = 14_000 * MS;
@@ -87,7 +87,8 @@ pub(super) struct ViewSim {
     /// When each host crashed.
     pub(super) deaths: Vec<Option<u64>>,
     floor: u64,
-    /// Set if a view was decided whose majority had just crashed. Progress is then not required.
+    /// Set if the group decided on a new view that has no live majority because of recent crashes. The liveness checks
+    /// are then skipped.
     pub(super) has_lost_majority: bool,
     pub(super) healed: bool,
     /// Set once the clients have stopped.
@@ -150,7 +151,7 @@ impl ViewSim {
         for node in &first.replicas {
             sim.hosts[index(*node)].start(Instant::ZERO, first.clone(), &mut sink);
         }
-        // The first view cannot conflict with an earlier report.
+        // Ignore the result: this is the first view recorded, so it cannot conflict with another.
         let _ = sim.views.began("the bootstrap", &first);
         sim
     }
@@ -282,7 +283,8 @@ impl ViewSim {
         Ok(())
     }
 
-    /// Partitions the newest view's replicas, sometimes except for one, from all other hosts.
+    /// Cuts the links between the newest view's replicas and all other hosts. Half of the time, one of the replicas
+    /// stays on the other hosts' side.
     fn isolate_newest_view(&mut self) {
         let next = self.views.newest().map(|start| start.replicas.clone()).unwrap_or_default();
         let spare = self.dice.pick(&next).filter(|_| self.dice.coin());
@@ -296,7 +298,7 @@ impl ViewSim {
         }
     }
 
-    /// Pauses a host for at most five seconds, on which [`CRASH_DETECTION_MAX`] relies.
+    /// Pauses a host for at most five seconds. [`CRASH_DETECTION_MAX`] depends on this limit.
     pub(super) fn pause(&mut self, at: usize) {
         let until = self.queue.now() + self.dice.magnitude(10, 5_000) * MS;
         if self.hosts[at].paused <= self.queue.now() {

@@ -49,7 +49,7 @@ impl Fault {
     ];
 }
 
-/// Proposes reconfigurations. A run may have two that compete.
+/// A simulated coordinator, which proposes reconfigurations. A run may have two competing coordinators.
 #[derive(Debug, Default)]
 pub(super) struct Coordinator {
     proposal: Option<(PlanId, Vec<NodeId>)>,
@@ -112,7 +112,8 @@ impl ViewSim {
         let took = self.queue.now() - now;
         self.coverage.add("views", "healed (ms, sum)", took / MS);
         let done = self.run(self.queue.now() + CLEANUP_TIMEOUT, alone)?;
-        // A stop-sign that names crashed replicas may be decided even this late.
+        // Check `has_lost_majority` again, because a stop-sign that names crashed replicas may be decided even during
+        // the cleanup.
         ensure!(done || self.has_lost_majority, Live, "obsolete replicas remain, or {live:?} diverge");
         Ok(())
     }
@@ -144,7 +145,7 @@ impl ViewSim {
     }
 
     fn new_plan(&mut self) -> PlanId {
-        // Above 2^7, so that no stop-sign decodes as a command.
+        // Keep plan IDs above 2^7, so that an encoded stop-sign cannot also be decoded as a command.
         PlanId(1_000_255 + self.dice.below(1_000) * 128)
     }
 

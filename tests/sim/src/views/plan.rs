@@ -26,7 +26,7 @@ pub(super) struct Plan {
     pub(super) late: Ppm,
     /// The probability that a fault hits a replica right after it appends a stop-sign or ends a view.
     pub(super) critical: Ppm,
-    /// Messages between two processes keep their order.
+    /// Whether messages between two hosts are delivered in order.
     pub(super) fifo: bool,
     pub(super) delay: (u64, u64),
     /// Mean time between two faults.
@@ -50,7 +50,7 @@ pub(super) struct Plan {
     pub(super) value: usize,
 }
 
-/// Limits so small that chunks, windows, gaps, compaction and snapshots happen within a few entries.
+/// Draws limits so small that a few entries trigger chunking, flow control, gap handling, compaction and snapshots.
 fn tiny(dice: &mut Dice) -> Limits {
     let entries = |count: u64| count * 130;
     Limits {

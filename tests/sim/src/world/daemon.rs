@@ -22,7 +22,7 @@ pub(crate) struct Daemon {
     pub(crate) jobs: [Option<Job>; 2],
     /// Finished disk jobs that have yet to be delivered to the node.
     pub(crate) completions: Vec<Completion>,
-    /// The bootstrap proposals that this process has granted, and may therefore vote in.
+    /// The bootstrap proposals that this process has granted. It becomes a voter if one of them is decided.
     pub(crate) granted: Vec<FoundingList>,
     /// Whether the daemon simulates a newer release.
     pub(crate) later: bool,

@@ -14,7 +14,7 @@ use crate::clock::Clock;
 use crate::redis::Driver;
 use crate::scenario::Addressing;
 
-/// The port of host 0; the others follow.
+/// The port of host 0. Host `n` uses `PORT + n`.
 const PORT: u16 = 7400;
 /// The maximum number of hosts. An address change raises a host's port by a multiple of this.
 const HOSTS_MAX: usize = 320;
@@ -59,9 +59,9 @@ pub(crate) enum Process {
 /// Counts how often faults affected a host's process.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct FaultImpact {
-    /// Turns that were postponed because the process was paused.
+    /// Loop iterations that were postponed because the process was paused.
     pub(crate) stalls: u64,
-    /// Turns on a slowed CPU.
+    /// Loop iterations that ran on a slowed CPU.
     pub(crate) slow_turns: u64,
     /// Writes to a slowed disk.
     pub(crate) slow_writes: u64,
@@ -86,13 +86,14 @@ pub(crate) struct Host {
     pub(crate) inbox: VecDeque<u32>,
     pub(crate) inbox_bytes: u64,
     pub(crate) buffer: u64,
-    /// The time at which the CPU finishes the current turn.
+    /// The time at which the CPU finishes the current loop iteration.
     pub(crate) free_at: u64,
-    /// Whether a turn is scheduled.
+    /// Whether a loop iteration is scheduled.
     pub(crate) turn_scheduled: bool,
     /// The earliest scheduled timer.
     pub(crate) timer_at: u64,
-    /// The clock reading at the start of a pause, and how many datagrams the next turn may handle with that stale time.
+    /// The clock reading at the start of a pause, and how many datagrams the next loop iteration may handle with that
+    /// stale time.
     pub(crate) paused_at: Option<(Instant, u64)>,
     /// The number of active faults that pause the process.
     pub(crate) pauses: u32,
@@ -102,7 +103,7 @@ pub(crate) struct Host {
     pub(crate) disk_slowness: u64,
     /// Whether checkpoints and other background jobs hang.
     pub(crate) stalls_background: bool,
-    /// Consecutive turns in which the process neither received nor sent.
+    /// Consecutive loop iterations in which the process neither received nor sent a datagram.
     pub(crate) idle_turns: u32,
     /// Until when the disk is busy.
     pub(crate) disk_free_at: u64,

@@ -75,7 +75,7 @@ impl World {
         count
     }
 
-    /// Sends the datagrams that `give` produces at the time `when`, and returns their number.
+    /// Calls `give` repeatedly to produce datagrams, sends them at the time `when`, and returns how many there were.
     pub(crate) fn write(
         &mut self,
         at: usize,

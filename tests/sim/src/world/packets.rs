@@ -45,7 +45,7 @@ pub(crate) struct Packets {
     pub(crate) tap: Option<Vec<Sent>>,
     /// Bytes received from the spoofed address, minus bytes sent to it.
     pub(super) spoofed_credit: i64,
-    /// The most by which replies to the spoofed address ever exceeded the bytes received from it.
+    /// The peak excess of bytes sent to the spoofed address over bytes received from it.
     pub(crate) amplified: i64,
     seen: u64,
     dice: Dice,

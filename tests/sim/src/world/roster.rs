@@ -17,11 +17,12 @@ pub(crate) struct Roster {
     pub(crate) expendable: BTreeSet<NodeId>,
     /// Durable nodes whose disks were rolled back.
     pub(crate) rolled_back: BTreeSet<NodeId>,
-    /// Hosts that run copies of disks. The checkers ignore them. Without seeds, they list each other as `founders`.
+    /// Hosts that were booted from copies of other hosts' disks, which the checkers ignore. If they have no seeds, they
+    /// list each other as `founders`.
     pub(crate) copies: std::ops::Range<usize>,
     /// Hosts that are left without a process on purpose.
     pub(crate) retired: BTreeSet<usize>,
-    /// The hosts that have healed, while only some have.
+    /// During partial healing, the hosts that have been healed. `None` in the other phases.
     pub(crate) core: Option<BTreeSet<usize>>,
     /// Whether any state directory was lost.
     pub(crate) wiped: bool,

@@ -71,7 +71,8 @@ impl StateDir {
         Identity { node, boot: Boot(0), life }
     }
 
-    /// Applies a random prefix of the identity file writes that were pending at a crash.
+    /// Simulates a crash during identity file writes: completes a random number of the oldest pending writes, and
+    /// discards the rest.
     pub(crate) fn crash(&mut self, writing: VecDeque<(Lsn, Vec<u8>)>, dice: &mut Dice) {
         for (_, bytes) in writing {
             if dice.coin() {

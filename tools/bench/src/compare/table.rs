@@ -6,7 +6,7 @@ use crate::others::Other;
 const REDIS: Subject = Subject::Other(Other::RedisWait);
 const ETCD: Subject = Subject::Other(Other::Etcd);
 
-/// Ratios of throughput: a name, the workload, and the two subjects.
+/// The throughput ratios to report, each as a label, a workload, and the subjects of the numerator and denominator.
 const RATIOS: [(&str, Workload, [Subject; 2]); 7] = {
     use Subject::{BestCase, Installed, OnePartition, ThreePartitions};
     [

@@ -1,4 +1,4 @@
-//! Sustained PUTs, divided by whether any daemon was writing a checkpoint.
+//! Measures sustained PUTs, with separate results for the periods with and without a checkpoint in progress.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -11,7 +11,7 @@ use crate::daemons::{Daemons, counter};
 use crate::report::Measured;
 use crate::{load, process, turns};
 
-/// The load is classified in windows of about this length. Asking more often would itself raise the p99.
+/// How often the daemons are polled for checkpoint activity. Polling more often would itself raise the p99 latency.
 const WINDOW: Duration = Duration::from_millis(200);
 
 pub(super) struct Split {
@@ -19,7 +19,8 @@ pub(super) struct Split {
     pub(super) during: Measured,
 }
 
-/// Runs until both parts have lasted for `duration`, and no checkpoint is in progress.
+/// Runs PUTs until at least `duration` has been measured both with and without checkpoints, and no checkpoint is in
+/// progress.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(super) fn measure(
     daemons: &Daemons,
@@ -42,7 +43,7 @@ pub(super) fn measure(
         });
         let result = load::run_observed(&daemons.puts("PUT", (clients, 1), keys), stop, |window| {
             let Ok(is_during) = windows.try_recv() else { return };
-            // The first window overlaps the setup of the connections.
+            // Discard the first window, because it overlaps the setup of the connections.
             if let Some(began) = began.replace(Instant::now()) {
                 window.took = began.elapsed();
                 if is_during { &mut split.during } else { &mut split.without }.add(window);
@@ -62,7 +63,8 @@ pub(super) fn measure(
     Ok(split)
 }
 
-/// Reports after each window whether it overlapped a checkpoint. The gauge alone would miss one that is shorter.
+/// Reports after each window whether it overlapped a checkpoint. It also compares the bytes written, because the
+/// `storage.checkpointing` gauge alone would miss a checkpoint shorter than a window.
 fn watch(
     mut observer: impl FnMut() -> Result<Vec<Status>, String>,
     windows: &SyncSender<bool>,

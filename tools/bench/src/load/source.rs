@@ -29,11 +29,12 @@ pub(super) struct Source<'l> {
 
 impl<'l> Source<'l> {
     pub(super) fn new(load: &'l Load, rng: Rng) -> Self {
-        // Digits, so that a short value can be incremented.
+        // The value consists of digits, so that it can be incremented if it is short enough.
         Self { load, rng, counter: 0, piece: BytesMut::new(), usual: vec![b'1'; load.value].into() }
     }
 
-    /// The next operation of a pipeline slot, which has its own key for CAS.
+    /// Generates the next operation for a pipeline slot. A CAS uses the slot's key `own`, whose current value is
+    /// `held`.
     pub(super) fn next(
         &mut self,
         (get, put, cas): (u32, u32, u32),
@@ -87,7 +88,7 @@ impl<'l> Source<'l> {
     }
 }
 
-/// The key with a number of up to eight digits.
+/// Formats the key `bench-k-NNNNNNNN` for a number of up to eight digits.
 pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
     // Build the digits in a register: bytewise stores would stall the next wide load.
     let mut digits = u64::from_be_bytes(*b"00000000");
@@ -101,7 +102,8 @@ pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
     (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
 }
 
-/// A key of the same length in the other half of the slots, and so in another partition.
+/// Derives a key of the same length as `key` that hashes to the other half of the slot range, and so to another
+/// partition.
 pub(crate) fn partner(key: &[u8]) -> Vec<u8> {
     let is_low = |key: &[u8]| slot_of(key).0 < SLOTS / 2;
     let mut other = key.to_vec();

@@ -10,12 +10,13 @@ use crate::load::{self, Load, Mix};
 use crate::report::Measured;
 use crate::turns;
 
-/// Time allowed for writing each key before all expire.
+/// The time budget per key for writing the expiring keys. It determines how far ahead their common deadline is set.
 const FILL_TIME: Duration = Duration::from_micros(30);
 /// How often the daemons are asked how many keys they have freed.
 const POLL_PERIOD: Duration = Duration::from_millis(250);
 
-/// One continuous load of PUTs to other keys: for `duration` before the deadline, and from then until all keys are freed.
+/// Writes `keys` keys that all expire at the same deadline, and runs continuous PUTs to other keys. Returns the PUT
+/// results for the `duration` before the deadline, and for the time from the deadline until all expired keys are freed.
 pub(super) fn measure(
     daemons: &Daemons,
     clients: usize,

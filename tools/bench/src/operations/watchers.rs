@@ -1,4 +1,4 @@
-//! This store's watchers and their writer, on one thread.
+//! The haystack side of the watch benchmark: the watchers and the client that writes the watched keys, on one thread.
 #![expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 
 use std::collections::BTreeMap;
@@ -163,7 +163,7 @@ impl Watched for Watchers {
 }
 
 impl Drop for Watchers {
-    /// Ends the links, so that the daemons do not retransmit to them during later measurements.
+    /// Closes the links, so that the daemons do not retransmit to these clients during later measurements.
     fn drop(&mut self) {
         let now = self.now();
         for connection in &mut self.connections {

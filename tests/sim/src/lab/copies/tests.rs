@@ -80,7 +80,7 @@ fn open_error(world: &World, at: usize, mut disk: Disk) -> Option<Error> {
     storage::open(&mut Files(&mut disk), &daemon_config(world, at), 0, Rng::from_u64(1)).err()
 }
 
-/// Replaces the files in a data directory, which keeps its inode.
+/// Replaces the files in a host's data directory with those of `image`. The directory itself keeps its inode.
 fn restore_files(sim: &mut Cluster, at: usize, image: &Disk) {
     sim.world.disks[at].data_files().iter().for_each(|path| sim.world.disks[at].files.remove(path).unwrap());
     let files = &mut sim.world.disks[at].files;
@@ -91,7 +91,7 @@ fn restore_files(sim: &mut Cluster, at: usize, image: &Disk) {
     files.sync_dir("data").unwrap();
 }
 
-/// Recovers a group from the first host that has it in quarantine, or else from `fallback`.
+/// Forces the recovery of a group on the first of `hosts` that has a quarantined replica of it, or else on `fallback`.
 fn recover(sim: &mut Cluster, group: GroupId, hosts: &[usize], fallback: usize) {
     let has_replica = |at: &usize| loop {
         let target = AdminTarget::Address(sim.world.hosts[*at].home);
@@ -141,7 +141,7 @@ fn cloned_node_is_rejected_whether_stale_or_up_to_date() {
 
 /// A damaged copy gets a new node ID, so peers cannot detect it as a duplicate.
 #[test]
-fn damaged_copies_do_not_join_the_original() {
+fn damaged_copies_do_not_join_the_original_cluster() {
     let mut sim = start(1, 3, 3);
     let ids = original_ids(&sim.world);
     for copy in sim.world.roster.copies.clone() {
@@ -214,10 +214,10 @@ fn forked_cluster_does_not_join_the_original_listed_in_its_seeds() {
     assert!(waits_for(&sim.world, 3).contains("belongs to the original cluster"));
 }
 
-/// Two of three disks are rolled back to before a split. The third node detects that, so their data is quarantined, and
-/// forced recovery must read it from there.
+/// Two of three disks are rolled back to before a split. The third node detects the rollback, so the two nodes
+/// quarantine their data, and forced recovery must read the data from the quarantine.
 #[test]
-fn recovery_uses_the_quarantine_after_all_disks_are_reverted() {
+fn forced_recovery_reads_quarantined_data_after_two_of_three_disks_are_rolled_back() {
     for seed in 0..4 {
         let mut sim = start(seed, 3, 0);
         let oldest = sim.world.disks[0].files.synced();
@@ -244,7 +244,7 @@ fn recovery_uses_the_quarantine_after_all_disks_are_reverted() {
 
 /// Two of three disks are rolled back by 150 ms, too little for the third node's witness records to detect reliably.
 #[test]
-fn a_replica_that_an_older_majority_contradicts_is_quarantined_and_rebuilt() {
+fn replica_that_conflicts_with_a_rolled_back_majority_is_quarantined_and_rebuilt() {
     let mut rebuilt = 0;
     for seed in 0..24 {
         let mut sim = start(seed, 3, 0);
@@ -287,9 +287,10 @@ fn disk_copy_with_identical_inodes_requires_storage_claim() {
     assert_eq!(open_error(&sim.world, 0, copy), None);
 }
 
-/// Only n2 has seen the writes that n1 loses, and it is down while n1 and n3 could form a majority.
+/// Node n1 loses writes when its files are restored. Only n2 has seen those writes, and n2 is down while n1 and n3
+/// could form a majority.
 #[test]
-fn files_restored_in_place_do_not_vote_until_all_witnesses_have_answered() {
+fn node_with_files_restored_in_place_does_not_vote_until_all_witnesses_have_answered() {
     let mut sim = start(1, 3, 0);
     sim.world.kill(2);
     let (image, old) = (sim.world.disks[0].files.synced(), sim.world.id_at(0));
@@ -340,7 +341,7 @@ fn up_to_date_restored_files_need_peer_confirmation_only_once() {
 }
 
 #[test]
-fn damage_to_both_the_identity_file_and_the_data_heals() {
+fn node_with_damaged_identity_file_and_data_recovers_without_an_operator() {
     for (seed, rot, kind) in [(0, Rot::Flip, "wal"), (1, Rot::Flip, "manifest"), (2, Rot::Lose, "data")] {
         let mut sim = start(seed, 3, 0);
         sim.cut_power(&[0]);

@@ -25,7 +25,7 @@ fn start(seed: u64, scenario: Scenario) -> Cluster {
     lab::start(seed, scenario, Mutations::none()).unwrap()
 }
 
-/// Waits until a write that begins from now on succeeds, and returns how long that took.
+/// Waits until a write submitted after this call succeeds, and returns how long that took.
 fn await_write(sim: &mut Cluster) -> Result<u64, Violation> {
     let (since, first) = (sim.world.now(), sim.world.record.history.ops.len());
     sim.await_state("a write succeeds", |world| {
@@ -57,7 +57,8 @@ fn a_single_node_survives_a_power_cut_at_every_step() {
     assert!(checkpoints > 0);
 }
 
-/// No member is left to admit the node, and it must not bootstrap a second cluster.
+/// Every node's data is damaged, so no member is left to admit the node that also lost its identity file. That node
+/// must not bootstrap a second cluster.
 #[test]
 fn initial_member_without_identity_does_not_bootstrap_after_the_cluster_is_lost() {
     let mut sim = start(1, scenario(3, 1));
@@ -140,7 +141,7 @@ fn a_node_that_was_removed_while_down_joins_again() {
     finish(&mut sim).unwrap();
 }
 
-/// The recovered map does not tell the node that it was removed, and gossip has forgotten it.
+/// The node cannot learn of its removal from the recovered map, and gossip no longer has a record of the node.
 #[test]
 fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
     let mut scenario = scenario(4, 1);
@@ -182,7 +183,7 @@ fn a_restarted_node_catches_up_without_a_snapshot() {
 }
 
 #[test]
-fn a_stalled_leader_hands_over_and_exits() {
+fn leader_with_a_stalled_disk_hands_over_and_exits() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
     sim.world.hosts[at].disk_slowness = 10_000_000;
@@ -194,7 +195,7 @@ fn a_stalled_leader_hands_over_and_exits() {
 }
 
 #[test]
-fn a_leader_whose_background_lane_hangs_hands_over_and_exits() {
+fn leader_whose_background_disk_jobs_hang_hands_over_and_exits() {
     let mut sim = start(1, scenario(3, 1));
     let at = sim.world.leading_host();
     sim.world.hosts[at].stalls_background = true;
@@ -241,7 +242,7 @@ fn full_disks_refuse_writes_until_there_is_space() {
     let refused =
         |world: &World| world.record.history.ops.iter().filter(|op| op.status == Status::Failed).count();
     sim.await_state("writes are refused", |world| refused(world) > 100).unwrap();
-    // Free space changes with every checkpoint.
+    // Free space changes with every checkpoint, so wait for the gauge instead of asserting it.
     sim.await_state("a disk is low", |world| world.daemons().any(|at| gauge(world, at, "disk_low") == 1))
         .unwrap();
     sim.black_out();
@@ -365,7 +366,7 @@ fn any_dead_node_can_be_removed() {
 }
 
 #[test]
-fn an_older_release_refuses_to_inspect_a_higher_feature_level() {
+fn older_release_refuses_to_inspect_data_written_at_a_higher_feature_level() {
     let sim = start(1, scenario(3, 1));
     let mut config = daemon_config(&sim.world, 0);
     config.feature_level -= 1;
@@ -386,7 +387,7 @@ fn assert_refuses_without(world: &World, at: usize, kind: &str) {
 }
 
 #[test]
-fn the_only_replica_keeps_its_log_when_its_checkpoint_is_missing() {
+fn sole_replica_with_a_missing_checkpoint_refuses_to_start_and_keeps_its_files() {
     let mut scenario = scenario(3, 1);
     scenario.shape.degree = 1;
     let mut sim = start(1, scenario);
@@ -397,7 +398,7 @@ fn the_only_replica_keeps_its_log_when_its_checkpoint_is_missing() {
 }
 
 #[test]
-fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
+fn single_node_with_a_rebuilt_identity_file_still_refuses_to_start_without_its_log() {
     let mut sim = start(1, scenario(1, 1));
     sim.cut_power(&[0]);
     sim.world.mark_damaged(0);
@@ -409,7 +410,7 @@ fn a_single_node_still_refuses_damage_after_its_identity_file_was_rebuilt() {
 
 /// The log's segments have been reused, and contain torn and duplicate batches.
 #[test]
-fn the_whole_log_is_read_without_its_manifest() {
+fn inspect_reads_the_whole_log_when_the_manifest_is_missing() {
     let mut sim = start(1, scenario(1, 2));
     for round in 0..40 {
         sim.pass(round * 97 * MILLIS).unwrap();

@@ -15,7 +15,8 @@ use crate::world::World;
 /// The partition whose leader the network faults target.
 const FIRST: GroupId = GroupId(1);
 
-/// All daemons reach only one follower, so only that follower is connected to a majority (Omni-Paxos).
+/// The quorum-loss scenario of Omni-Paxos: all links are cut except those of one follower, so only that follower is
+/// connected to a majority.
 pub(super) fn quorum_loss(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     let leader = current_leader(&sim.world, FIRST)?;
     let hub = (leader + 1) % sim.world.founders().end;
@@ -28,7 +29,7 @@ pub(super) fn constrained(sim: &mut Cluster, watch: &mut Stopwatch) -> Check {
     let leader = current_leader(&sim.world, FIRST)?;
     let hub = (leader + 1) % sim.world.founders().end;
     keep_links(sim, |a, b| a != hub && b != hub);
-    // Too short for the peers to suspect the hub.
+    // Isolate the follower `hub` long enough to miss entries, but too briefly for its peers to suspect it.
     sim.pass(150 * MILLIS)?;
     sim.world.net.reset_links(|_| true);
     keep_links(sim, |a, b| (a == hub || b == hub) && a != leader && b != leader);

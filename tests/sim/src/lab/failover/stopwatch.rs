@@ -12,7 +12,7 @@ use crate::quorum::{live_groups, replica_sets};
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
 
-/// Two heartbeat rounds of 100 ms. The round trips in these scenarios are too short to extend them.
+/// Two heartbeat rounds of 100 ms. Round-trip times in these scenarios are too short to make the rounds longer.
 const ELECTION_TIMEOUT: u64 = 200 * MILLIS;
 /// The deadline for the first successful write after a fault (docs/internals/consensus.md#election).
 const WITHIN: u64 = 4 * ELECTION_TIMEOUT;

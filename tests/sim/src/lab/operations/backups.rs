@@ -15,7 +15,7 @@ use crate::operations::backups::{self, Gate};
 use crate::phases::workloads::check_operations;
 use crate::scenario::{MILLIS, SECONDS};
 
-/// Positions in [`Transfer::accounts`].
+/// The index of the participant partition's account in [`Transfer::accounts`].
 const PARTICIPANT: usize = 0;
 const HOME: usize = 1;
 /// A page size so small that each backup page holds one key.
@@ -41,7 +41,7 @@ impl Transfer {
         Gate { filter: Some(Box::new(filter)), ..Gate::default() }
     }
 
-    /// Begins a backup, and lets it run up to the gate.
+    /// Starts a backup, and runs until `gate` blocks one of its requests.
     fn stop_at(&mut self, gate: Gate) -> Result<Rc<RefCell<Gate>>, Violation> {
         let gate = Rc::new(RefCell::new(gate));
         begin_backup(&mut self.sim, Rc::clone(&gate));
@@ -84,7 +84,8 @@ pub(crate) fn a_transfer_between_two_holds(mutations: Mutations) -> Check {
     })
 }
 
-/// The backup's write pause expires in one partition, and a transfer completes before it starts in the other.
+/// The backup's write pause expires in one partition, and a transfer completes before the pause starts in the other
+/// partition.
 pub(crate) fn a_hold_that_runs_out(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(transfer.gate(Step::Hold, HOME), Transfer::complete)
@@ -109,7 +110,7 @@ pub(crate) fn a_backup_between_commit_and_finish(mutations: Mutations) -> Check 
     step_until(&mut transfer.sim, "the home partition has decided", |world| decisions(world) > before)?;
     let client = transfer.sim.world.clients().start;
     transfer.sim.world.hosts[client].pauses = 1;
-    // When the backup reads the locked key, the lock has been released and the decision dropped.
+    // By the time the backup reads the key, its lock has been released and the commit decision has been discarded.
     transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
         transfer.sim.world.hosts[client].pauses = 0;
         transfer.sim.world.schedule_turn(client);
@@ -132,7 +133,7 @@ pub(crate) fn a_backup_of_a_duplicate_lock(mutations: Mutations) -> Check {
     back_up(&mut transfer.sim)
 }
 
-/// A page is lost, and its key changes before it is requested again.
+/// The reply with a backup page is lost, and the key on that page changes before the page is requested again.
 pub(crate) fn a_backup_page_that_is_lost(mutations: Mutations) -> Check {
     let mut transfer = Transfer::start(mutations)?;
     transfer.back_up_around(
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_backup_outlasts_the_idle_limit_and_a_change_of_leader() -> Check {
+    fn slow_backup_needs_no_retry_despite_exceeding_the_idle_limit_and_a_leader_change() -> Check {
         let mut transfer = Transfer::start(Mutations::none())?;
         transfer.back_up_around(transfer.gate(FIRST_PAGE, PARTICIPANT), |transfer| {
             let (group, sim) = (transfer.participant, &mut transfer.sim);

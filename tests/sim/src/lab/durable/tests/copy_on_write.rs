@@ -1,4 +1,4 @@
-//! Full disks on which even an overwrite of the log needs space.
+//! Tests of full copy-on-write filesystems, where even overwriting the log needs free space.
 
 use haystack_kit::CopyOnWrite;
 
@@ -34,7 +34,8 @@ fn assert_all_keys_are_readable(sim: &mut Cluster, seed: u64) {
     assert!(done.count() >= keys, "seed {seed}: {}", sim.world);
 }
 
-/// Frees the space, and then cuts the power, so that the final reads see only what the retries have made durable.
+/// Frees disk space and asserts that writes resume. Then cuts the power, so that the final reads see only the data that
+/// the retried disk writes made durable.
 fn assert_resumes(mut sim: Cluster) {
     restore_power(&mut sim).unwrap();
     sim.await_state("no disk is full", |world| world.daemons().all(|at| gauge(world, at, "disk_full") == 0))
