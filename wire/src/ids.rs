@@ -55,8 +55,9 @@ impl NodeId {
     /// ignore them.
     pub const ANONYMOUS: Self = Self([0; 16]);
 
-    /// The id of a client that is served only while it owns a restore. Daemons then need no list of the clients whose restore
-    /// was taken over, and whose late writes would overwrite newer ones.
+    /// Creates the ID of a restoring client, which daemons serve only while it owns the restore. After another client
+    /// takes the restore over, daemons can thus reject the former owner's late writes without keeping a list of former
+    /// owners.
     pub fn restorer(random: [u8; 16]) -> Self {
         let mut id = Self(random);
         id.0[8..].copy_from_slice(&RESTORER_SUFFIX);
@@ -68,8 +69,8 @@ impl NodeId {
         self.0.ends_with(&RESTORER_SUFFIX)
     }
 
-    /// An id from random bytes. Changing the storage mode always makes a new node, so the id can carry the mode: whoever has
-    /// the partition map knows which voters are durable, even while they are down.
+    /// Creates an ID from random bytes and encodes the storage mode in it. A node never changes its mode without
+    /// getting a new ID. The partition map thus shows which voters are durable, even while they are down.
     pub fn new(random: [u8; 16], durable: bool) -> Self {
         let mut id = Self(random);
         if durable {
@@ -114,7 +115,7 @@ macro_rules! number {
 }
 
 number! {
-    /// Numbers the runs of one durable `NodeId`. Always 0 in memory mode.
+    /// Counts the starts of a durable node, which keeps its `NodeId` across restarts. Always 0 in memory mode.
     Boot(u64)
 }
 number! {
@@ -199,8 +200,8 @@ pub struct Ballot {
     pub node: NodeId,
 }
 
-/// A client session of one group: the position of the log entry that opened it, so that an unknown session is
-/// an expired one and never a fresh one.
+/// Identifies a client session by its group and the position of the log entry that opened it. Clients cannot choose the
+/// ID, so an unknown ID always means that the session has expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SessionId {
     /// The group that opened the session.

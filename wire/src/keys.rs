@@ -9,9 +9,9 @@
 //!
 //! During key rotation, a second line holds the other cluster key. The first is primary, and both are accepted.
 //!
-//! The cluster key is 32 random bytes. The seven client keys, one per set of rights, are derived from it, so that
-//! every daemon knows them and no client can turn one into another. Every derivation is HKDF-Expand (RFC 5869)
-//! with SHA-256 and a label of its own, the key serving as pseudo-random key: it is uniformly random already.
+//! The cluster key is 32 random bytes. The seven client keys, one per set of rights, are derived from it, so every
+//! daemon knows them, but a client cannot derive a key with other rights. Every derivation is HKDF-Expand (RFC 5869)
+//! with SHA-256 and a distinct label. HKDF-Extract is skipped because the key is already uniformly random.
 
 use core::fmt;
 
@@ -60,12 +60,12 @@ impl Rights {
         Self { read: bits & 1 != 0, write: bits & 2 != 0, admin: bits & 4 != 0 }
     }
 
-    /// Whether everything that `needed` allows is allowed.
+    /// Whether these rights include every right in `needed`.
     pub const fn covers(self, needed: Self) -> bool {
         needed.bits() & !self.bits() == 0
     }
 
-    /// Rights as a key file writes them: some of `r`, `w`, `a`, at least one, in this order.
+    /// Parses rights in key file notation: one or more of `r`, `w`, `a`, in this order.
     pub fn from_letters(letters: &str) -> Option<Self> {
         (1..=7).map(Self::from_bits).find(|rights| rights.to_string() == letters)
     }
@@ -286,8 +286,7 @@ impl KeyRing {
         }
     }
 
-    /// The key file's text for a client with `rights`. `None` if this is not a cluster's ring, or there are no
-    /// rights to give.
+    /// The text of a client key file with `rights`. `None` if the ring has no cluster key or `rights` is empty.
     pub fn client_key(&self, rights: Rights) -> Option<String> {
         let key =
             self.keys.iter().find(|key| key.role == Role::Client(rights)).filter(|_| self.is_cluster())?;

@@ -29,8 +29,8 @@
 //!
 //! The session's number is part of the responder's random, so both ends know it without another message.
 //!
-//! In a simultaneous open, the HELLO from the lower node ID wins. A third leg is dropped if the session has changed
-//! since its WELCOME, so even crossed handshakes never mix two sessions.
+//! In a simultaneous open, the HELLO from the lower node ID wins. The responder drops a third leg if its session has
+//! changed since it sent the WELCOME, so concurrent handshakes in opposite directions never mix two sessions.
 //!
 //! # Termination
 //!
@@ -194,9 +194,9 @@ pub struct Remote {
     pub srtt: Duration,
     /// Variation of the round trip.
     pub rttvar: Duration,
-    /// Inbound loss rate in parts per million, from gaps in what arrives. Silence does not raise it.
+    /// Inbound loss rate in parts per million, estimated from gaps in packet numbers. Unchanged while nothing arrives.
     pub loss_ppm: u32,
-    /// Whether there is an association; without one, messages wait.
+    /// Whether the link has an association. If not, messages stay queued until a handshake completes.
     pub established: bool,
     /// Datagram bytes received on this link.
     pub bytes_in: u64,

@@ -73,7 +73,7 @@ pub enum PeerMessage {
         /// Bytes of the snapshot that the requester already has.
         have: u64,
     },
-    /// The beginning of a part of a frozen snapshot, or all of it. Class 3.
+    /// The reply to [`Self::SnapshotPull`]: the requested part of the snapshot, or as much of it as fits. Class 3.
     SnapshotPiece {
         /// The replication group.
         group: GroupId,
@@ -86,15 +86,15 @@ pub enum PeerMessage {
         /// The encoded snapshot data.
         bytes: Bytes,
     },
-    /// The leader has frozen this state for learners. A follower that reaches it freezes it too, and becomes another
-    /// snapshot source. Class 1, so that it arrives before later decisions.
+    /// Announces a snapshot that the leader has frozen for learners. A follower freezes the same snapshot when it has
+    /// applied its log up to that index, and can then serve it too. Class 1, so that it arrives before later decisions.
     SnapshotShare {
         /// The replication group.
         group: GroupId,
         /// The snapshot's ID.
         snapshot: SnapshotId,
     },
-    /// The sender has not got this snapshot (any more). Class 3.
+    /// The sender does not have the requested snapshot, or has dropped it. Class 3.
     SnapshotGone {
         /// The replication group.
         group: GroupId,
@@ -158,7 +158,8 @@ pub enum PeerMessage {
     Memory(MemoryReport),
     /// What the sender supports, and the state of its disk. Class 1: the first message on a link, repeated on changes.
     Profile(Box<Profile>),
-    /// Compares the state of replicas. Class 1: a request precedes the entries beyond its index.
+    /// Requests or reports a state digest, to compare replicas. Class 1, so that the request arrives before the log
+    /// entries beyond `index`.
     Audit {
         /// The replication group.
         group: GroupId,
@@ -185,13 +186,13 @@ pub enum PeerMessage {
         /// The request.
         request: Maintenance,
     },
-    /// The answer to an [inquiry](copies::Inquiry), outside any link.
+    /// The answer to an [inquiry](copies::Inquiry). Sent as connectionless gossip.
     Reference(Box<Reference>),
     /// Lists the replicas that the sender contributes to a forked cluster. Class 1: it precedes the
     /// introduction.
     Inventory(Box<Inventory>),
-    /// The sender receives the receiver's traffic, but cannot reach its advertised address. Class 0, fair-loss,
-    /// repeated while that lasts.
+    /// Tells a node that its traffic arrives, but that its advertised address is unreachable from the sender. Class 0,
+    /// fair-loss, repeated until the problem is resolved.
     Misaddressed {
         /// The unreachable advertised address.
         addr: SocketAddr,

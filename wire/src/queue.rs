@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_emptied_queue_uses_the_same_memory_again() {
+    fn emptied_queue_restarts_at_the_beginning_of_its_buffer() {
         let mut queue = VecDeque::with_capacity(64);
         let places = [0, 1, 2].map(|turn| {
             queue.extend([turn, 7]);

@@ -35,7 +35,7 @@ impl Rng {
         bytes
     }
 
-    /// A number in `0..bound`, by multiplication with a bias below 2^-32 for bounds below 2^32.
+    /// A random number in `0..bound`. The distribution's bias is below 2^-32 for bounds below 2^32.
     ///
     /// # Panics
     /// If `bound` is 0.

@@ -6,7 +6,7 @@
 //! | key | one per association and direction, from the key, both link ends, both randoms, network, version | one per process and [`PACKETS_PER_KEY_MAX`] datagrams, from the key and its process random |
 //! | nonce | packet number | the process's counter |
 //! | associated data | the header | the header, and the receiver's link end where the kind binds it |
-//! | unsealed: CRC-32 over | what keys are made of, then header and frames | the receiver's link end where the kind binds it, then everything |
+//! | unsealed: CRC-32 over | the key derivation context, then header and frames | the receiver's link end where the kind binds it, then header and body |
 //!
 //! No nonce is reused: each [`Sealer`] has its own key and ascending packet numbers, and each [`LongSealer`] has a
 //! per-process key and a counter. A datagram opens only for the key, direction, association and two processes that it
@@ -98,8 +98,8 @@ enum Protection {
     Aead(Box<LessSafeKey>),
 }
 
-/// Seals, or at the other end opens, the short datagrams of one association in one direction. Neither allocates
-/// (sealing: as long as the buffer has room for [`Sealer::overhead`]).
+/// Seals or opens the short datagrams of one direction of an association. Opening never allocates. Sealing does not
+/// allocate if the buffer has room for [`Sealer::overhead`].
 pub struct Sealer {
     protection: Protection,
     version: u8,
@@ -118,7 +118,7 @@ impl fmt::Debug for Sealer {
     }
 }
 
-/// A short datagram that is being written. [`Sealer::finish`] ends it, once.
+/// A short datagram that is being written. Pass it to [`Sealer::finish`] after appending the frames.
 #[derive(Debug)]
 #[must_use = "a datagram is no datagram before it is finished"]
 pub struct Draft {
@@ -156,11 +156,11 @@ impl Sealer {
         }
     }
 
-    /// Both directions of an association: what the initiator sends, and what the responder sends. Each end seals with
-    /// the one and opens with the other. `key` is the key that sealed the HELLO.
+    /// Derives the two sealers of an association: initiator to responder, then responder to initiator. `key` identifies
+    /// the key that sealed the HELLO.
     ///
     /// # Errors
-    /// If the ring has no such key; an empty ring has only [`KeyId::NONE`], any other ring does not have it.
+    /// If `key` is not in the ring. [`KeyId::NONE`] is accepted only if the ring is empty.
     pub fn derive(keys: &KeyRing, key: KeyId, association: &Association) -> Result<(Self, Self), SealError> {
         let key = find(keys, key)?;
         let side = |from_initiator| {
@@ -216,7 +216,7 @@ impl Sealer {
         Ok(Draft { start, packet_number })
     }
 
-    /// Ends the datagram with its last frame at the end of `out`: seals it in place and appends the trailer.
+    /// Seals the drafted datagram in place and appends its trailer. Its frames must extend to the end of `out`.
     ///
     /// # Panics
     /// If the packet number is not higher than all earlier ones, since nonce reuse breaks AES-GCM, or if `out` is not
@@ -244,8 +244,8 @@ impl Sealer {
         }
     }
 
-    /// Authenticates and decrypts a datagram in place. This overwrites it even on failure, so select the association
-    /// with [`peek`] instead of trying several.
+    /// Authenticates and decrypts a datagram in place. The datagram is overwritten even on failure, so select the
+    /// association with [`peek`] instead of trying several.
     ///
     /// # Errors
     /// If it is not authentic, or not of this association and direction.

@@ -1,6 +1,7 @@
 //! Maps keys to hash slots, and slots to the initial partitions.
 //!
-//! The rule is Redis Cluster's, so that keys tagged for it keep their meaning here.
+//! The mapping is the same as Redis Cluster's, including hash tags, so keys that share a slot in Redis also share one
+//! here.
 
 use crate::ids::Slot;
 
@@ -70,7 +71,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
     Slot(crc % SLOTS)
 }
 
-/// First and last slot (inclusive) of `count` partitions that cover all slots in order, as even as can be.
+/// Divides all slots as evenly as possible into `count` ranges. Returns the first and last slot of each, in order.
 ///
 /// # Panics
 /// If `count` is 0 or exceeds [`SLOTS`]. Decoding a bootstrap proposal rules out both.
@@ -104,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_those_of_redis_cluster() {
+    fn keys_hash_to_the_same_slots_as_in_redis_cluster() {
         for (key, slot) in [("foo", 12_182), ("bar", 5_061), ("hello", 866), ("123456789", 12_739)] {
             assert_eq!(slot_of(key.as_bytes()), Slot(slot), "{key}");
         }
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn even_partitions_cover_all_slots_once_and_differ_by_one_at_most() {
+    fn even_partitions_cover_each_slot_once_and_their_sizes_differ_by_at_most_one() {
         for count in (1..=1024).chain([4095, 16_383, 16_384]) {
             let parts = even_partitions(count);
             assert_eq!(parts.len(), count as usize);

@@ -12,7 +12,7 @@ use crate::message::snapshot::Part;
 use crate::message::view::ViewStart;
 use crate::message::{PIECE_LIMIT, SnapshotId};
 
-/// The root of a data directory: its owner, and where the log is.
+/// The root metadata of a data directory: the node that owns it and the location of its write-ahead log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
     /// The node that owns the directory.
@@ -101,7 +101,8 @@ pub struct Retired {
     pub group: GroupId,
     /// The node must never vote in this view or an earlier one again.
     pub voted: Option<Tombstone>,
-    /// The group's newest known view. After a power cut, no other node may know that this view has begun.
+    /// The group's newest known view. It is stored because, after a power cut, this node may be the only one that knows
+    /// of the view.
     pub next: Option<ViewStart>,
 }
 
@@ -131,7 +132,8 @@ pub struct PeerFacts {
 /// forced recovery starts another. A *base* is a point from which a stream can be replayed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// Starts a base. The replica's ballots and unapplied entries follow. It is ignored until it is committed.
+    /// Starts a base. Records with the replica's ballots and unapplied entries follow. Replay ignores the base until a
+    /// [`Self::Commit`] names it.
     Begin {
         /// The stream.
         stream: u64,
@@ -189,7 +191,7 @@ pub enum Record {
         /// Whether a forced recovery overruled the replica. Its stream is then kept until [`Self::Exported`].
         overruled: bool,
     },
-    /// An overruled replica is saved in quarantine.
+    /// Records that a replica overruled by forced recovery has been saved in quarantine, so its stream may be dropped.
     Exported {
         /// The overruled replica's stream.
         stream: u64,

@@ -88,14 +88,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_earliest_deadline_is_found_among_those_that_are_set() {
+    fn earliest_returns_the_minimum_deadline_and_ignores_none() {
         let at = |nanos| Some(Instant::from_nanos(nanos));
         assert_eq!(earliest([None, at(7), None, at(5), at(9)]), at(5));
         assert_eq!(earliest([None, None]), None);
     }
 
     #[test]
-    fn short_sleeps_are_extended_unless_already_due() {
+    fn nap_extends_a_short_sleep_to_4_ms_unless_the_deadline_has_passed() {
         let at = |millis| Instant::ZERO + Duration::from_millis(millis);
         for (due, until) in
             [(at(3), at(3)), (at(10), at(10)), (at(11), at(14)), (at(14), at(14)), (at(99), at(99))]

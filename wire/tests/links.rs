@@ -1,4 +1,4 @@
-//! Goodput, cost and the sharing of classes on a long path.
+//! Tests of goodput, overhead, latency and fairness on a simulated high-latency path.
 
 mod bottleneck;
 
@@ -36,7 +36,7 @@ fn model_controller_keeps_goodput_under_random_loss() {
 #[test]
 fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
     for congestion in [Congestion::Cubic, Congestion::Model] {
-        // Startup delays a few messages, which exceeds 1 % in a short run.
+        // Startup delays a few messages. In the short run they are more than 1 % of all messages, so check p95 there.
         for (time, percentile) in [(TIME / 4, 95), (TIME, 99)] {
             let [measured] = measure(Line::long(0.0), [by(congestion)], time);
             assert!(measured.held.percentile(percentile) <= Duration::from_millis(2), "{measured:?}");
@@ -47,7 +47,7 @@ fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
 #[test]
 fn model_controller_keeps_queueing_delay_low() {
     let slow = Line { rate: 125_000, queue: 64_000, ..Line::long(0.0) };
-    // At 1 Mbit/s a packet alone takes 12 ms.
+    // Allow more delay on the slow line, where transmitting a single packet at 1 Mbit/s takes 12 ms.
     for (line, most) in [(Line::long(0.0), 15), (slow, 50)] {
         let [measured] = measure(line, [by(Congestion::Model)], TIME);
         assert!(measured.late.percentile(95) <= Duration::from_millis(most), "{measured:?} on {line:?}");

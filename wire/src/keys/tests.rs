@@ -15,7 +15,7 @@ fn cluster() -> KeyRing {
 const DIGITS: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
 #[test]
-fn a_cluster_key_file_has_its_golden_text_and_gives_all_roles_a_key() {
+fn cluster_key_file_matches_golden_text_and_key_id_and_grants_all_rights() {
     let text = new_cluster_key(counted());
     assert_eq!(text, format!("haystack-cluster-key-1 {DIGITS}\n"));
     let ring = cluster();
@@ -59,7 +59,7 @@ fn a_client_key_file_gives_its_rights_and_nothing_else() {
 }
 
 #[test]
-fn an_empty_ring_seals_nothing() {
+fn empty_key_ring_has_no_key_id_client_keys_or_reset_tokens() {
     let ring = KeyRing::empty();
     assert!(ring.is_empty() && !ring.is_cluster());
     assert_eq!(ring.active(Role::Peer), Some(KeyId::NONE));

@@ -35,7 +35,7 @@ impl Endpoint {
         self.accept_batched(link, Class::Client, Features::BATCHES, message)
     }
 
-    /// Like [`Self::send_batched`], for a peer and on [`Class::Broadcast`], whose order it keeps.
+    /// Like [`Self::send_batched`], but sends to a peer on [`Class::Broadcast`]. Batching preserves the FIFO order.
     ///
     /// # Errors
     /// If the message is refused. Nothing is queued.

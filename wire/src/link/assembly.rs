@@ -24,7 +24,7 @@ pub(super) struct Assembly {
     crc: Hasher,
     /// Non-overlapping out-of-order fragments by offset. A tree, because the sender controls their number.
     early: BTreeMap<usize, Vec<u8>>,
-    /// Length and CRC-32, known with the last piece.
+    /// The message's length and CRC-32, known once its final fragment has arrived.
     end: Option<(usize, u32)>,
     /// Expected length, for preallocation.
     likely: usize,
@@ -35,7 +35,7 @@ pub(super) struct Assembly {
 pub(super) struct Contradiction;
 
 impl Assembly {
-    /// Starts a message whose predecessor in the class had `len` bytes.
+    /// Starts reassembling a message. `len` is the length of the previous message, and guides preallocation.
     pub(super) fn after(len: usize) -> Self {
         Self { likely: len + len / 8, ..Self::default() }
     }
@@ -62,8 +62,8 @@ impl Assembly {
         Ok(self.keep(offset, payload))
     }
 
-    /// Stores only the new bytes of a fragment and returns their count. Fragments that it covers are replaced, which
-    /// avoids rescanning them.
+    /// Stores the bytes of a fragment and returns how many were new. Stored fragments that lie entirely within the new
+    /// fragment are replaced, so that later insertions need not scan them again.
     fn keep(&mut self, offset: usize, payload: &[u8]) -> usize {
         let Self { head, crc, early, likely, .. } = self;
         let reaches = |(at, piece): (&usize, &Vec<u8>)| (*at, at + piece.len());

@@ -11,7 +11,8 @@ use crate::keys::{KeyRing, Role};
 use crate::seal::PACKETS_PER_KEY_MAX;
 use crate::time::Duration;
 
-/// Longest message of [`super::Endpoint::send_datagram`], in bytes: fits any path together with an acknowledgement.
+/// Maximum message size for [`super::Endpoint::send_datagram`], in bytes. Such a message and an ACK fit in one datagram
+/// on any path.
 pub const DATAGRAM_MAX_BYTES: usize = 1100;
 
 /// Largest datagram where nothing is known of the path, in bytes (RFC 9000, section 14).
@@ -63,7 +64,7 @@ impl Features {
     pub const NONE: Self = Self(0);
     /// Accepts [batches](crate::batch) on client links.
     pub const BATCHES: Self = Self(1);
-    /// A client delays its acknowledgements for longer, and a daemon allows for that.
+    /// Clients may delay ACKs for longer than peers do, and daemons extend their probe timeout accordingly.
     pub const LAZY_ACKS: Self = Self(2);
     /// Accepts [map deltas](crate::message::directory::MapDelta).
     pub const MAP_DELTAS: Self = Self(4);
@@ -111,7 +112,7 @@ impl Credit {
     }
 }
 
-/// The bounds of an endpoint. The defaults are those of the product; tests use smaller ones.
+/// Resource limits of an endpoint. Production uses the defaults; tests use smaller limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Windows of the classes, by [`Class::index`] (docs/internals/links.md#flow-control).
@@ -126,13 +127,13 @@ pub struct Limits {
     pub links: usize,
     /// Maximum half-open handshakes. Thousands of slow clients may reconnect at once.
     pub half_open: usize,
-    /// A link of a client ends when nothing new was heard for this long, or for 10 s if it holds some of `unacknowledged_bytes`
-    /// while less than half of them are free. Links of peers never end by themselves.
+    /// Idle timeout of client links. It drops to 10 s for a client with unacknowledged messages while more than half of
+    /// `unacknowledged_bytes` is in use. Peer links never time out.
     pub client_idle: Duration,
     /// Maximum queued fair-loss messages per link; the oldest is dropped first. Kept small because only 20 per second
     /// bypass a full window, and heartbeats must not queue for long.
     pub datagrams: usize,
-    /// Maximum packets under one key of an association. New keys are requested from half of this on.
+    /// Maximum packets sealed with one association key. The endpoint starts requesting new keys at half of this limit.
     pub packets_per_key: u64,
     /// The congestion control algorithm.
     pub congestion: Congestion,
@@ -186,7 +187,7 @@ pub struct EndpointConfig {
     pub local: LinkEnd,
     /// What this process is: a peer, or a client of daemons.
     pub role: Role,
-    /// The network; datagrams of others are dropped.
+    /// The ID of this endpoint's network. Datagrams from other networks are dropped.
     pub network: NetworkId,
     /// The keys; empty for an unsealed network.
     pub keys: KeyRing,

@@ -50,17 +50,17 @@ pub(super) struct LossSample {
 pub(super) trait Controller: Debug + Send {
     /// Bytes that may be in flight.
     fn window(&self) -> u64;
-    /// Bytes per second that may leave, at a smoothed round trip of `srtt`.
+    /// The pacing rate in bytes per second, given the smoothed RTT `srtt`.
     fn pacing_rate(&self, srtt: Duration) -> u64;
     /// Bytes that may be sent in one burst without pacing.
     fn burst(&self) -> u64;
-    /// New packets were acknowledged.
+    /// Updates the window after an ACK that acknowledged new packets.
     fn on_ack(&mut self, sample: &AckSample);
-    /// Packets were lost. True if the window was reduced for it.
+    /// Handles a loss event. Returns whether the window was reduced.
     fn on_loss(&mut self, sample: &LossSample) -> bool;
     /// Sets the path's maximum datagram size.
     fn set_packet(&mut self, bytes: usize);
-    /// Persistent congestion: several probe timeouts passed without an ACK.
+    /// Handles persistent congestion, which means that several probe timeouts passed without an ACK.
     fn on_blackout(&mut self);
     /// Undoes the last window reduction, because all its losses were spurious.
     fn on_spurious(&mut self);

@@ -29,7 +29,7 @@ const GONE_MAX: usize = 4096;
 const CLOSE_POLITE: u8 = 0;
 const CLOSE_VIOLATION: u8 = 1;
 
-/// The owner of a deadline.
+/// Identifies what to handle when a deadline expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
     /// HELLO retransmission to an address.
@@ -121,7 +121,7 @@ impl Endpoint {
         self.end(now, link, DownReason::ClosedHere);
     }
 
-    /// The process at the other end is proven dead: ends the link and refuses the process for ever.
+    /// Ends the link to a process that is known to be dead, and refuses further handshakes from that process.
     pub fn gone(&mut self, link: LinkId) {
         let Some(found) = self.link(link) else { return };
         let (remote, now) = (found.remote, found.last_heard);
@@ -374,7 +374,8 @@ impl Endpoint {
     fn next_of_links(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         while let Some(id) = self.ready.first() {
             if let Some(link) = self.table.get_mut(id) {
-                // Receiving also queues a link, so this covers both directions.
+                // A link is also queued when it receives a packet, so this check covers the send key and the receive
+                // key.
                 if link.path.as_deref().is_some_and(|path| path.key_usage() >= path.next_key_check) {
                     self.check_key_usage(now, id);
                     continue;
@@ -401,7 +402,7 @@ impl Endpoint {
         None
     }
 
-    /// The first link in the queue has nothing more to send now.
+    /// Removes link `id`, which has nothing more to send, from the front of the ready queue and sets its timer.
     fn end_burst(&mut self, id: LinkId) {
         self.ready.pop();
         if let Some(link) = self.table.get_mut(id) {

@@ -19,11 +19,12 @@ pub const GOSSIP_MAX_BYTES: usize = 1088;
 pub(super) const GOSSIP_WAITING: usize = 1024;
 
 impl Endpoint {
-    /// Sends a message to `to`, which supports `versions`. If these are unknown, it uses the version of the gossip just
-    /// received from `to`, or else sends one copy per supported version. It may be lost, duplicated or reordered.
+    /// Sends a message that may be lost, duplicated or reordered. `versions` are the wire versions that `to` supports.
+    /// If they are unknown, uses the version of the gossip just received from `to`, or else sends one copy per locally
+    /// supported version.
     ///
     /// # Errors
-    /// [`SendError::TooLong`] over [`GOSSIP_MAX_BYTES`]; [`SendError::WouldBlock`] if it cannot be sealed any more.
+    /// [`SendError::TooLong`] if the message exceeds [`GOSSIP_MAX_BYTES`]; [`SendError::WouldBlock`] if sealing fails.
     pub fn send_gossip(
         &mut self,
         to: SocketAddr,
@@ -35,7 +36,7 @@ impl Endpoint {
         }
         let (me, ours) = (self.config.local.node, self.config.limits.versions);
         match versions {
-            // Without a common version nothing would be understood.
+            // Send nothing if the two ends have no wire version in common.
             Some(theirs) => {
                 ours.agree(theirs).map_or(Ok(()), |version| self.gossip_in(me, version, to, message))
             }

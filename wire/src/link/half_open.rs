@@ -20,7 +20,7 @@ pub(super) struct HalfOpen {
     pub(super) version: u8,
     pub(super) remote_id: ConnectionId,
     pub(super) random_a: [u8; 16],
-    /// Process random and counter of the HELLO.
+    /// The `process_random` and `counter` fields of the HELLO's header, used to recognize older HELLOs.
     pub(super) hello_id: ([u8; 16], u64),
     pub(super) random_b: [u8; 16],
     /// The session that the WELCOME named, 0 for none.
@@ -33,14 +33,14 @@ pub(super) struct HalfOpen {
 }
 
 impl HalfOpen {
-    /// Whether this handshake's HELLO is newer than `hello`, which is then delayed or replayed.
+    /// Whether this handshake's HELLO is newer than `hello`. If so, `hello` was delayed or replayed.
     pub(super) fn is_after(&self, hello: &LongHeader) -> bool {
         self.hello_id.0 == hello.process_random && self.hello_id.1 > hello.counter
     }
 }
 
-/// Half-open handshakes, at most one per remote process. No second handshake from that process can therefore invalidate
-/// the session that a WELCOME named.
+/// The table of half-open handshakes. It holds at most one per remote process, so that a concurrent handshake from the
+/// same process cannot invalidate the session named in a WELCOME.
 #[derive(Debug, Default)]
 pub(super) struct HalfOpens {
     by_id: BTreeMap<ConnectionId, HalfOpen>,

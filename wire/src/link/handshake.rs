@@ -58,7 +58,7 @@ impl Handshakes {
     }
 }
 
-/// The session that a handshake begins: part of the responder's random, never 0.
+/// Derives the nonzero number of a new session from the responder's random bytes.
 pub(super) fn session_of(random_b: &[u8; 16]) -> u64 {
     random_b.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)).max(1)
 }
@@ -88,7 +88,8 @@ impl Endpoint {
                 return;
             }
         };
-        // Two boots of one node never link, but their gossip reveals a copied disk.
+        // Drop datagrams that carry our own node ID. Gossip from a different boot is let through, so that membership
+        // can detect a node that runs on a copy of our disk.
         let (sender, local) = (opened.header.sender(), self.config.local);
         if sender.node == local.node && (sender.boot == local.boot || opened.header.kind != LongKind::Gossip)
         {
@@ -121,7 +122,8 @@ impl Endpoint {
         self.accepts_peers = accepts;
     }
 
-    /// The address at which another boot of `sender`'s node is responding. That process keeps its link while it does.
+    /// Returns the address of another live process with `sender`'s node ID, if there is one. While that process keeps
+    /// responding, it retains its link and `sender`'s handshakes are refused.
     pub fn duplicate_of(&self, now: Instant, from: SocketAddr, sender: LinkEnd) -> Option<SocketAddr> {
         let link = self.link(self.table.to(sender.node)?)?;
         let responds = now.saturating_since(link.last_heard) < DUPLICATE_HEARD_WITHIN;

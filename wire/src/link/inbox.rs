@@ -89,7 +89,7 @@ impl RecvClass {
         }
     }
 
-    /// Bytes of undeliverable messages, including bookkeeping overhead.
+    /// Bytes buffered for messages that cannot be delivered yet, including bookkeeping overhead.
     pub(super) fn buffered(&self) -> usize {
         // Fast path: this runs for every datagram.
         if self.early.is_empty() {
@@ -257,7 +257,8 @@ impl RecvClass {
         self.consumed.bytes += len as u64;
         self.consumed.messages += 1;
         let target = self.target();
-        // Announce after a quarter of the window: rarely, but well before the sender blocks.
+        // Send a credit update once a quarter of the window is freed. Updates are then infrequent, but still arrive
+        // well before the sender blocks.
         if target.bytes - self.announced.bytes >= self.limits.bytes as u64 / 4
             || target.messages - self.announced.messages >= self.limits.messages / 4
         {

@@ -15,7 +15,8 @@ const CLIENT_TURN: Duration = Duration::from_secs(5);
 pub(super) struct Incomplete {
     /// Buffered bytes.
     pub(super) kept: usize,
-    /// While over budget: the only link that may buffer more, which guarantees progress, and its deadline.
+    /// The only link that may buffer more while the budget is exceeded, and when that right expires. Exempting one link
+    /// guarantees that some message completes.
     turn: Option<(LinkId, Instant)>,
 }
 

@@ -25,8 +25,8 @@ pub(super) struct Attempt {
     version: u8,
     pause: Duration,
     hellos: u32,
-    /// Whether a RETRY, and a VERNEG, was answered since the timer last sent a HELLO. A mixed-version cluster may need
-    /// both in one handshake.
+    /// Whether a RETRY was answered since the timer last sent a HELLO. `negotiated` tracks VERNEG separately, because
+    /// one handshake in a mixed-version cluster may need both.
     retried: bool,
     negotiated: bool,
 }
@@ -62,7 +62,7 @@ impl Endpoint {
         self.handshakes.dials.get(&addr)?.last_arrival
     }
 
-    /// Whether a link runs through `addr`, or its remote end has answered a handshake there.
+    /// Whether `addr` is the link's current address, or an address at which its remote end has answered a handshake.
     pub fn answers_at(&self, link: LinkId, addr: SocketAddr) -> bool {
         self.link(link).is_some_and(|link| link.addr == addr || link.dials.contains(&addr))
     }

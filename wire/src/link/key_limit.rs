@@ -1,7 +1,7 @@
 //! Replaces the keys of an association before they reach the AES-GCM usage limits (RFC 9001, section 6.6).
 //!
-//! New keys come from an ordinary handshake, in which the session continues. Each end counts both directions and can
-//! trigger that handshake, so the limits also hold when the other end runs a release that does not count.
+//! New keys come from an ordinary handshake that resumes the session. Each end counts packets in both directions and
+//! can trigger that handshake, so the limits hold even if the other end runs a release that does not track key usage.
 
 use super::LinkId;
 use super::endpoint::Endpoint;
@@ -10,7 +10,8 @@ use crate::datagram::put_reset;
 use crate::keys::Role;
 use crate::time::Instant;
 
-/// Usage checks over a key's lifetime. Each repeats the request for new keys if an earlier one failed.
+/// How many times key usage is checked over a key's lifetime. A failed request for new keys is retried at the next
+/// check.
 const CHECKS_PER_KEY: u64 = 64;
 
 impl Path {
@@ -34,7 +35,7 @@ impl Endpoint {
         }
         let usage = path.key_usage();
         path.next_key_check = (usage + limit.div_ceil(CHECKS_PER_KEY)).min(limit);
-        // Different thresholds keep the two ends from starting handshakes that cross.
+        // The two ends use different thresholds, so that they do not both start a handshake at the same time.
         let to_client = link.role != Role::Peer;
         let goes_first = if link.of_client { !to_client } else { self.config.local.node < link.remote.node };
         let threshold = if goes_first { limit / 2 } else { limit / 8 * 5 };
@@ -43,7 +44,8 @@ impl Endpoint {
         }
         let (addr, local_id) = (link.addr, base_id(path.agreed.local_id));
         if to_client {
-            // Clients accept no handshake, but start one on a RESET. The address is validated, so no size limit applies.
+            // Clients do not accept handshakes, so send a RESET to make the client start one. Its address is validated,
+            // so the anti-amplification limit does not apply.
             let mut reset = Vec::new();
             if put_reset(&mut reset, usize::MAX, local_id, self.config.network, &self.config.keys) {
                 self.stats.reset_out += 1;

@@ -14,7 +14,7 @@ use crate::time::Instant;
 
 /// Extra link slots reserved for peers: enough for hundreds of peers to restart several times.
 pub(super) const PEER_LINK_RESERVE: usize = 2048;
-/// Maximum queued connectionless datagrams: more than the HELLOs of one loop iteration.
+/// Maximum queued connectionless datagrams. This is enough to answer all HELLOs received in one loop iteration.
 const OUTBOX_MAX: usize = 1024;
 
 impl Endpoint {
@@ -55,7 +55,7 @@ impl Endpoint {
         self.enqueue(id);
     }
 
-    /// Takes a link off its association; its messages wait for another one.
+    /// Removes and returns a link's association. Reliable messages stay queued until the next association is attached.
     pub(super) fn detach(&mut self, now: Instant, id: LinkId) -> Option<Box<Path>> {
         let link = self.link_mut(id)?;
         let path = link.detach()?;
@@ -108,8 +108,8 @@ impl Endpoint {
         }
     }
 
-    /// Queues a reply to an unvalidated source, which retries if it is dropped. Such replies may fill only half of the
-    /// outbox.
+    /// Queues a reply to an unvalidated address, or drops the reply if the outbox is half full. The requester then
+    /// retries.
     pub(super) fn post_low_priority(&mut self, to: SocketAddr, datagram: Vec<u8>) {
         if self.outbox.len() >= OUTBOX_MAX / 2 {
             self.stats.drop_outbox_full += 1;

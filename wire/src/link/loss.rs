@@ -1,9 +1,9 @@
 //! Tracks sent packets: acknowledgements, loss detection and probe timeouts (RFC 9002).
 //!
-//! Packet numbers are dense, so sent packets live in a ring indexed by number, and what each carried in a second
-//! ring beside it: no allocation per packet. Both loss conditions (overtaken by [`Sent::threshold`] packets, or by
-//! time) hold for an older packet if they hold for a newer one, so a single cursor over the ring finds the lost ones,
-//! each packet looked at once.
+//! Packet numbers are consecutive, so sent packets are stored in a ring buffer indexed by number. A second ring records
+//! the message data that each packet carried, which avoids an allocation per packet. If a packet exceeds the reordering
+//! threshold ([`Sent::threshold`]) or the time threshold, so do all older packets. A single forward-moving cursor
+//! therefore finds all losses.
 //!
 //! A packet that was declared lost stays for a while: if its acknowledgement comes after all, the loss was
 //! spurious, the reordering threshold grows and the congestion window is restored.
@@ -23,7 +23,7 @@ const THRESHOLD_INITIAL: u64 = 3;
 /// Maximum tracked packets, equal to the receiver's packet window (docs/internals/links.md#loss-recovery).
 /// [`Sent::on_probe_timeout`] keeps a dead path below it.
 pub(super) const TRACKED_MAX: usize = 16_384;
-/// Ring length from which packets that are no longer in flight are dropped. They are kept to detect spurious losses.
+/// Packets that are no longer in flight are kept to detect spurious losses, until the ring reaches this length.
 const SETTLED_MAX: usize = 1024;
 /// Like [`SETTLED_MAX`], for packets older than [`LOST_KEPT`].
 const SETTLED_OLD_MAX: usize = 64;
@@ -32,13 +32,14 @@ const LOST_KEPT: Duration = Duration::from_secs(10);
 /// After this many consecutive probe timeouts, all packets in flight are declared lost. This bounds memory on a dead
 /// path and frees the window for when it heals (RFC 9002, section 7.6).
 const BLACKOUT_TIMEOUTS: u32 = 3;
-/// Probe timeouts without backoff on a path that is known to lose packets, as Linux has for thin streams
-/// (`tcp_thin_linear_timeouts`). Silence is then mostly chance, and doubling would give latency a heavy tail.
+/// The number of probe timeouts without backoff for a thin stream on a lossy path, like Linux's
+/// `tcp_thin_linear_timeouts`. Such timeouts are mostly caused by random loss, so backing off would only raise tail
+/// latency.
 const LINEAR_TIMEOUTS: u32 = 6;
 /// Maximum bytes in flight of a thin stream: four packets of the base MTU.
 const THIN_BYTES: u64 = 4 * 1200;
-/// Backoff of probes ends here (docs/internals/links.md#loss-recovery: a healed partition flows again within about a
-/// second).
+/// Cap on the probe timeout's backoff, so that traffic resumes within about a second after a network partition heals
+/// (docs/internals/links.md#loss-recovery).
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +65,7 @@ struct Packet {
     runs: u16,
     state: State,
     app_limited: bool,
-    /// Highest packet number acknowledged in it, plus 1.
+    /// One past the highest packet number that this packet's ACK frame acknowledged.
     acknowledges: u64,
     /// The delivery counters of [`Sent`] at send time, for rate sampling.
     delivered: u64,
@@ -79,7 +80,7 @@ pub(super) struct Outgoing {
     pub(super) bytes: usize,
     /// Whether the packet is ack-eliciting; only such packets count as in flight.
     pub(super) eliciting: bool,
-    /// Highest packet number acknowledged in it, plus 1; 0 for none.
+    /// One past the highest packet number that this packet's ACK frame acknowledges, or 0 if it has no ACK frame.
     pub(super) acknowledges: u64,
 }
 
@@ -101,7 +102,7 @@ pub(super) struct Acked {
     pub(super) longest: usize,
 }
 
-/// The newest packet of an acknowledgement.
+/// Measurements from the newest in-flight packet that an ACK acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Newest {
     pub(super) sent_at: Instant,
@@ -217,7 +218,7 @@ impl Sent {
         self.app_limited_until = self.delivered + self.in_flight + 1;
     }
 
-    /// Notes the packet [`Sent::next`], which carried `runs`, as sent.
+    /// Records a sent packet under the number [`Sent::next`]. `runs` describes the message data that it carried.
     pub(super) fn push(&mut self, now: Instant, packet: Outgoing, runs: &[Run]) {
         while let Some(first) = self.packets.front()
             && first.state != State::InFlight
@@ -252,10 +253,10 @@ impl Sent {
         });
     }
 
-    /// Takes the ranges of an ACK in; `arrived` is called with every run that is now known to have arrived.
+    /// Processes the ranges of an ACK frame, and calls `arrived` for every newly acknowledged run.
     ///
     /// # Errors
-    /// If it acknowledges what was never sent. Nothing has changed then.
+    /// If the ACK covers a packet that was never sent. The state is then unchanged.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -342,8 +343,9 @@ impl Sent {
                     if state == State::Lost {
                         let largest = self.largest_acked.unwrap_or_default();
                         let overtaken = largest.saturating_sub(number);
-                        // Double the threshold, since reordering grows with the window. Beyond half of the packets sent
-                        // since, the time threshold would fire first.
+                        // Double the reordering threshold, since reordering grows with the window. Cap it at half the
+                        // number of packets sent since this one, because above that the time threshold would fire first
+                        // anyway.
                         let wanted = (self.threshold * 2).max(overtaken + 1);
                         self.threshold = self.threshold.max(wanted.min((next - number) / 2));
                         self.patience = self.patience.max(now.saturating_since(packet.sent_at));

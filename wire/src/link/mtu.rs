@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use super::config::base_mtu;
 use crate::time::{Duration, Instant};
 
-/// Longest IP packets of usual paths, in bytes: through tunnels, over Ethernet, and with its jumbo frames.
+/// The common IP MTUs to probe, in bytes: tunnels, standard Ethernet and jumbo frames.
 const PACKETS: [usize; 3] = [1400, 1500, 9000];
 /// Bytes of the IP and UDP headers.
 const IPV4_HEADERS: usize = 28;
@@ -22,9 +22,9 @@ const JUMBO_AFTER: u64 = 10_000;
 const PROBES: u8 = 3;
 /// Delay before an abandoned size is probed again (RFC 8899, section 5.1.1).
 const RAISE_AFTER: Duration = Duration::from_secs(600);
-/// Consecutive losses of only large datagrams, while smaller ones arrive, that indicate a reduced MTU
-/// (docs/internals/links.md#path-mtu). At 20 % random loss, a cheap false positive occurs once in hundreds of
-/// datagrams.
+/// The MTU is assumed to have shrunk after this many consecutive losses of large datagrams while smaller ones arrive
+/// (docs/internals/links.md#path-mtu). At 20 % random loss, this misfires once in hundreds of datagrams, which only
+/// restarts the search.
 const BLACK_HOLE_LOSSES: u32 = 4;
 
 /// The MTU discovery state of a path.
@@ -35,14 +35,15 @@ pub(super) struct Mtu {
     /// The datagram size that every path supports.
     base: usize,
     headers: usize,
-    /// Whether longer datagrams would be of use.
+    /// Whether a probe was requested because the queued data exceeded one datagram.
     wanted: bool,
     /// Probes sent for the next larger size.
     probes: u8,
     under_way: Option<(u64, usize)>,
     /// The earliest time of the next MTU probe.
     next_probe_at: Instant,
-    /// Loss events since a datagram at least as large as the smallest lost one arrived.
+    /// Consecutive loss events of large datagrams. Reset when a datagram of at least `smallest_lost` bytes is
+    /// acknowledged.
     losses: u32,
     smallest_lost: usize,
     /// Whether a smaller datagram arrived since the first counted loss.
@@ -92,8 +93,8 @@ impl Mtu {
         self.wanted
     }
 
-    /// Length of the probe that is to be sent now as packet `number`, if any; the next one follows after `timeout` at the
-    /// earliest.
+    /// If an MTU probe is due, records it as packet `number` and returns its size. Unless it is acknowledged, the next
+    /// probe waits at least `timeout`.
     pub(super) fn probe(&mut self, now: Instant, timeout: Duration, number: u64) -> Option<usize> {
         if !core::mem::take(&mut self.wanted) || now < self.next_probe_at {
             return None;
@@ -234,7 +235,7 @@ mod tests {
         }
         assert!(!mtu.on_arrived(now, 1472), "an outage keeps the MTU");
         for _ in 0..100 {
-            // Random loss.
+            // Random loss: some large datagrams still arrive, so the MTU must not shrink.
             assert!(!mtu.on_lost(now, 1472) && !mtu.on_arrived(now, 40) && !mtu.on_arrived(now, 1472));
         }
         for _ in 0..100 {

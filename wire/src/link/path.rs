@@ -19,7 +19,8 @@ use crate::time::{Duration, Instant};
 /// Fair-loss messages that may leave in spite of a full congestion window, per second
 /// (docs/internals/links.md#congestion-control).
 const EXEMPT_PER_SECOND: u64 = 20;
-/// Inbound loss from which quick recovery matters more than saved acknowledgements: 1 %.
+/// The inbound loss rate (1 %) at which a path counts as lossy. Lossy paths send ACKs and probes sooner to recover
+/// faster.
 const LOSSY_PPM: u32 = 10_000;
 /// Bytes that a batch leaves free in a datagram for the header, tag, frame header, a typical ACK and a credit.
 const BESIDE_BATCH: usize = 96;
@@ -98,7 +99,7 @@ impl fmt::Debug for Path {
 }
 
 impl Path {
-    /// A path about which nothing is known.
+    /// Creates a path with the initial RTT, MTU and congestion state.
     pub(super) fn new(now: Instant, agreed: Agreed, congestion: Congestion) -> Self {
         let mtu = Mtu::new(now, agreed.addr);
         Self {
@@ -125,7 +126,7 @@ impl Path {
         }
     }
 
-    /// Keeps what was learned of the same address under an earlier association.
+    /// Takes over the RTT, MTU, loss and congestion state of the previous association if the address is unchanged.
     pub(super) fn inherit(&mut self, earlier: Self) {
         if earlier.agreed.addr == self.agreed.addr {
             self.rtt = earlier.rtt;
@@ -144,7 +145,7 @@ impl Path {
             self.pacer = Pacer::new(now);
         }
         self.agreed.addr = addr;
-        // Recent ACKs went to the old address.
+        // Repeat the ACK, because recent ACKs went to the old address and may be lost.
         self.received.report_again(now);
     }
 
@@ -177,8 +178,8 @@ impl Path {
         if self.agreed.features.has(feature) { self.mtu.get() - BESIDE_BATCH } else { 0 }
     }
 
-    /// How long the client on this path holds acknowledgements back. Each end judges by its own inbound loss. If they differ,
-    /// the daemon sends a needless probe or a later one.
+    /// How long the client on this path delays its ACKs. Each end computes this from its own inbound loss rate. If the
+    /// ends disagree, the only effect is that the daemon probes too early or too late.
     pub(super) fn client_ack_hold(&self) -> Duration {
         let is_lazy = self.agreed.features.has(Features::LAZY_ACKS) && !self.is_lossy();
         if is_lazy { LAZY_ACK_HOLD } else { ACK_HOLD }
@@ -194,8 +195,8 @@ impl Path {
         self.sent.in_flight() < self.congestion.window() && self.sent.has_room()
     }
 
-    /// Whether pacing lets a packet leave now; else notes when it will. While no more than a burst is in flight nothing is
-    /// held back: a message that is sent alone never waits for a timer.
+    /// Whether pacing allows a packet to be sent now. If not, sets `held_until`. Pacing applies only once a full burst
+    /// is in flight, so an isolated message never waits for a timer.
     pub(super) fn is_in_pace(&mut self, now: Instant) -> bool {
         self.held_until = None;
         let burst = self.congestion.burst();

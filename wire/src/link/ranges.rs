@@ -18,7 +18,7 @@ impl RangeSet {
         self.ranges.len()
     }
 
-    /// The numbers, lowest range first.
+    /// Iterates over the ranges in ascending order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Range<u64>> {
         self.ranges.iter()
     }
@@ -94,7 +94,7 @@ impl RangeSet {
         }
     }
 
-    /// Forgets the lowest range and returns the number after it.
+    /// Removes the lowest range and returns its exclusive end.
     pub(super) fn pop_first(&mut self) -> Option<u64> {
         self.ranges.pop_front().map(|range| range.end)
     }

@@ -5,7 +5,8 @@ use core::ops::RangeInclusive;
 use super::ranges::RangeSet;
 use crate::time::{Duration, Instant};
 
-/// Packets this far below the highest one are dropped unseen (docs/internals/links.md#loss-recovery).
+/// Size of the duplicate detection window. Packets this far below the highest received number are dropped without
+/// processing (docs/internals/links.md#loss-recovery).
 const WINDOW: u64 = 16_384;
 /// Maximum tracked gaps. A packet reordered past more gaps is dropped as stale, and its data is retransmitted.
 const RANGES_MAX: usize = 256;
@@ -13,8 +14,8 @@ const RANGES_MAX: usize = 256;
 const RANGES_IDLE_MAX: usize = 8;
 /// Unacknowledged frame bytes that trigger an immediate ACK: just under two full packets (RFC 9000, section 13.2.2).
 const ELICITING_BYTES: usize = 2_000;
-/// Unacknowledged small packets that trigger an immediate ACK. Replies usually carry the ACK anyway; acknowledging
-/// every second packet would make up a third of all datagrams with many clients.
+/// The number of unacknowledged small packets that triggers an immediate ACK. Replies usually carry the ACK anyway. If
+/// every second packet were acknowledged, ACKs would make up a third of all datagrams when there are many clients.
 const ELICITING_MAX: u32 = 10;
 /// Each packet has weight 1/128 in the moving average of inbound loss.
 const LOSS_SHIFT: u32 = 7;
@@ -49,12 +50,12 @@ pub(super) struct Received {
     due: Option<Instant>,
     /// The remote has received our ACKs for all packet numbers below this.
     known_below: u64,
-    /// Inbound loss rate, in 2^-32.
+    /// Inbound loss rate as a fixed-point fraction, where `u32::MAX` is 100 %.
     loss: u32,
 }
 
 impl Received {
-    /// Whether `number` has to be dropped.
+    /// Returns why packet `number` must be dropped, or `None` if it is new.
     pub(super) fn stale(&self, number: u64) -> Option<Stale> {
         if number < self.edge {
             Some(Stale::Old)
@@ -65,8 +66,8 @@ impl Received {
         }
     }
 
-    /// Records an authenticated, fresh packet. Returns whether it has the highest number so far, which alone proves
-    /// liveness.
+    /// Records a new authenticated packet. Returns whether it has the highest number so far. Only such a packet proves
+    /// that the remote is alive.
     pub(super) fn note(&mut self, now: Instant, number: u64) -> bool {
         let newest = number >= self.next;
         if newest {
@@ -121,12 +122,12 @@ impl Received {
         self.due.get_or_insert(now + hold);
     }
 
-    /// Whether a datagram has to go out only to acknowledge.
+    /// Whether an ACK must be sent now, even if there is no other data to send.
     pub(super) fn wants_datagram(&self, now: Instant) -> bool {
         self.eliciting > 0 && (self.urgent || self.due.is_some_and(|due| due <= now))
     }
 
-    /// Whether a datagram that goes out anyway should acknowledge.
+    /// Whether there are unacknowledged packets, so that an outgoing datagram should piggyback an ACK.
     pub(super) const fn has_news(&self) -> bool {
         self.unreported
     }
@@ -157,7 +158,7 @@ impl Received {
             .map(|(_, range)| range.start..=range.end - 1)
     }
 
-    /// An acknowledgement was put into a datagram.
+    /// Clears the pending ACK state after an ACK frame has been written.
     pub(super) fn on_reported(&mut self) {
         self.unreported = false;
         (self.eliciting, self.eliciting_bytes) = (0, 0);

@@ -26,7 +26,7 @@ pub(super) struct ResetLimiter {
 }
 
 impl ResetLimiter {
-    /// Notes that a newer association has taken the place of this one.
+    /// Records the connection ID of a replaced association, so that its late datagrams trigger no RESET.
     pub(super) fn retire(&mut self, id: ConnectionId) {
         if self.retired.len() >= RETIRED_MAX {
             self.retired.pop_front();
@@ -34,7 +34,7 @@ impl ResetLimiter {
         self.retired.push_back(id);
     }
 
-    /// Whether a RESET of `unknown` may go to `to` now; it is counted then.
+    /// Whether a RESET for connection ID `unknown` may be sent to `to` now. Counts the RESET against the rate limit.
     fn allow(&mut self, now: Instant, to: SocketAddr, unknown: ConnectionId) -> bool {
         const SECOND: Duration = Duration::from_secs(1);
         if self.retired.contains(&unknown) {

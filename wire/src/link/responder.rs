@@ -217,7 +217,8 @@ impl Endpoint {
 
     /// Finds or creates the link for a completed handshake. `None` if the handshake is outdated or the table is full.
     fn settle_as_responder(&mut self, now: Instant, half: &HalfOpen, fresh: bool) -> Option<LinkId> {
-        // The initiator decided based on the session in our WELCOME, so that session must still be current.
+        // The initiator chose between resuming and starting a session based on the session named in our WELCOME. Drop
+        // the handshake if that session is no longer current.
         if self.session_with(half.remote, half.role) != half.offered || (!fresh && half.offered == 0) {
             self.stats.drop_outdated_handshake += 1;
             return None;

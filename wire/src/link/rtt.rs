@@ -9,7 +9,7 @@ pub(super) const GRANULARITY: Duration = Duration::from_millis(1);
 /// How long an ACK is delayed so that a reply can carry it. The sender's probe timeout allows for this.
 pub(super) const ACK_HOLD: Duration = Duration::from_millis(5);
 /// The ACK delay of a client on a loss-free path (the default of RFC 9000, section 18.2). Clients spread requests over
-/// daemons, so the next one to the same daemon often comes after [`ACK_HOLD`].
+/// daemons, so the next request that could carry the ACK is often more than [`ACK_HOLD`] away.
 pub(super) const LAZY_ACK_HOLD: Duration = Duration::from_millis(25);
 
 /// The longest assumed packet delay (docs/internals/links.md#lifetime). Longer samples mean that this process was
@@ -42,7 +42,7 @@ impl Default for Rtt {
 }
 
 impl Rtt {
-    /// Takes a sample; `ack_delay` is what the other end says it held the acknowledgement back.
+    /// Updates the estimate with an RTT sample. `ack_delay` is the delay that the remote reported in its ACK.
     pub(super) fn sample(&mut self, latest: Duration, ack_delay: Duration) {
         if latest > DELAY_MAX {
             return;
@@ -54,8 +54,8 @@ impl Rtt {
             return;
         }
         self.min = self.min.min(latest);
-        // The delay is taken off only if the sample stays plausible (RFC 9002, section 5.3). A lazy ACK's delay dwarfs a local
-        // round trip, and is always taken off.
+        // Subtract the ACK delay only if the result is at least the minimum RTT (RFC 9002, section 5.3). With lazy
+        // ACKs, fall back to the minimum rather than the raw sample, because the delay can be far longer than the RTT.
         let adjusted = match latest.saturating_sub(ack_delay) {
             adjusted if adjusted >= self.min => adjusted,
             _ if self.ack_hold > nanos(ACK_HOLD) => self.min,
@@ -66,12 +66,12 @@ impl Rtt {
         self.smoothed = self.smoothed * 7 / 8 + adjusted / 8;
     }
 
-    /// The smoothed round trip, or [`INITIAL_RTT`].
+    /// The smoothed RTT, or [`INITIAL_RTT`] before the first sample.
     pub(super) const fn smoothed(&self) -> Duration {
         span(self.smoothed)
     }
 
-    /// How much round trips vary, or half of [`INITIAL_RTT`].
+    /// The RTT variation, or half of [`INITIAL_RTT`] before the first sample.
     pub(super) const fn variation(&self) -> Duration {
         span(self.variation)
     }
@@ -82,7 +82,8 @@ impl Rtt {
         (self.min < u64::MAX).then(|| span(self.min))
     }
 
-    /// A packet this much older than one that arrived is lost (RFC 9002, section 6.1.2).
+    /// The time threshold: a packet sent this long ago is lost if a later packet was acknowledged (RFC 9002, section
+    /// 6.1.2).
     pub(super) fn loss_delay(&self) -> Duration {
         let rtt = self.smoothed.max(self.latest);
         span((rtt * 9 / 8).max(nanos(GRANULARITY)))
@@ -94,7 +95,7 @@ impl Rtt {
         span(self.smoothed + variation + self.ack_hold + nanos(NAP))
     }
 
-    /// The longest that an acknowledgement is delayed: the other end may also have been asleep.
+    /// The maximum ACK delay: the remote's intentional delay plus the time by which its timer may fire late.
     pub(super) fn ack_delay_max(&self) -> Duration {
         span(self.ack_hold + nanos(NAP))
     }

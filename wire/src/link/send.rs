@@ -23,7 +23,7 @@ const CREDIT_PIECE_MIN: u64 = 1024;
 const SPARE_MAX: usize = 2 * batch::LIMIT;
 /// The spare buffer is used only below this queue length, so that many small messages cannot each hold a large buffer.
 const SPARE_USERS: usize = 3;
-/// Bytes of a typical request or reply.
+/// How many bytes of the spare buffer to prefetch: the size of a typical request or reply.
 const PREFETCH_BYTES: usize = 128;
 
 /// Part of a packet's content, recorded to map its ACK or loss back to messages.
@@ -31,7 +31,7 @@ const PREFETCH_BYTES: usize = 128;
 pub(super) enum Run {
     /// Whole messages with consecutive sequences.
     Whole { class: Class, first: u64, count: u32 },
-    /// Bytes of one message.
+    /// One fragment of a message.
     Piece { class: Class, sequence: u64, offset: u32, len: u32 },
     /// A CREDIT frame for a class.
     Credit { class: Class },
@@ -90,7 +90,7 @@ pub(super) struct SendClass {
     queue: VecDeque<Message>,
     /// Sequence number for the next queued message.
     end: u64,
-    /// Sequence of the first message that is not fully sent; `next_offset` bytes of it are.
+    /// Sequence of the first message that is not fully sent. Its first `next_offset` bytes have been sent.
     next: u64,
     next_offset: usize,
     /// Bytes not acknowledged.
@@ -191,7 +191,8 @@ impl SendClass {
         self.end += 1;
     }
 
-    /// Returns true once after a refusal, when the message fits and at least an eighth of the window is free.
+    /// Whether to notify the application that a refused message can be retried. Returns true once per refusal, as soon
+    /// as that message fits and at least an eighth of the window is free.
     pub(super) fn take_writable(&mut self) -> bool {
         let Some(len) = self.refused else { return false };
         let room = len.max(self.limits.bytes / 8).min(self.limits.bytes);
@@ -203,7 +204,7 @@ impl SendClass {
         writable
     }
 
-    /// The other end lets us send up to `credit`. Credits only grow: an older one that arrives late changes nothing.
+    /// Applies a credit update from the receiver. Credit only grows, so a delayed older update has no effect.
     pub(super) fn on_credit(&mut self, credit: Credit) {
         self.credit.bytes = self.credit.bytes.max(credit.bytes);
         self.credit.messages = self.credit.messages.max(credit.messages);
@@ -234,12 +235,13 @@ impl SendClass {
         !self.resend.is_empty() || self.allowed().is_some()
     }
 
-    /// Whether only the other end's credit holds new messages back.
+    /// Whether unsent messages are waiting for more credit from the receiver.
     pub(super) fn is_blocked(&self) -> bool {
         self.next < self.end && self.allowed().is_none()
     }
 
-    /// Appends one frame of at most `room` bytes; an empty datagram would have had room for `datagram` bytes.
+    /// Appends one message frame of at most `room` bytes, preferring retransmissions. `datagram` is the capacity of an
+    /// empty datagram, used to decide whether to fragment a message or leave it for the next datagram.
     pub(super) fn fill(
         &mut self,
         out: &mut Vec<u8>,
@@ -282,7 +284,7 @@ impl SendClass {
         Filled::Frame { full, payload: len }
     }
 
-    /// The first bytes of `run` that were not acknowledged meanwhile: sequence, from, to.
+    /// The first part of `run` that is still unacknowledged, as message sequence, start offset and end offset.
     fn missing(&self, run: Run) -> Option<(u64, usize, usize)> {
         match run {
             Run::Whole { first, count, .. } => {
@@ -405,7 +407,7 @@ impl SendClass {
         }
     }
 
-    /// `run` is lost and has to be sent again.
+    /// Queues a lost `run` for retransmission.
     pub(super) fn on_lost(&mut self, run: &Run) {
         // Merge adjacent runs to keep the queue short after a burst of losses.
         if let (Some(Run::Whole { first, count, .. }), Run::Whole { first: new_first, count: new_count, .. }) =

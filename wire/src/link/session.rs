@@ -1,4 +1,5 @@
-//! One link: the session of two processes, which outlives associations, and at most one association under it.
+//! The state of one link: a session between two processes and its current association, if any. The session outlives its
+//! associations.
 
 use core::ops::Range;
 use std::collections::VecDeque;
@@ -190,7 +191,7 @@ impl Link {
         self.touch(now);
     }
 
-    /// Ends the association, not the session.
+    /// Removes the association and queues its in-flight data for retransmission. The session continues.
     pub(super) fn detach(&mut self) -> Option<Box<Path>> {
         let mut path = self.path.take()?;
         let (send, recv) = (&mut self.send, &mut self.recv);
@@ -284,7 +285,8 @@ impl Link {
                 path.rtt.set_ack_hold(path.client_ack_hold());
             } else if self.of_client {
                 hold = path.client_ack_hold();
-                // The daemon's first RTT sample is not corrected for the delay.
+                // Send the first ACK immediately, because the daemon does not subtract the ACK delay from its first RTT
+                // sample.
                 if hold > ACK_HOLD && !core::mem::replace(&mut path.has_acked, true) {
                     hold = Duration::ZERO;
                 }

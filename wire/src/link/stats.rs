@@ -46,7 +46,7 @@ macro_rules! counters {
     };
 }
 
-/// The names of [`DropReason::NAMES`], as counters of an endpoint.
+/// The counter names for [`DropReason::NAMES`]: each name with the prefix `drop_`.
 const DROP_NAMES: [&str; DropReason::COUNT] = [
     "drop_short",
     "drop_foreign",

@@ -15,8 +15,8 @@ const PLACE_BITS: u32 = 24;
 /// Hard limit on the number of links.
 pub(super) const LINKS_MAX: usize = 1 << PLACE_BITS;
 
-/// Connection ids are drawn at random by this process itself: they need no further hashing. The map is never
-/// iterated.
+/// A pass-through hasher for connection IDs and node IDs, which are already random. The maps that use it are never
+/// iterated, so their order cannot affect determinism.
 #[derive(Debug, Default)]
 pub(super) struct IdHasher(u64);
 
@@ -38,7 +38,7 @@ impl Hasher for IdHasher {
     }
 }
 
-/// A node id as a number. Peers draw theirs at random.
+/// Converts a node ID to a key of `by_peer`. Peer IDs are random, so they need no further hashing.
 fn number(node: NodeId) -> u128 {
     u128::from_be_bytes(node.0)
 }

@@ -1,4 +1,4 @@
-//! The links over a small network in virtual time.
+//! Tests of links on a small simulated network in virtual time.
 
 mod batches;
 mod bounds;

@@ -11,12 +11,14 @@ use super::session::{Context, Link};
 use crate::frame::{Class, Extent, Frame, datagram_len, put_ack, put_datagram, strip_last_length};
 use crate::time::{Duration, Instant};
 
-/// Bytes that classes 1 to 3 may send per turn: 8:3:1 (docs/internals/links.md#flow-control).
+/// The deficit round robin quantum of each class, in bytes. Classes 1 to 3 share bandwidth in the ratio 8:3:1
+/// (docs/internals/links.md#flow-control).
 const QUANTUM_BYTES: [i64; Class::COUNT] = [0, 8 << 10, 3 << 10, 1 << 10];
 /// After this much silence, a PING accompanies fair-loss messages. A restart of the remote would otherwise go
 /// unnoticed.
 const SILENCE: Duration = Duration::from_secs(1);
-/// The last frame's length field is removed only up to this size. Above it, moving the payload is not worth two bytes.
+/// The last frame of a datagram needs no length field. The field is removed only from frames up to this size, because
+/// shifting a larger payload costs more than the two saved bytes are worth.
 const STRIP_MAX_BYTES: usize = 512;
 
 /// The first GREASE frame type. Receivers skip unknown even types from here on.
@@ -44,13 +46,13 @@ struct Demand {
 
 /// The kinds of frame that the next datagram may carry.
 struct SendPlan {
-    /// Classes whose messages may go, as in [`Demand`].
+    /// Bit set of the classes that may send messages, as in [`Demand`].
     messages: u8,
     datagrams: bool,
     exempt: bool,
     control: bool,
     probe: bool,
-    /// Ask for an acknowledgement, whatever else is in the datagram.
+    /// Whether to add a PING frame, which makes the datagram ack-eliciting.
     ping: bool,
 }
 
@@ -61,8 +63,8 @@ impl SendPlan {
 }
 
 impl Link {
-    /// Appends the next datagram to `out`, and returns where it goes, and whether another one may follow at once; `None` if
-    /// there is none.
+    /// Appends the link's next datagram to `out`. Returns its destination and whether the link may have more to send,
+    /// or `None` if there is nothing to send.
     pub(super) fn transmit(
         &mut self,
         now: Instant,
@@ -71,7 +73,8 @@ impl Link {
     ) -> Option<(SocketAddr, bool)> {
         let plan = self.plan(now)?;
         let path = self.path.as_deref_mut()?;
-        // Check for room first: an unsent MTU probe would be confirmed by the next packet, which reuses its number.
+        // Check that the packet ring has room before recording an MTU probe. Otherwise the probe would not be sent, and
+        // the ACK of the next packet, which reuses its number, would wrongly confirm the larger MTU.
         if path.mtu.is_wanted()
             && path.sent.has_room()
             && let Some(bytes) = path.mtu.probe(now, path.sent.backed_off(&path.rtt), path.sent.next())
@@ -92,7 +95,8 @@ impl Link {
         let mut eliciting = self.put_control(plan.ping, out, context.runs);
         let (mut last_payload, mut full) = (None, false);
         if plan.datagrams {
-            // Stay within the base MTU: fair-loss messages cannot detect an MTU black hole.
+            // Stay within the base MTU. Lost fair-loss messages go unnoticed, so they would never reveal that the path
+            // MTU has shrunk.
             (last_payload, full) = self.put_datagrams(out, base_room);
             if last_payload.is_some() && plan.exempt {
                 self.path.as_deref_mut()?.on_exempted();
@@ -103,7 +107,7 @@ impl Link {
             last_payload = self.put_messages(plan.messages, out, room, datagram, runs).or(last_payload);
         }
         if out.len() == frames_start {
-            // The data queued for retransmission has been acknowledged meanwhile.
+            // No frame was written, because the data queued for retransmission has since been acknowledged.
             out.truncate(start);
             return None;
         }

@@ -24,19 +24,19 @@ pub const EVENTS_LIMIT: usize = 1024;
 /// Maximum counters in a status.
 pub const COUNTERS_LIMIT: usize = 1024;
 
-/// The name of the counter for a peer's silence in milliseconds. A status has it only for peers that the daemon needs
-/// but cannot reach.
+/// The name of the status counter for how long `peer` has been silent, in milliseconds. The counter is present only for
+/// peers that the daemon needs but cannot reach.
 pub fn silence_counter(peer: NodeId) -> String {
     format!("peer.{peer}.silence_ms")
 }
 
-/// The counter that a status has for each running node that does not answer at its advertised address.
+/// The name of the status counter that marks `node` as running but unreachable at its advertised address.
 pub fn misaddressed_counter(node: NodeId) -> String {
     format!("peer.{node}.misaddressed")
 }
 
-/// The prefixes of the latency histograms of reads and of writes among the counters. The upper bound of a bucket in
-/// microseconds follows, or `inf`. Buckets are not cumulative.
+/// Counter name prefixes of the read and write latency histograms. Each name ends with the bucket's upper bound in
+/// microseconds, or `inf`. Buckets are not cumulative.
 pub const LATENCY_COUNTERS: [&str; 2] = ["latency.read.", "latency.write."];
 
 /// An administrator's request.
@@ -229,7 +229,7 @@ pub struct Status {
     pub waits_for: String,
     /// The cluster.
     pub cluster: Option<ClusterId>,
-    /// The history (lineage) of the group.
+    /// The history (lineage) of the directory group.
     pub history: HistoryId,
     /// The epoch of the daemon's partition map.
     pub epoch: Epoch,
@@ -287,7 +287,8 @@ pub struct GroupStatus {
     pub history: HistoryId,
     /// The view number.
     pub view: ViewId,
-    /// The leader's ballot: the highest that a replica reports and whose leader reports that it leads.
+    /// The highest leader ballot that the replicas report. A ballot counts only if its node confirms that it is
+    /// leading.
     pub leader: Option<Ballot>,
     /// The replicas in order of leader preference. If there is no leader, nodes that report a later view are appended.
     pub replicas: Vec<ReplicaStatus>,

@@ -14,7 +14,7 @@ use super::data::{Item, Listed, TransactionId, Update};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::ids::{LogIndex, NodeId, Version};
 
-/// The longest time for which a leader delays decisions for backups.
+/// How long a leader may delay deciding log entries after a [`Step::Hold`].
 pub const HOLD_MAX: Duration = Duration::from_millis(150);
 /// A replica drops a frozen state that no request has named for this long.
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -32,7 +32,8 @@ pub struct BackupRequest {
     pub backup: u64,
     /// The partition's slots.
     pub slots: SlotRange,
-    /// The answer to [`Step::Hold`], once the client has it. Requests with a source are forwarded there.
+    /// The node and position returned by [`Step::Hold`], or `None` before that step. If set, the request is forwarded
+    /// to that node.
     pub source: Option<Source>,
 }
 
@@ -49,9 +50,9 @@ impl BackupRequest {
 pub enum Step {
     /// Checks that the partition serves reads and would accept a `Hold`.
     Probe,
-    /// Freezes the state and delays further decisions. Answered by [`BackupReply::Held`].
+    /// Freezes the state and pauses deciding log entries. Answered by [`BackupReply::Held`].
     Hold,
-    /// Resumes decisions, and confirms that the frozen state was current until now.
+    /// Resumes deciding log entries, and confirms that the partition has not changed since it was frozen.
     Release,
     /// Reads frozen keys in order. Answered by [`BackupReply::Page`].
     Read {
@@ -74,7 +75,7 @@ pub enum Step {
         /// Whether the client has read all keys, and now needs only the transaction decisions.
         is_read: bool,
     },
-    /// Resumes decisions and drops the frozen state.
+    /// Resumes deciding log entries and drops the frozen state.
     End,
 }
 
@@ -140,9 +141,9 @@ pub enum BackupReply {
 pub enum Loss {
     /// The source failed, lost its leadership before the release, or no longer has the frozen state.
     Source,
-    /// The hold ran out, and the partition changed before the release.
+    /// The hold timed out, and the partition changed before [`Step::Release`] arrived.
     HoldExpired,
-    /// The old values of overwritten keys exceeded the node's budget.
+    /// The old values kept for keys overwritten since the freeze exceeded the node's memory budget.
     Overrun,
 }
 

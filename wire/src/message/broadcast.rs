@@ -46,8 +46,8 @@ pub enum BroadcastMessage {
         ballot: Ballot,
         /// Position of the first entry.
         from: LogIndex,
-        /// Set if the promiser has compacted the log below `snapshot.index` (> the position asked for): the
-        /// candidate takes this snapshot first, and entries start at its index.
+        /// Set if the promiser has compacted the requested entries away. The candidate must install this snapshot
+        /// first, and `entries` start at the snapshot's index.
         snapshot: Option<SnapshotId>,
         /// Chained hash of the log below `from`.
         chain: u64,

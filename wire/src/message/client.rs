@@ -54,7 +54,7 @@ pub enum Command {
     },
     /// Ends sessions that the leader found idle for too long.
     ExpireSessions {
-        /// The sessions, those that came from another group in a split included.
+        /// The sessions to end. They may include sessions inherited from another group in a split.
         sessions: Vec<SessionId>,
     },
     /// Closes a session at its client's request, unless it still caches an unacknowledged reply, which a retry may

@@ -12,7 +12,8 @@ use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, 
 /// The maximum number of boots that a node's manifest records.
 pub const BOOTS_MAX: usize = 64;
 
-/// Makes an inquiry longer than any answer, so that a forged source address amplifies nothing.
+/// Padding bytes that make an inquiry longer than any answer, which prevents amplification with a forged source
+/// address.
 const INQUIRY_PADDING: u16 = 700;
 
 /// A starting node's request for a [`Reference`]. It changes no state at the receiver.
@@ -68,7 +69,7 @@ pub struct Reference {
     pub addr: SocketAddr,
     /// The sender's recent boots, oldest first.
     pub boots: Vec<Boot>,
-    /// Whether the sender accepts no peers yet, because it may be a copy itself.
+    /// Whether the sender still refuses peer links, because it may itself be running on a copied state directory.
     pub is_held: bool,
     /// The inquirer's last known address.
     pub known_at: Option<SocketAddr>,
@@ -112,7 +113,8 @@ impl ReplicaPosition {
         if self.group == partition.group {
             return Some(self.rank());
         }
-        // The state predates the split that created the partition, whose log continues above this one.
+        // A replica of an ancestor group can serve as a source if it predates the split that created `partition`. Its
+        // view and ballot belong to another group, so they are left out of the rank.
         let is_ancestor = self.group < partition.group
             && self.slots.first < partition.first
             && partition.last <= self.slots.last;

@@ -1,8 +1,8 @@
 //! The operations of feature level 3: expiry, counters, transactions, prefixes and watches (docs/internals/operations.md).
 //!
-//! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command), with tags
-//! that no [`Command`](super::client::Command) has. Every older release therefore refuses it as `Malformed`, as this one does
-//! below the feature level.
+//! A [`Call`] or a [`Query`] travels as the bytes of a [`RequestBody::Command`](super::client::RequestBody::Command),
+//! with tags that no [`Command`](super::client::Command) has. Older releases therefore refuse it as `Malformed`. This
+//! release does the same while the cluster is below feature level 3.
 
 mod codec;
 mod transaction;
@@ -31,7 +31,7 @@ pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
 pub const WATCHERS_MAX: usize = 10_000;
 /// Maximum bytes of the distinct patterns of one partition.
 pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
-/// The version of a value that a transaction reads after writing it. No stored value has it.
+/// The placeholder version that a transaction sees when it reads its own write. No stored value has this version.
 pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
 
 /// A stored value.
@@ -71,15 +71,15 @@ pub struct Wanted {
 pub struct Remote {
     /// The key.
     pub key: Bytes,
-    /// The lock and the key's state under it.
+    /// The lock, and the key's state at the time it was locked.
     pub locked: Locked,
 }
 
 /// The state of a locked key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
-    /// The log entry that took the lock. A delayed duplicate of a Prepare takes another lock, to which no
-    /// update applies.
+    /// The log entry that took the lock. If a delayed duplicate Prepare locks the key again, the new lock has a
+    /// different version, so the transaction's updates are not applied twice.
     pub lock: Version,
     /// The stored data.
     pub item: Option<Item>,
@@ -99,7 +99,7 @@ pub struct Update {
 /// The result of a [`Call::Execute`], which its session remembers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// What the other partitions must apply. The client may acknowledge the reply only after they have.
+    /// The updates that other partitions must apply. The client may acknowledge the reply only after all are applied.
     pub updates: Vec<Update>,
     /// The transaction's result.
     pub verdict: Verdict,
@@ -135,8 +135,8 @@ impl Pattern {
 /// A call that meets a locked key waits briefly at the leader, and is then refused as `Overloaded`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Call {
-    /// Evaluates and applies a transaction, once per (session, seq). Answered by
-    /// [`Outcome::Executed`](super::client::Outcome::Executed), or like a write.
+    /// Evaluates and applies a transaction, at most once per session and sequence number. Answered by
+    /// [`Outcome::Executed`](super::client::Outcome::Executed), or by any of the failure outcomes of a plain write.
     Execute {
         /// A session of the partition that owns the transaction's highest slot.
         session: SessionId,
@@ -154,8 +154,8 @@ pub enum Call {
     Prepare {
         /// The transaction.
         id: TransactionId,
-        /// After this time the partition asks the transaction's home partition for the decision, which aborts
-        /// the transaction if there is none.
+        /// How long to hold the locks before asking the transaction's home partition for the decision. The home
+        /// partition aborts the transaction if it is still undecided.
         patience_ms: u32,
         /// Bytes of the keys and values that the transaction may add here, for the memory limit.
         growth: u32,
@@ -177,7 +177,8 @@ pub enum Call {
         /// The transaction.
         id: TransactionId,
     },
-    /// Starts or continues recording changes. A leader makes it from a [`Query::Watch`], and it is answered like one.
+    /// Starts or continues recording changes for a watch. The leader proposes this call for a [`Query::Watch`], and the
+    /// responses are those of that query.
     Subscribe {
         /// See [`Query::Watch`].
         slots: SlotRange,
@@ -238,7 +239,8 @@ pub enum Query {
         /// How long the leader may hold the request.
         wait_ms: u32,
     },
-    /// Like [`Self::Read`], for a reader that compares two reads. Answered by [`Response::Observed`] or [`Response::TooLarge`].
+    /// Like [`Self::Read`], but lets the client detect writes between two reads, even for absent keys. Answered by
+    /// [`Response::Observed`] or [`Response::TooLarge`].
     Observe {
         /// The keys.
         keys: Vec<Wanted>,

@@ -52,7 +52,8 @@ impl NodeInfo {
         Self { node, name: name.to_owned(), addr, zone: String::new(), host: String::new() }
     }
 
-    /// Whether the address is known. After the directory was lost, it may be unknown until the node is seen again.
+    /// Whether the node's address is known. After recovery from a lost directory, an address may be unknown until its
+    /// node is seen again.
     pub const fn is_located(&self) -> bool {
         self.addr.port() != 0
     }
@@ -134,10 +135,10 @@ pub enum Standing {
     Standby,
 }
 
-/// Messages between daemons outside the groups.
+/// Messages between daemons that are not part of any group's consensus protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DirectoryMessage {
-    /// The first message of every session between daemons, and again when its contents change.
+    /// Describes the sender. Sent first in every session between daemons, and again whenever its contents change.
     Introduce {
         /// The sender.
         info: NodeInfo,
@@ -172,7 +173,7 @@ pub enum DirectoryMessage {
     Query {
         /// The bootstrap proposal.
         list: ListId,
-        /// The listed member that the receiver should answer for: itself or a predecessor.
+        /// The proposed member that the query is about: the receiver, or an earlier node that used its state directory.
         subject: NodeId,
         /// The proposer.
         proposer: NodeId,
@@ -244,7 +245,8 @@ impl Partition {
     }
 }
 
-/// The partition map: the first entry that group 0 decides, and what clients and daemons route by.
+/// The partition map, which clients and daemons use to route requests. The initial map is the first log entry that the
+/// directory group decides.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionMap {
     /// The cluster.

@@ -51,9 +51,11 @@ pub struct Heartbeat {
     /// Unique per heartbeat round, so that a late reply cannot count for a later round. If the lowest bit is
     /// set, the reply is sent reliably.
     pub nonce: u64,
-    /// The highest leader ballot that the sender knows. Before the first election, the highest candidacy, with n = 0.
+    /// The highest leader ballot that the sender knows. Before the first election, this is the highest candidate's
+    /// ballot, with `n` set to 0.
     pub ballot: Ballot,
-    /// The sender's log length. It reveals a lost log tail, but never counts as an acknowledgement.
+    /// The sender's log length. It lets the receiver detect missing entries at the end of a log, but never counts as an
+    /// acknowledgement.
     pub len: LogIndex,
     /// The requester's decided index.
     pub decided: LogIndex,
@@ -71,11 +73,11 @@ pub struct HeartbeatAck {
     pub promised: Ballot,
     /// The ballot in which the responder last accepted.
     pub accepted_round: Ballot,
-    /// The responder's log length; never an acknowledgement.
+    /// The responder's log length. It does not count as an acknowledgement of those entries.
     pub len: LogIndex,
     /// The responder's decided index.
     pub decided: LogIndex,
-    /// The highest leader's ballot that the responder knows.
+    /// The highest leader ballot that the responder knows.
     pub leader: Ballot,
     /// Whether a majority replied to the responder's own last heartbeat round.
     pub quorum_connected: bool,
@@ -87,7 +89,7 @@ pub struct HeartbeatAck {
 
 record!(GroupHeartbeat { group: Plain, view: Plain, body: Plain });
 
-/// The byte before a body: its kind in the low two bits, and flags of that kind.
+/// Layout of the first byte of an encoded heartbeat body: the kind in the low two bits, and kind-specific flags above.
 mod lead {
     pub(super) const KIND: u8 = 0b0000_0011;
     pub(super) const ASK: u8 = 1;

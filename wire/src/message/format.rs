@@ -14,8 +14,8 @@ use crate::ids::{
 };
 use crate::slot::SLOTS;
 
-/// Largest accepted counter (position, round, epoch, sequence): 2^60. The two spare bits of a varint ensure that a
-/// hostile value can be incremented and still be encoded.
+/// Largest accepted counter (position, round, epoch, sequence): 2^60. Varints reach 2^62, so even a malicious counter
+/// can be incremented and still be encoded.
 pub const COUNTER_LIMIT: u64 = 1 << 60;
 
 /// The wire encoding of a field of type `T`.
@@ -24,7 +24,7 @@ pub(crate) trait Format<T> {
     fn len(&self, value: &T) -> usize;
     /// Appends `value`.
     fn put<B: BufMut>(&self, value: &T, out: &mut B);
-    /// Reads a value, never allocating more than a fixed multiple of the bytes that are there.
+    /// Decodes a value. Allocates at most a constant multiple of the remaining input length.
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError>;
 }
 
@@ -229,8 +229,8 @@ pub(crate) struct Many<F> {
 }
 
 impl<F> Many<F> {
-    /// At most `limit` values (sending more is a bug), of at least `least` bytes each: a count that the rest of the
-    /// input cannot hold is refused before memory is taken.
+    /// A list of at most `limit` values; encoding a longer one panics. `least` is the minimum encoded size of a value,
+    /// which lets the decoder reject a count too large for the remaining input before it allocates.
     pub(crate) const fn of(limit: usize, least: usize, each: F) -> Self {
         Self { limit, least, each, cut: false }
     }
@@ -309,7 +309,7 @@ impl Format<SocketAddr> for Addr {
     }
 }
 
-/// Encoding, decoding and size of a struct: its fields in order, each with its format.
+/// Implements `Encode` and `Decode` for a struct. The fields are encoded in the listed order, each in its given format.
 macro_rules! record {
     ($name:ident { $($field:ident: $format:expr),+ $(,)? }) => {
         impl $crate::codec::Encode for $name {
@@ -335,7 +335,8 @@ macro_rules! record {
 }
 pub(crate) use record;
 
-/// Encoding, decoding and size of an enum: a tag byte, then the variant's fields in order, each with its format.
+/// Implements `Encode` and `Decode` for an enum. The encoding is a tag byte, then the variant's fields in the listed
+/// order.
 macro_rules! tagged {
     ($name:ident {
         $($tag:literal => $variant:ident

@@ -15,7 +15,8 @@ pub const LEVEL_BACKUP: u32 = 4;
 /// The highest feature level that this release supports.
 pub const LEVEL_MAX: u32 = 4;
 
-/// An admin request that the first release does not know. `AdminRequest` is part of the client's interface and cannot grow.
+/// Admin requests added after the first release. They are a separate type because adding variants to `AdminRequest`
+/// would break the client's public API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Maintenance {
     /// Raise the cluster's feature level. Every node must support it.
@@ -23,7 +24,8 @@ pub enum Maintenance {
         /// The new level.
         level: u32,
     },
-    /// Refuse the requests of all clients but the sender. Repeating it for the same backup hands the restore to the new sender.
+    /// Begin a restore, during which all clients but the sender are refused. Another client can take the restore over
+    /// by sending this request for the same backup.
     BeginRestore {
         /// Identifies the backup.
         backup: u64,
@@ -35,7 +37,7 @@ pub enum Maintenance {
         /// The partition.
         group: GroupId,
     },
-    /// Serve all clients again.
+    /// End the restore and serve all clients again.
     EndRestore,
 }
 
@@ -44,13 +46,14 @@ pub enum Maintenance {
 pub struct Restore {
     /// Identifies the backup.
     pub backup: u64,
-    /// The highest history of the backup's cluster, and of this one when the restore began.
+    /// An upper bound on the histories of both the backed-up cluster and this cluster when the restore began.
     pub history: HistoryId,
     /// The restoring client. All other clients are refused.
     pub client: NodeId,
 }
 
-/// Decisions of the directory that every node needs. They are not in the partition map, which older clients decode.
+/// Directory state that every node needs. It is kept out of the partition map, so that older clients can still decode
+/// the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterMode {
     /// The feature level.
@@ -84,7 +87,7 @@ pub enum DiskState {
     Low,
     /// The node accepts no writes at all.
     Full,
-    /// Writes wait for disk work that takes seconds or keeps failing.
+    /// Writes are blocked by disk I/O that takes seconds or keeps failing.
     Stalled,
 }
 
@@ -109,7 +112,8 @@ pub struct Profile {
     pub vacant: u32,
     /// How many files and directories the sender has in quarantine.
     pub quarantined: u32,
-    /// The sender's own sync position. It is sent only after the receiver's `witnessed` was checked.
+    /// The sender's own sync position. `None` until the sender has checked the receiver's `witnessed` value for a
+    /// rollback of its own disk.
     pub synced: Option<SyncMark>,
     /// The receiver's sync position as the sender knew it when the link came up.
     pub witnessed: Option<SyncMark>,
@@ -143,7 +147,8 @@ impl Condition {
         self == Self::healthy(self.supported)
     }
 
-    /// Entries for [`Status::counters`]. Zeros are left out, as the list is limited.
+    /// Converts the condition to entries for [`Status::counters`]. Zeros are omitted, because that list has a size
+    /// limit.
     pub fn to_counters(self, node: NodeId) -> impl Iterator<Item = (String, u64)> {
         let is = |state| u32::from(self.disk == state);
         let counts = [

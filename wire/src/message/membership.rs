@@ -15,7 +15,7 @@ use crate::ids::{Ballot, Boot, ClusterId, Epoch, HistoryId, NodeId, ViewId};
 pub const GOSSIP_LIMIT: usize = crate::link::GOSSIP_MAX_BYTES - 1;
 /// Maximum bytes of a member's name and metadata together.
 pub const ATTRIBUTES_LIMIT: usize = 512;
-/// Maximum bytes of a member's metadata: the name needs its length and [`NAME_LIMIT`].
+/// Maximum bytes of a member's metadata: what [`ATTRIBUTES_LIMIT`] leaves after the longest name and its length prefix.
 pub const META_LIMIT: usize = ATTRIBUTES_LIMIT - NAME_LIMIT - 2;
 /// Longest zone, host, or key or value of a tag, in bytes.
 pub const META_TEXT_LIMIT: usize = 128;
@@ -138,7 +138,7 @@ impl Beacon {
 /// A gossip message: a body, the sender's beacon, and as many piggybacked updates as fit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gossip {
-    /// The sender's cluster; none for a process that belongs to none yet, which may only ask to join.
+    /// The sender's cluster, or `None` if it has not joined one yet. Such a sender may only send join requests.
     pub cluster: Option<ClusterId>,
     /// The sender.
     pub from: NodeId,
@@ -164,7 +164,7 @@ impl Gossip {
 /// The kind and content of a gossip message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum GossipBody {
-    /// Asks `target` for an [`GossipBody::Ack`]. Another process at its address does not answer for it.
+    /// Asks `target` for a [`GossipBody::Ack`]. A receiver with a different node ID does not acknowledge it.
     Ping {
         /// The request ID, echoed in the reply.
         sequence: u64,
@@ -195,8 +195,8 @@ pub enum GossipBody {
     },
     /// A join request. The first update is the sender's own member record.
     Join {
-        /// Previous users of the sender's state directory, which must therefore have stopped. Newest first, as many as
-        /// fit.
+        /// IDs of nodes that previously used the sender's state directory, and so must have stopped. Newest first, as
+        /// many as fit.
         succeeds: Vec<NodeId>,
         /// Hash of the sender's configured initial members, or 0 if it has none.
         founders_hash: u64,
@@ -288,7 +288,7 @@ pub struct Beat {
     pub heard_ms: Option<u32>,
 }
 
-/// Minimum encoded size of an [`DigestEntry`], and of an [`Accused`].
+/// Minimum encoded size of a [`DigestEntry`] or an [`Accused`].
 const ENTRY_MIN: usize = 16 + 1 + 1;
 /// Minimum encoded size of an [`Update`].
 const UPDATE_MIN: usize = 1 + ENTRY_MIN;

@@ -50,8 +50,8 @@ pub struct MemoryUsage {
 }
 
 impl MemoryUsage {
-    /// A write is refused before it crosses the limit, so a node is full slightly below it: within 2 %, or within one
-    /// large write but at most 10 %.
+    /// Classifies the usage. Writes are refused before they cross the limit, so a node counts as full once it has no
+    /// room for the largest write. That margin is clamped to between 2 % and 10 % of the limit.
     pub fn pressure(self) -> Pressure {
         let free = self.limit.saturating_sub(self.used);
         if free <= WRITE_GROWTH_MAX.clamp(self.limit / 50, self.limit / 10) {

@@ -96,7 +96,8 @@ pub struct Plans {
 /// Cluster-wide settings, stored in the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// Writes are refused while fewer replicas of their group respond. At least 1; a majority is always required.
+    /// A group refuses writes while fewer than this many of its replicas respond. At least 1. A majority is required
+    /// regardless of this setting.
     pub min_replicas_for_writes: u32,
     /// Milliseconds of silence before a node's replicas are replaced. A process proven to have stopped is replaced at
     /// once. `None` uses the coordinator's configuration.
@@ -105,7 +106,8 @@ pub struct Settings {
     pub max_concurrent_repairs: u32,
     /// Maximum bytes per second that a node sends to learners, over all groups; 0 for no limit.
     pub snapshot_rate: u64,
-    /// Whether nodes that are silent (not proven to have ended) are left alone until an administrator removes them.
+    /// Whether to suspend repairs for unresponsive nodes until an administrator removes them. Nodes that are proven to
+    /// have stopped are still replaced.
     pub pause_repairs: bool,
 }
 

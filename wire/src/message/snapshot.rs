@@ -9,8 +9,8 @@ use crate::ids::SessionId;
 /// A part of a frozen state. Any replica that has frozen the same state can be asked for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// The table of contents: sizes, and keys that split the records into similar parts. For the directory, the whole
-    /// state.
+    /// The table of contents: sizes, and keys that divide the records into ranges of similar size. For the directory
+    /// group, this part holds the whole state.
     Contents,
     /// Sessions, in the order of their ids.
     Sessions {

@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn decoders_survive_changed_messages(
+    fn mutated_messages_are_rejected_or_round_trip(
         peer in arbitrary::peer_message(),
         client in arbitrary::client_message(),
         server in arbitrary::server_message(),
@@ -179,12 +179,12 @@ proptest! {
     #![proptest_config(crate::seeded(4000))]
 
     #[test]
-    fn decoders_survive_any_bytes(bytes in vec(any::<u8>(), 0..300)) {
+    fn random_bytes_are_rejected_or_round_trip_in_every_decoder(bytes in vec(any::<u8>(), 0..300)) {
         all_survive(&Bytes::from(bytes));
     }
 
     #[test]
-    fn decoders_survive_random_bytes_after_valid_tags(
+    fn random_bytes_after_valid_tags_are_rejected_or_round_trip(
         tags in vec(1..23_u8, 1..6),
         bytes in vec(prop_oneof![3 => 0..4_u8, 1 => any::<u8>()], 0..120),
     ) {
@@ -192,7 +192,7 @@ proptest! {
     }
 }
 
-/// Every single-bit change and every cut of every golden message, for every decoder.
+/// Feeds every single-bit flip and every truncation of each golden message to all decoders.
 #[test]
 fn decoders_survive_bit_flips_and_truncation_of_golden_messages() {
     for bytes in golden::all_bytes() {
@@ -217,7 +217,7 @@ fn unknown_message_tags_are_rejected() {
 }
 
 #[test]
-fn bodies_of_entries_are_slices_of_the_message() {
+fn decoded_entry_bodies_point_into_the_message_buffer() {
     let message = golden::accept(vec![
         Entry { kind: EntryKind::Command, body: Bytes::from_static(b"needle") },
         Entry { kind: EntryKind::StopSign, body: Bytes::from_static(b"stop") },
@@ -238,7 +238,7 @@ fn entry_of_100_bytes_has_2_bytes_of_overhead() {
 }
 
 #[test]
-fn the_longest_entry_and_chunk_fit_a_message() {
+fn largest_log_entry_and_snapshot_piece_each_fit_in_a_message() {
     let body = Bytes::from(vec![7; super::broadcast::ENTRY_LIMIT]);
     let accept = golden::accept(vec![Entry { kind: EntryKind::Command, body: body.clone() }]);
     assert!(accept.encoded_len() <= super::MESSAGE_LIMIT);
@@ -256,7 +256,7 @@ fn the_longest_entry_and_chunk_fit_a_message() {
 }
 
 #[test]
-fn a_full_map_fits_a_message() {
+fn partition_map_with_maximum_nodes_and_groups_fits_in_a_message() {
     let map = golden::full_map();
     let message = ServerMessage::Map { id: 1, map: Some(map) };
     assert!(message.encoded_len() < super::MESSAGE_LIMIT / 8);

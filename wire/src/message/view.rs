@@ -24,8 +24,8 @@ pub struct ViewStart {
     pub start: LogIndex,
     /// Chained hash of the log below `start`.
     pub chain: u64,
-    /// The group's original slots. A later learner may replay the log from the start, and then repeats its splits.
-    /// `None` for the directory.
+    /// The group's slots before any splits, or `None` for the directory. A learner that replays the log from the
+    /// beginning starts with these slots and re-applies each split.
     pub slots: Option<SlotRange>,
 }
 
@@ -107,7 +107,7 @@ pub enum ViewMessage {
     },
     /// Makes the receiver a learner of this view.
     Learn(ViewStart),
-    /// Asks for the view of a group that the receiver knows.
+    /// Asks the receiver for its latest known view of a group.
     Ask {
         /// The replication group.
         group: GroupId,

@@ -13,7 +13,7 @@ use crate::time::{Duration, Instant};
 /// How long a cookie is good for: several tries of a HELLO (100 ms, doubling to 1 s) over a slow path.
 pub const COOKIE_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Bytes of a cookie: when it was made, and a MAC.
+/// Size of a cookie in bytes: an 8-byte creation time and a 32-byte MAC.
 pub const COOKIE_BYTES: usize = 8 + 32;
 
 /// Issues and verifies RETRY cookies without storing them. A returned cookie proves that the initiator receives at its

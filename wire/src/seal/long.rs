@@ -30,7 +30,7 @@ pub struct Envelope {
     pub dst_cid: ConnectionId,
     /// The sender's connection ID.
     pub src_cid: ConnectionId,
-    /// The key: [`LongSealer::active_key`] to begin a handshake, the key of the datagram that is answered otherwise.
+    /// The key to seal with: [`LongSealer::active_key`] when starting a handshake, or the request's key when replying.
     pub key_id: KeyId,
     /// The receiver. Set exactly if [`LongKind::binds_receiver`].
     pub receiver: Option<LinkEnd>,
@@ -57,7 +57,7 @@ pub struct LongSealer {
     keys: KeyRing,
     process_random: [u8; 16],
     pub(super) counter: u64,
-    /// Keys to seal with, derived at their first use: at most as many as the ring has.
+    /// Cache of derived sealing keys, filled on first use. It has at most one entry per key in the ring.
     derived: Vec<(KeyId, LessSafeKey)>,
 }
 
@@ -108,9 +108,11 @@ impl LongSealer {
     /// If the ring has no such key, or 2^62 datagrams were sealed. Nothing is appended then.
     ///
     /// # Panics
-    /// If the envelope names a receiver for a kind that binds none, or none for one that does; if it is a RESET or a
-    /// VERNEG; or if a parameter is over its limit, or missing: versions and random in HELLO and WELCOME, the cookie in
-    /// RETRY, the message in GOSSIP.
+    /// - If `receiver` is set although the kind binds no receiver, or the reverse.
+    /// - If the kind is RESET or VERNEG.
+    /// - If a parameter exceeds its size limit.
+    /// - If a required parameter is missing: `versions` and `random` in HELLO and WELCOME, `cookie` in RETRY, `message`
+    ///   in GOSSIP.
     pub fn seal(
         &mut self,
         out: &mut Vec<u8>,
@@ -281,7 +283,8 @@ fn long_aad(
 ) -> [u8; LONG_HEADER_BYTES + LINK_END_BYTES] {
     let mut aad = [0; LONG_HEADER_BYTES + LINK_END_BYTES];
     aad[..LONG_HEADER_BYTES].copy_from_slice(header);
-    // Zeros are unambiguous, since the kind in the header determines whether a receiver is bound.
+    // Use zeros if there is no receiver. They cannot be confused with a real receiver, because the kind in the header
+    // determines whether there is one.
     aad[LONG_HEADER_BYTES..].copy_from_slice(&receiver.map_or([0; LINK_END_BYTES], link_end_bytes));
     aad
 }

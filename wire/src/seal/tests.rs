@@ -84,7 +84,7 @@ fn sealing_preserves_packet_number_and_immediate_ack_flag() {
 }
 
 #[test]
-fn datagrams_without_frames_open_and_shorter_ones_do_not() {
+fn datagram_without_frames_is_accepted_and_any_truncation_is_rejected() {
     for keys in rings() {
         let (mut sealer, _) = sealers(&keys, &ASSOCIATION);
         let whole = seal(&mut sealer, 1, b"");
@@ -214,7 +214,7 @@ fn short_datagram_opener_rejects_a_reset() {
 
 #[test]
 #[should_panic(expected = "was used before")]
-fn a_packet_number_is_never_sealed_twice() {
+fn sealing_a_packet_number_twice_panics() {
     let (mut sealer, _) = sealers(&cluster(), &ASSOCIATION);
     seal(&mut sealer, 7, b"");
     seal(&mut sealer, 7, b"");
@@ -222,14 +222,14 @@ fn a_packet_number_is_never_sealed_twice() {
 
 #[test]
 #[should_panic(expected = "was used before")]
-fn packet_numbers_only_ascend() {
+fn sealing_a_lower_packet_number_than_before_panics() {
     let (mut sealer, _) = sealers(&cluster(), &ASSOCIATION);
     seal(&mut sealer, 7, b"");
     seal(&mut sealer, 6, b"");
 }
 
 #[test]
-fn a_key_seals_nothing_beyond_the_confidentiality_limit() {
+fn sealing_fails_once_the_key_reaches_its_packet_limit() {
     let (mut sealer, _) = sealers(&rings()[1], &ASSOCIATION);
     sealer.encrypted = (1 << 23) - 1;
     seal(&mut sealer, 0, b"last");
@@ -273,7 +273,7 @@ fn sealing_and_opening_happen_in_place() {
 }
 
 #[test]
-fn sealed_frames_cannot_be_read_and_differ_by_packet_number() {
+fn ciphertext_differs_from_plaintext_and_between_packet_numbers() {
     let (mut sealer, _) = sealers(&cluster(), &ASSOCIATION);
     let frames = [0; 64];
     let (first, second) = (seal(&mut sealer, 1, &frames), seal(&mut sealer, 2, &frames));

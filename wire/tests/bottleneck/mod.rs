@@ -96,7 +96,7 @@ impl std::fmt::Debug for Delays {
     }
 }
 
-/// A message of class 1 on its way.
+/// The reference arrival times of a class 1 message in flight, used to measure its delay.
 struct Urgent {
     /// Arrival time if the sender had not delayed the message.
     expected: Instant,

@@ -9,12 +9,13 @@ const fn reduced(window: u64) -> u64 {
     window * 7 / 10
 }
 
-/// 1/C in ms³ per packet, for C = 0.4 packets/s³ (RFC 9438, section 5.1).
+/// The reciprocal of CUBIC's scaling constant `C = 0.4` packets/s³, in ms³ per packet (RFC 9438, section 5.1).
 const MS_CUBED_PER_PACKET: u64 = 2_500_000_000;
-/// The window that Reno would have grows per round by 3 (1 - beta) / (1 + beta) packets (RFC 9438, section 4.3), here
-/// in 1/1024.
+/// Growth of the Reno-friendly window estimate per round trip, in units of 1/1024 packet. This is `alpha_cubic` in RFC
+/// 9438, section 4.3.
 const RENO_GROWTH: u64 = 542;
-/// Cap on |t - K|, to prevent overflow. Growth is limited to 50 % per round trip anyway.
+/// Cap on the time distance from the plateau (`|t - K|`), so that cubing it cannot overflow. The cap is harmless,
+/// because growth is limited to 50 % per round trip anyway.
 const FAR_MS: u64 = 1_000_000;
 
 /// One congestion avoidance period.
@@ -297,7 +298,7 @@ mod tests {
         cubic.on_ack(&acked(1, 988 * 1200 + 2000 * 1200));
         assert_eq!(cubic.window / 1200, 2998);
         cubic.on_loss(&lost(200, 150, 0));
-        // K = cbrt(2998 * 0.3 / 0.4) = 13.1 s.
+        // The window should return to its size before the loss after 13.1 s: `K = cbrt(2998 * 0.3 / 0.4)`.
         let windows = rounds(&mut cubic, 201, 200);
         let after = |ms: usize| windows[ms / 100];
         assert!((2500..2700).contains(&after(3500)), "{}: steep at first", after(3500));
@@ -321,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn spurious_loss_or_blackout_restores_the_window() {
+    fn window_is_restored_when_a_loss_or_blackout_proves_spurious() {
         let mut cubic = Cubic::new(1200);
         cubic.on_ack(&acked(1, 100_000));
         cubic.on_loss(&lost(20, 10, 0));

@@ -35,7 +35,8 @@ const WINDOW_PACKETS: u64 = 4;
 const BURST_MS: u64 = 10;
 /// Maximum window, in sixteenths of the BDP.
 const WIDTH_MAX: u64 = 32;
-/// Maximum random loss to compensate for, in 1/1024. More would worsen undetected overflow of a shallow queue.
+/// Maximum random loss rate that is compensated by sending faster, in units of 1/1024. The cap limits the harm when the
+/// loss actually comes from a shallow queue that overflows.
 const RANDOM_LOSS_MAX: u64 = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn losses_sent_before_a_reduction_do_not_reduce_again() {
+    fn loss_of_packets_sent_before_a_window_reduction_does_not_reduce_it_again() {
         let mut flow = Flow::new();
         flow.rounds(30, RATE, 2 * RTT);
         assert!(flow.lose());
@@ -438,7 +439,7 @@ mod tests {
             assert!(!flow.lose());
             flow.rounds(1, RATE, RTT);
         }
-        // One packet in 42 is lost.
+        // About one packet in 42 was lost, so the window must have grown by more than 1 % to compensate.
         assert!(flow.model.window() > window * 101 / 100, "{:?}", flow.model);
     }
 

@@ -2,8 +2,8 @@
 
 use crate::time::{Duration, Instant};
 
-/// Burst allowance, in sending time. Timers have 1 ms granularity and may fire 1 ms late. Paths with a shorter RTT are
-/// never paced.
+/// A burst may contain as many bytes as the pacing rate allows in this time. This compensates for timers, which have 1
+/// ms granularity and may fire 1 ms late. Paths with an RTT below this time are never paced.
 const BURST_TIME: Duration = Duration::from_millis(2);
 /// Cap on elapsed microseconds, to prevent overflow.
 const ELAPSED_MAX: u64 = 1_000_000;
@@ -34,7 +34,8 @@ impl Pacer {
             (self.backlog, self.at) = (0, now);
         } else if leaked > 0 {
             self.backlog -= leaked;
-            // Advance only by the time of whole bytes, so that rounding does not stall a slow path.
+            // Advance `at` only by the time that the drained bytes took. Setting it to `now` would discard fractions of
+            // a byte and could stall a slow path.
             self.at += Duration::from_micros((leaked * 1_000_000).div_ceil(rate));
         }
     }

@@ -2,7 +2,8 @@
 
 use crate::time::{Duration, Instant};
 
-/// Growth of the round trip that ends slow start: an eighth of it, within these bounds (RFC 9406, section 4.3).
+/// An RTT increase of one eighth triggers conservative slow start. The threshold is clamped to these bounds (RFC 9406,
+/// section 4.3).
 const GROWTH_MIN: Duration = Duration::from_millis(4);
 const GROWTH_MAX: Duration = Duration::from_millis(16);
 /// RTT samples needed to evaluate a round.
@@ -12,7 +13,7 @@ const GROWTH_DIVISOR: u64 = 4;
 /// Rounds of conservative slow start before congestion avoidance.
 const CONSERVATIVE_ROUNDS: u32 = 5;
 
-/// The first slow start of a path.
+/// HyStart++ state, used only during a path's initial slow start.
 #[derive(Debug)]
 pub(super) struct SlowStart {
     /// The round ends when a packet sent at or after this time is acknowledged.
@@ -21,7 +22,7 @@ pub(super) struct SlowStart {
     last: Option<Duration>,
     current: Option<Duration>,
     samples: u32,
-    /// Conservative slow start: the round trip that began it, and how many rounds it has lasted.
+    /// Set during conservative slow start: the RTT that triggered this phase, and the rounds completed since.
     conservative: Option<(Duration, u32)>,
 }
 

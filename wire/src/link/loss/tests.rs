@@ -11,7 +11,7 @@ fn run(first: u64) -> Run {
     Run::Whole { class: Class::Client, first, count: 1 }
 }
 
-/// `count` packets of 1000 bytes sent one millisecond apart, each with a run named after its number.
+/// Records `count` packets of 1000 bytes, sent one millisecond apart. Packet `n` carries `run(n)`.
 fn sent(count: u64) -> Sent {
     let mut sent = Sent::new(at(0));
     for number in 0..count {
@@ -114,7 +114,7 @@ fn probe_timeouts_resend_oldest_packets_and_the_third_resends_all() {
 }
 
 #[test]
-fn a_thin_sender_on_a_lossy_path_backs_off_later() {
+fn probe_backoff_starts_after_six_timeouts_on_a_lossy_path_with_little_in_flight() {
     let (mut bulk, mut sent, rtt) = (sent(100), sent(1), rtt(10));
     (0..3).for_each(|_| _ = bulk.on_probe_timeout(true, |_| ()));
     assert!(bulk.is_blackout());

@@ -9,7 +9,7 @@ use crate::ids::{GroupId, HistoryId};
 use crate::message::ClientMessage;
 use crate::message::client::{Request, RequestBody};
 
-/// A daemon and its client with these limits, whose deliveries are left for [`fetch`].
+/// Creates a daemon and a connected client with the given limits. Their events stay queued until [`fetch`] polls them.
 fn pair(seed: u64, daemon: Limits, client: Limits) -> LinkSim {
     let mut sim = LinkSim::new(seed, true);
     sim.add(Setup { limits: daemon, ..sim.peer() });
@@ -27,7 +27,7 @@ fn say(sim: &mut LinkSim, from: usize, id: u64, len: usize) -> Result<(), SendEr
     sim.hosts[from].endpoint.send_batched(link, &message)
 }
 
-/// The ids in each message that was delivered.
+/// Polls the deliveries at host `at` and returns the request IDs in each batch.
 fn fetch(sim: &mut LinkSim, at: usize) -> Vec<Vec<u64>> {
     let id = |message| match message {
         Ok(ClientMessage::Request(Request { id, body: RequestBody::Command(bytes), .. })) => {
@@ -55,7 +55,7 @@ fn batch_grows_until_it_fills_a_datagram_or_is_sent() {
 }
 
 #[test]
-fn a_client_acknowledges_with_its_next_request_if_both_ends_allow_it() {
+fn client_delays_its_ack_until_the_next_request_only_if_both_ends_support_lazy_acks() {
     let (new, old) = (Limits::default(), Limits { features: Features::BATCHES, ..Limits::default() });
     for (daemon, client, is_lazy) in [(new, new, true), (new, old, false), (old, new, false)] {
         let mut sim = pair(1, daemon, client);

@@ -31,7 +31,7 @@ fn client_using_a_peer_class_is_disconnected() {
     }
 }
 
-/// Leaves 50,000 bytes of a message that is never completed at the daemon.
+/// Makes the daemon buffer a 50,000-byte fragment of a message that the client never completes.
 fn leave_piece(sim: &mut LinkSim, client: usize, number: usize) {
     let part = Part::Piece { offset: 1 + 50_000 * (number % 50) as u32 };
     sim.say(client, 0, |out| {
@@ -82,7 +82,8 @@ fn unacknowledged_replies_share_one_memory_limit() {
         }
         let held: usize = links.iter().map(|link| endpoint.unacknowledged(*link, Class::Client)).sum();
         assert!(held > LIMIT / 2 && held <= LIMIT, "{held} bytes");
-        // A live client still gets replies, and large ones once the silent clients are disconnected.
+        // A live client can still be sent small replies. Large replies fit once the silent clients have been
+        // disconnected.
         sim.send(0, alive, Class::Client, 100_000).unwrap();
         sim.run(30 * SECOND);
         assert!(sim.hosts[0].endpoint.owed <= LIMIT / 2);

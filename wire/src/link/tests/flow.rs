@@ -1,4 +1,4 @@
-//! How messages share datagrams, windows and the path.
+//! Tests of datagram packing, flow control, class scheduling and congestion control.
 
 use bytes::Bytes;
 use haystack_kit::Faults;
@@ -169,7 +169,7 @@ fn bulk_transfer_does_not_delay_consensus_messages() {
 }
 
 #[test]
-fn classes_share_bandwidth_8_to_3_to_1() {
+fn broadcast_client_and_bulk_classes_share_bandwidth_8_to_3_to_1() {
     let mut sim = LinkSim::pair(9, false);
     sim.record = Some(Vec::new());
     for class in [Class::Broadcast, Class::Client, Class::Bulk] {
@@ -252,7 +252,7 @@ fn spurious_loss_does_not_shrink_the_window() {
         let link = sim.hosts[0].endpoint.link(sim.hosts[0].links[0]).unwrap();
         link.path.as_deref().unwrap().congestion.window()
     };
-    // One burst is put out of order.
+    // Add jitter to reorder one burst, so that the sender wrongly declares packets lost.
     sim.network.faults.jitter = 5 * MS;
     let sent = sim.hosts[0].sent;
     sim.run_until(SECOND, "a burst", |sim| sim.hosts[0].sent >= sent + 5);
@@ -351,7 +351,7 @@ fn one_way_partitions_lose_no_message() {
 }
 
 #[test]
-fn obsolete_retransmission_does_not_block_other_classes() {
+fn queued_retransmission_of_an_acked_message_does_not_block_other_classes() {
     for (stale, waits) in [(Class::Membership, Class::Broadcast), (Class::Broadcast, Class::Bulk)] {
         let mut sim = LinkSim::pair(21, false);
         sim.run(Duration::from_secs(1));

@@ -54,7 +54,7 @@ fn gossip_with_foreign_key_or_from_clients_is_dropped() {
 }
 
 #[test]
-fn gossip_size_limit_is_exact() {
+fn gossip_of_maximum_size_fits_1200_bytes_and_one_more_byte_is_rejected() {
     let mut sim = LinkSim::new(4, true);
     let setup = sim.peer();
     sim.add(setup.clone());

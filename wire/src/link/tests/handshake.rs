@@ -168,7 +168,7 @@ fn a_new_process_at_an_old_address_gets_a_link_of_its_own() {
 }
 
 #[test]
-fn a_new_process_is_found_even_if_only_fair_loss_messages_are_sent() {
+fn restarted_peer_is_reconnected_even_if_only_fair_loss_messages_are_sent() {
     let mut sim = LinkSim::pair(9, true);
     let (old, setup) = (sim.link(0, 1).unwrap(), sim.peer());
     sim.restart(1, setup);
@@ -255,7 +255,7 @@ fn idle_client_link_ends_and_is_redialled() {
 }
 
 #[test]
-fn session_closed_by_one_end_is_replaced_with_events_at_both() {
+fn session_is_replaced_after_a_lost_close_frame_and_both_ends_report_down() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(12, sealed);
         let (peer, client) = (sim.peer(), sim.client());
@@ -284,7 +284,7 @@ fn session_closed_by_one_end_is_replaced_with_events_at_both() {
 }
 
 #[test]
-fn a_client_that_closes_ends_the_link_at_both_ends() {
+fn closing_a_link_ends_it_at_both_ends() {
     let mut sim = LinkSim::pair(13, true);
     let link = sim.link(0, 1).unwrap();
     let addr = sim.hosts[1].addr;

@@ -58,9 +58,9 @@ pub(super) struct LinkSim {
     /// Everything that was sent, if recorded.
     pub(super) record: Option<Vec<Wire>>,
     pub(super) checker: Checker,
-    /// Timeouts are handled at every occasion, whether due or not.
+    /// Whether to call `handle_timeout` on every step, even if no timer is due.
     pub(super) spurious: bool,
-    /// Hash of all that was put on the wire, and when.
+    /// A hash of the contents and send times of all datagrams, used to check determinism.
     pub(super) trace: u64,
     pub(super) keys: String,
 }
@@ -154,7 +154,7 @@ pub(super) struct Setup {
 }
 
 impl LinkSim {
-    /// `sealed` networks have a cluster key.
+    /// Creates a simulation without hosts. If `sealed` is set, hosts use a random cluster key.
     pub(super) fn new(seed: u64, sealed: bool) -> Self {
         let mut rng = Rng::from_u64(seed);
         let keys = if sealed { new_cluster_key(rng.bytes()) } else { String::new() };
@@ -255,13 +255,13 @@ impl LinkSim {
         self.flush();
     }
 
-    /// The link of one host to another's process, if it is up.
+    /// The link from host `from` to the process now running on host `to`, if there is one.
     pub(super) fn link(&self, from: usize, to: usize) -> Option<LinkId> {
         let to = &self.hosts[to];
         self.hosts[from].endpoint.table.by_end.get(&(to.end, to.role)).copied()
     }
 
-    /// Whether one host's link to another's process has an association.
+    /// Whether the link from host `from` to host `to` has an association at `to`'s current address.
     pub(super) fn is_established(&self, from: usize, to: usize) -> bool {
         let remote = self.link(from, to).and_then(|link| self.hosts[from].endpoint.remote(link));
         remote.is_some_and(|remote| remote.established && remote.addr == self.hosts[to].addr)
@@ -383,7 +383,8 @@ impl LinkSim {
         timeouts.chain(arrival).min()
     }
 
-    /// Lets time pass up to the next event, at most to `until`. False once there is nothing before it.
+    /// Advances time to the next event and processes it. If no event is due by `until`, advances to `until` and returns
+    /// false.
     pub(super) fn step(&mut self, until: Instant) -> bool {
         self.flush();
         let Some(next) = self.next().filter(|next| *next <= until) else {

@@ -84,7 +84,7 @@ fn address(number: u32) -> SocketAddr {
 }
 
 #[test]
-fn an_unvalidated_source_gets_a_cookie_and_is_not_remembered() {
+fn hello_from_an_unvalidated_address_gets_a_cookie_and_creates_no_state() {
     for sealed in [false, true] {
         let mut sim = daemon(1, sealed);
         for number in 0..1000 {
@@ -181,7 +181,7 @@ fn handshakes_that_replace_each_other_leave_no_timers_behind() {
 }
 
 #[test]
-fn replayed_datagrams_of_all_kinds_do_nothing() {
+fn replayed_datagrams_neither_redeliver_messages_nor_replace_the_session() {
     for sealed in [false, true] {
         let mut sim = LinkSim::new(3, sealed);
         let setup = sim.peer();
@@ -395,7 +395,7 @@ fn unknown_even_frame_types_are_skipped_and_odd_ones_end_the_link() {
 }
 
 #[test]
-fn one_byte_fragments_are_charged_for_their_overhead() {
+fn one_byte_fragments_count_their_bookkeeping_towards_reassembly_memory() {
     let mut sim = LinkSim::pair(10, true);
     for sequence in 0..100 {
         say(&mut sim, |out| {
@@ -416,7 +416,7 @@ fn one_byte_fragments_are_charged_for_their_overhead() {
 }
 
 #[test]
-fn protocol_violation_ends_only_the_link() {
+fn protocol_violation_ends_the_session_and_a_new_one_is_established() {
     type BadFrames = fn(&mut Vec<u8>);
     let violations: [BadFrames; 7] = [
         |out| {

@@ -113,7 +113,7 @@ fn fair_loss_messages_arrive_after_mtu_shrinks() {
     sim.hosts[1].datagrams.clear();
     let link = sim.link(0, 1).unwrap();
     for _ in 0..20 {
-        // Together these would exceed the new MTU, and they are never retransmitted.
+        // Packed into one datagram, these three messages would exceed the new MTU and be lost without retransmission.
         for _ in 0..3 {
             let message = bytes::Bytes::from_static(&[7; 450]);
             sim.hosts[0].endpoint.send_datagram(sim.now, link, message).unwrap();

@@ -1,4 +1,5 @@
-//! PL1 reliable delivery, PL2 no duplication, PL3 no creation, FIFO: whatever the network does.
+//! Randomized tests of the perfect-link properties under network faults: reliable delivery (PL1), no duplication (PL2),
+//! no creation (PL3) and FIFO order.
 
 use std::net::SocketAddr;
 
@@ -57,7 +58,8 @@ fn send_some(sim: &mut LinkSim, a: usize, b: usize) {
     }
 }
 
-/// Random traffic in all classes between three processes over a bad network with cuts; then it heals.
+/// Sends random traffic between three peers over a faulty network, then heals the network and checks that every message
+/// arrives. Returns the trace hash.
 fn storm(seed: u64, sealed: bool) -> u64 {
     storm_in(LinkSim::new(seed, sealed), seed)
 }
@@ -186,18 +188,18 @@ fn churn(seed: u64, sealed: bool) {
 }
 
 #[test]
-fn sessions_never_mix_when_processes_come_and_go_unsealed() {
+fn messages_stay_in_their_session_across_restarts_and_closes_unsealed() {
     (2000..2080).for_each(|seed| churn(seed, false));
 }
 
 #[test]
-fn sessions_never_mix_when_processes_come_and_go_sealed() {
+fn messages_stay_in_their_session_across_restarts_and_closes_sealed() {
     (3000..3040).for_each(|seed| churn(seed, true));
 }
 
 /// Both processes dial alias addresses, so neither detects the simultaneous open.
 #[test]
-fn crossed_handshakes_do_not_mix_sessions() {
+fn undetected_simultaneous_open_yields_one_session_and_loses_no_message() {
     for seed in 4000..4060 {
         let mut sim = LinkSim::new(seed, seed % 2 == 0);
         let setup = sim.peer();

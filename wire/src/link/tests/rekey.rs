@@ -6,7 +6,7 @@ use crate::keys::{KeyRing, Role, new_cluster_key};
 
 const HOSTS: usize = 3;
 
-/// Sends between all hosts for a second and asserts that every message arrives.
+/// Sends messages of every class between all hosts for one second.
 fn talk(sim: &mut LinkSim) {
     for _ in 0..100 {
         for (from, to) in (0..HOSTS).flat_map(|a| (0..HOSTS).map(move |b| (a, b))).filter(|(a, b)| a != b) {

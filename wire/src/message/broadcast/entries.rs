@@ -9,10 +9,10 @@ use crate::arena;
 use crate::codec::{Decode, DecodeError, Encode, Reader, put_varint, varint_len};
 use crate::message::{MESSAGE_LIMIT, MESSAGE_ROOM};
 
-/// Longest body of an entry: a message that carries nothing else fits the links' limit.
+/// Maximum size of an entry's body, chosen so that a message with a single entry fits within the link's message limit.
 pub const ENTRY_LIMIT: usize = MESSAGE_LIMIT - MESSAGE_ROOM;
-/// Maximum entries of one message. A message of 256 KiB, the most that carries more than one entry, holds no more
-/// than this, because a command takes at least one byte and its head another.
+/// Maximum entries in one message. Messages with several entries are limited to 256 KiB, and each entry takes at least
+/// two bytes.
 pub const ENTRIES_LIMIT: usize = 128 * 1024;
 
 /// An entry starts with a varint that holds its kind in these low bits and its length in the rest.

@@ -19,7 +19,8 @@ const PAIRS: Many<Plain> = Many::of(MESSAGE_LIMIT / PAIR_MIN, PAIR_MIN, Plain);
 const PAIR_MIN: usize = 4;
 
 impl RequestBody {
-    /// The bytes that [`RequestBody::Command`] carries, and that become the body of a log entry as they are.
+    /// Encodes a command for [`RequestBody::Command`]. The leader appends these bytes to its log without re-encoding
+    /// them.
     pub fn command(command: &Command) -> Bytes {
         encode_whole(command)
     }

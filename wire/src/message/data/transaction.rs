@@ -8,7 +8,8 @@ use super::{Item, UNCOMMITTED};
 use crate::ids::{Slot, Version};
 use crate::slot::slot_of;
 
-/// Runs one of two lists of operations atomically. A counter or a write with a time to live is a transaction too.
+/// Tests conditions and atomically runs one of two lists of operations. Counter increments and writes with a time to
+/// live are also encoded as transactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     /// The conditions.
@@ -70,7 +71,8 @@ pub enum Action {
     },
     /// Removes the key. Yields [`OpResult::Done`].
     Delete,
-    /// Adds to the [number](parse_number) that the key holds, or to 0, and keeps its expiry. Yields [`OpResult::Number`].
+    /// Adds to the [number](parse_number) that the key holds, without changing its expiry. An absent key counts as 0.
+    /// Yields [`OpResult::Number`].
     Increment(i64),
     /// Changes the expiry of the key, if it exists. Yields [`OpResult::Done`].
     Expire(Expiry),
@@ -142,7 +144,7 @@ pub enum Failure {
     TooLarge,
 }
 
-/// The signed 64-bit integer that a value spells in canonical decimal: no plus sign, leading zero or space.
+/// Parses a value as a signed 64-bit integer in canonical decimal form: no plus sign, leading zeros or spaces.
 pub fn parse_number(value: &[u8]) -> Option<i64> {
     if matches!(value, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]) || value.len() > 20 {
         return None;
@@ -194,7 +196,7 @@ impl Expiry {
         }
     }
 
-    /// The combined effect of `earlier` and then this.
+    /// The net effect of applying `earlier` and then `self`.
     const fn after(self, earlier: Self) -> Self {
         if matches!(self, Self::Keep) { earlier } else { self }
     }
@@ -213,7 +215,7 @@ impl Change {
         }
     }
 
-    /// The combined effect of `earlier` and then this.
+    /// The net effect of applying `earlier` and then `self`.
     fn after(self, earlier: Self) -> Self {
         match (earlier, self) {
             (_, Self::Delete) | (Self::Delete, Self::Expire(_)) => Self::Delete,
@@ -248,7 +250,7 @@ impl Transaction {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Every mention of a key, and whether it needs the key's value.
+    /// The key of every condition and operation, including duplicates, each with whether its stored value is needed.
     pub fn keys(&self) -> impl Iterator<Item = (&Bytes, bool)> {
         let tested = self.conditions.iter().map(|condition| (&condition.key, condition.test.needs_value()));
         tested.chain(self.ops().map(|op| (&op.key, op.action.needs_value())))

@@ -15,7 +15,7 @@ impl PartitionMap {
         self.partitions.iter().map(|partition| partition.history).max().unwrap_or(HistoryId(0))
     }
 
-    /// The partition that a slot belongs to: always there in a valid map. Takes O(log partitions).
+    /// The partition that contains `slot`. Never `None` for a valid map. Takes O(log partitions).
     pub fn partition_of(&self, slot: Slot) -> Option<&Partition> {
         // Partitions have equal size until one is split, so try the proportional index first.
         let guess = usize::from(slot.0) * self.partitions.len() / usize::from(SLOTS);
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_with_holes_overlaps_or_disorder_are_refused() {
+    fn maps_with_gaps_overlaps_or_unsorted_slot_ranges_are_rejected() {
         let first = DecodeError::Invalid("Partition.first");
         assert_eq!(refused(|map| map.partitions[0].first = Slot(1)), first);
         assert_eq!(refused(|map| map.partitions[1].first.0 += 1), first);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_with_unknown_doubled_or_no_replicas_are_refused() {
+    fn maps_with_unknown_duplicate_or_missing_replicas_are_rejected() {
         let replicas = DecodeError::Invalid("Partition.replicas");
         assert_eq!(refused(|map| map.partitions[2].replicas[1] = node(9)), replicas);
         assert_eq!(refused(|map| map.partitions[2].replicas[1] = node(1)), replicas);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_over_a_limit_are_refused() {
+    fn maps_exceeding_a_name_replica_node_or_partition_limit_are_rejected() {
         let name = |map: &mut PartitionMap| map.nodes[0].info.name = "n".repeat(NAME_LIMIT + 1);
         assert_eq!(refused(name), DecodeError::TooLong("NodeInfo.name"));
         let zone = |map: &mut PartitionMap| map.nodes[0].info.zone = "z".repeat(NAME_LIMIT + 1);

@@ -62,7 +62,7 @@ fn encoding_an_oversized_list_panics() {
 }
 
 #[test]
-fn addresses_have_a_family_byte() {
+fn encoded_address_starts_with_family_4_or_6_and_other_families_are_rejected() {
     let four = put(&Addr, &SocketAddr::from(([127, 0, 0, 1], 7400)));
     assert_eq!(four, [4, 127, 0, 0, 1, 0x1c, 0xe8]);
     let six = put(&Addr, &SocketAddr::from(([0, 0, 0, 0, 0, 0, 0, 1], 7400)));

@@ -1,4 +1,4 @@
-//! The bytes of at least one value of every kind, written by hand. A change here is a change of the protocol.
+//! The expected encoding of at least one value of every message kind. Changing these bytes changes the wire protocol.
 //!
 //! Notation: hexadecimal, `aa*16` for repeated bytes, `'hay'` for ASCII.
 

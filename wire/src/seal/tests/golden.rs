@@ -70,7 +70,8 @@ fn long_datagrams_match_golden_bytes() {
         "4d543b4dccdf26ab0d6aa30b84f02c0ee61d52d1b3295aec1236e9f0a6b20aec",
         "7c45df949e5a19023f0532d94e6f74a8058b5895cdfc0c8d55406d828df15c48",
     ];
-    // After network, node and boot: role, process random, counter, key id, parameters, CRC or tag.
+    // `middle` holds the network ID, node ID and boot. It is followed by the role, process random, counter, key ID,
+    // parameters, and CRC or tag.
     let middle = format!("{}{}0000000000000003", "11".repeat(16), "aa".repeat(16));
     let start = "68617973";
     let random = format!("00{}00000000000000", "77".repeat(16));
@@ -115,7 +116,7 @@ fn long_datagrams_match_golden_bytes() {
 }
 
 #[test]
-fn all_golden_datagrams_open() {
+fn golden_long_datagrams_authenticate_and_yield_the_expected_headers() {
     for keys in rings() {
         let bob = sealer(BOB, Role::Peer, keys.clone(), [0x78; 16]);
         for (counter, mut datagram) in (0..).zip(datagrams(keys.clone())) {

@@ -101,7 +101,7 @@ fn handshake_reply_opens_only_for_its_intended_receiver() {
 }
 
 #[test]
-fn hellos_are_padded_and_refused_if_they_are_not() {
+fn hello_is_padded_to_the_minimum_size_and_rejected_if_shorter() {
     for keys in rings() {
         let hello = seal(&mut alice(&keys), LongKind::Hello);
         assert_eq!(hello.len(), HELLO_MIN_BYTES);
@@ -145,7 +145,7 @@ fn foreign_datagrams_are_dropped_with_the_right_reason() {
 
 /// Covers every combination of receiver role, sender role, key and datagram kind.
 #[test]
-fn a_key_allows_its_role_and_no_other() {
+fn long_datagram_is_accepted_only_if_its_key_and_kind_match_the_roles() {
     let roles = [Role::Peer, Role::Client(READER), Role::Client(Rights::ALL)];
     for receiver_role in roles {
         let receiver = sealer(BOB, receiver_role, cluster(), [0x78; 16]);
@@ -245,7 +245,7 @@ fn no_two_long_datagrams_share_a_nonce() {
 }
 
 #[test]
-fn parameters_are_not_read_before_the_datagram_is_authentic() {
+fn parameters_are_parsed_only_after_authentication_succeeds() {
     for keys in rings() {
         let mut alice = alice(&keys);
         let bob = bob(&keys);
@@ -317,7 +317,7 @@ proptest! {
 }
 
 #[test]
-fn the_key_changes_at_the_confidentiality_limit() {
+fn long_sealer_switches_to_a_new_key_at_the_packet_limit() {
     let mut sender = sealer(ALICE, Role::Peer, rings()[1].clone(), [0xff; 16]);
     let receiver = sealer(BOB, Role::Peer, rings()[1].clone(), [2; 16]);
     let key_id = sender.active_key();

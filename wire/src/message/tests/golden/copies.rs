@@ -47,13 +47,13 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
 }
 
 #[test]
-fn a_stamp_matches_golden_bytes() {
+fn stamp_file_matches_golden_bytes() {
     let stamp = Stamp { inode: 1, born: Some(2), directory_born: None, is_restored: true };
     check(&[(stamp, "0000000000000001 01 0000000000000002 00 01")]);
 }
 
 #[test]
-fn the_longest_reference_is_shorter_than_its_inquiry() {
+fn longest_reply_to_an_inquiry_is_shorter_than_the_inquiry() {
     let inquiry = Inquiry { node: B, token: 1 };
     assert_eq!(Inquiry::from_gossip(&inquiry.to_gossip()), Some(inquiry));
     assert!(

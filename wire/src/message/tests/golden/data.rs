@@ -191,7 +191,7 @@ fn call_and_query_results_match_golden_bytes() {
 }
 
 #[test]
-fn stamps_and_table_parts_match_golden_bytes() {
+fn timestamped_entries_and_snapshot_table_parts_match_golden_bytes() {
     assert_eq!(stamp(1000, b"x"), unhex("06 43e8 'x'"));
     assert_eq!(unstamp(&unhex("06 43e8 'x'")), Some((1000, &b"x"[..])));
     assert_eq!(unstamp(&unhex("06 00 'x'")), None);

@@ -108,7 +108,7 @@ fn ping_without_updates_takes_at_most_80_bytes() {
 }
 
 #[test]
-fn full_pages_fit_a_datagram() {
+fn full_anti_entropy_messages_fit_the_gossip_size_limit() {
     let widest = DigestEntry { node: A, boot: Boot(1 << 14), incarnation: 1 << 14, state: MemberState::Dead };
     let bodies = [
         GossipBody::Entries { parts: u64::MAX, entries: vec![widest; ENTRIES_LIMIT / 2] },
@@ -125,7 +125,7 @@ fn full_pages_fit_a_datagram() {
 }
 
 #[test]
-fn attributes_over_their_limit_are_refused() {
+fn oversized_member_metadata_is_rejected_unless_truncated_first() {
     let mut wide = member();
     wide.meta.tags = vec![("k".repeat(META_TEXT_LIMIT), "v".repeat(META_TEXT_LIMIT)); 3];
     let bytes = encode_whole(&wide);
