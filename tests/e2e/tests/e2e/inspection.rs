@@ -24,13 +24,10 @@ fn all_daemons_report_the_same_members_coordinator_and_key_location() {
     assert_eq!(coordinator["answers"], true, "{coordinator}");
     let place = seen(&dev, "n1", &["where", "greeting"]);
     for daemon in &names {
-        // Wait for gossip to reach this daemon.
-        let members = loop {
+        let members = haystack_e2e::poll("gossip to reach the daemon", || {
             let members = seen(&dev, daemon, &["members"]);
-            if strings(&members["members"], "member") == BTreeSet::from(["alive"]) {
-                break members;
-            }
-        };
+            (strings(&members["members"], "member") == BTreeSet::from(["alive"])).then_some(members)
+        });
         assert_eq!(
             (strings(&members["members"], "name"), &members["seen_by"]),
             (names.clone(), &(*daemon).into())

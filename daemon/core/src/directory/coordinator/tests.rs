@@ -251,7 +251,7 @@ fn pending_state_and_address_changes_of_one_node_are_both_rate_limited() {
     let moved = NodeInfo { addr: SocketAddr::from(([10, 9, 9, 9], 7400)), ..info(2) };
     fixture.members.insert(moved.node, member(moved, Health::Alive));
     fixture.pass(STEADY + 3 * PROPOSED_AGAIN);
-    assert!(fixture.proposed.len() <= 10, "{}", fixture.proposed.len());
+    assert!((2..=10).contains(&fixture.proposed.len()), "{}", fixture.proposed.len());
 }
 
 /// A cluster of three initial members and two empty spare nodes, with four partitions of three replicas each.
