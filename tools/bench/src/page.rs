@@ -1,4 +1,5 @@
-//! What open status pages cost a loaded cluster. Browsers run elsewhere, so only their requests are made.
+//! Measures how much open status pages reduce a cluster's throughput. Only the pages' HTTP requests are simulated,
+//! since real browsers would run on other hosts.
 
 use std::cell::Cell;
 use std::io::{self, Write as _};
@@ -15,7 +16,7 @@ use crate::turns::{self, Run, WARM_UP};
 
 const PAGES: u32 = 10;
 const DAEMONS: u32 = 3;
-/// A daemon collects the data at most this often, and its pages share the result. A page asks every 2 s.
+/// The minimum interval at which a daemon refreshes the cached status that its pages share. Each page polls every 2 s.
 const REFRESH: Duration = Duration::from_millis(1700);
 const KEYS: u64 = 1_000_000;
 
@@ -30,14 +31,14 @@ fn fetch(port: u16) -> Result<(), String> {
     }
 }
 
-/// Measures PUTs with and without pages, which are spread over the three daemons.
+/// Measures PUT throughput with and without open status pages. The pages are spread over the three daemons.
 pub(crate) fn run(port: u16, partitions: u32, duration: Duration) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
     let daemons = Daemons::with_metrics_ports(&format!("partitions = {partitions}"), port, over)?;
     daemons.fill(KEYS, Choice::Sequential, over)?;
     let puts = load::in_turns(Load { duration, ..daemons.puts("PUT", (64, 1), KEYS) }, over)?;
-    // A daemon's cached result also ages during the turns without pages. Its pages therefore send their requests
-    // together, so that they share one result as they would in real time.
+    // A daemon's cached status also ages while the run without pages is measured. All pages of a daemon therefore send
+    // their requests together, so that they share one cached status as they would in an uninterrupted run.
     let (elapsed, sent) = (Cell::new(Duration::ZERO), Cell::new(0));
     let watched: Run<'_> = Box::new(|turn| {
         elapsed.set(elapsed.get() + turn);

@@ -1,5 +1,5 @@
-//! The path of an operation without the kernel: client, leader and followers run on one thread in virtual time. The
-//! work is deterministic, so `valgrind --tool=callgrind` can profile it exactly.
+//! Measures the CPU cost of an operation without system calls: client, leader and followers run on one thread in
+//! virtual time. The work is deterministic, so `valgrind --tool=callgrind` can profile it exactly.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -34,7 +34,7 @@ pub(crate) struct Path {
     /// Whether to read instead of writing.
     pub(crate) get: bool,
     pub(crate) partitions: u32,
-    /// Whether keys are drawn from a million, instead of 10,000 in order.
+    /// Whether to pick keys at random from a million, instead of cycling through 10,000 keys in order.
     pub(crate) random: bool,
 }
 

@@ -12,7 +12,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A process that ends when this is dropped, and also when this program is killed.
+/// A child process that is terminated when this handle is dropped or the benchmark is killed.
 #[derive(Debug)]
 pub(crate) struct Process(pub(crate) Child);
 
@@ -20,16 +20,17 @@ impl Process {
     /// Starts `program`. `shape` adds arguments and redirections.
     ///
     /// # Errors
-    /// If the process cannot be spawned. A missing program exits at once instead.
+    /// If `setpriv` cannot be spawned. A missing `program` is not an error here: the child then exits at once.
     pub(crate) fn start(program: &Path, shape: impl FnOnce(&mut Command)) -> io::Result<Self> {
-        // Only the child can request a signal on its parent's death, so `setpriv` does that.
+        // Run the program through `setpriv`, because the parent-death signal can only be requested from within the
+        // child.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]).arg(program).stdin(Stdio::null());
         shape(&mut command);
         command.spawn().map(Self)
     }
 
-    /// Whether it has ended by itself.
+    /// Whether the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.0.try_wait(), Ok(None))
     }
@@ -37,7 +38,7 @@ impl Process {
     /// Resident memory, in MB.
     ///
     /// # Errors
-    /// If it has ended.
+    /// If the process has exited.
     pub(crate) fn resident(&self) -> Result<f64, String> {
         memory(self.0.id(), "VmRSS:")
     }
@@ -67,7 +68,7 @@ pub(crate) fn serve(processes: &mut [Process], limit: Duration, mut is_ready: im
 /// A memory field of `/proc/PID/status`, in MB.
 ///
 /// # Errors
-/// If it has ended.
+/// If the process has exited.
 pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
     let path = format!("/proc/{process}/status");
     let status = std::fs::read_to_string(&path).map_err(|error| format!("{path}: {error}"))?;
@@ -79,7 +80,7 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
 /// The CPU time of all threads of a process.
 ///
 /// # Errors
-/// If it has ended.
+/// If the process has exited.
 pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
     let tasks = format!("/proc/{process}/task");
     let mut total = Duration::ZERO;

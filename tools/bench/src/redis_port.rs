@@ -1,4 +1,4 @@
-//! The Redis port beside Redis, driven by `redis-benchmark`.
+//! Compares the daemon's Redis port with Redis itself, using `redis-benchmark`.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -15,11 +15,14 @@ use crate::turns::{self, Run, WARM_UP};
 const KEYS: u64 = 1_000_000;
 const CLIENTS: usize = 64;
 const PIPELINE: usize = 16;
-/// `redis-benchmark` has no warm-up and counts whole milliseconds, so its turns are this much longer than others.
+/// The factor by which `redis-benchmark` runs are lengthened, because that tool has no warm-up and measures time in
+/// whole milliseconds.
 const TURN_FACTOR: f64 = 3.0;
-/// Sizes the first turn. The later ones follow the measured rate.
+/// The assumed requests per second, from which the first run's request count is computed. Later runs use the measured
+/// rate.
 const FIRST_RATE: f64 = 20_000.0;
-/// The ratios of SET in memory mode to Redis, by their columns.
+/// The SET throughput ratios to print, each as the column of our memory-mode result, the column of the Redis result,
+/// and a label.
 const RATIOS: [(usize, usize, &str); 3] = [
     (0, 2, "unreplicated Redis"),
     (3, 4, "Redis with `WAIT 1`, both by our generator"),
@@ -37,7 +40,7 @@ fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> 
         );
         let output = Command::new("redis-benchmark").args(arguments.split(' ')).output();
         let output = output.map_err(|error| format!("redis-benchmark: {error}; install redis-tools"))?;
-        // The line after the header is `"SET","12345.6",...`. An error reply ends the program.
+        // The line after the header is `"SET","12345.6",...`. `redis-benchmark` exits early if it gets an error reply.
         let measured = String::from_utf8_lossy(&output.stdout)
             .lines()
             .nth(1)
@@ -51,7 +54,7 @@ fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> 
     })
 }
 
-/// SETs from our own generator, since `redis-benchmark` cannot send WAIT.
+/// Returns a run that sends SETs with our own load generator, since `redis-benchmark` cannot send WAIT.
 fn sets<'a>(outstanding: usize, load: impl Fn(&Shape) -> Result<Measured, String> + 'a) -> Run<'a> {
     Box::new(move |duration| {
         load(&Shape {

@@ -1,7 +1,7 @@
-//! The baseline: the datagrams of a replicated write, and nothing else.
+//! A baseline that exchanges the datagrams of a replicated write without doing any other work.
 //!
-//! client -> leader -> two followers -> leader -> client, on bare mio sockets with no protocol at all: no
-//! checksum, no sequence, no state. Whatever a store on this kernel does costs at least this much.
+//! Datagrams travel client -> leader -> two followers -> leader -> client on bare sockets, without checksums,
+//! retransmission or stored data. The result is a lower bound on the cost of a replicated store on this kernel.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -13,7 +13,7 @@ use mio::event::Source;
 use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
-/// The largest batch for a follower on loopback, where links send as much.
+/// The maximum batch size for followers on loopback. It matches the datagram size that real links use there.
 const LOOPBACK_BATCH_BYTES: usize = 16_000;
 /// The largest batch for any other follower: an MTU of 1,500 bytes, less the IPv4 and UDP headers.
 const ETHERNET_BATCH_BYTES: usize = 1_472;
@@ -74,12 +74,12 @@ pub(crate) fn send(socket: &UdpSocket, bytes: &[u8], to: SocketAddr) -> io::Resu
     }
 }
 
-/// The next datagram, unless there is none.
+/// Receives the next datagram, or returns `None` if there is none waiting.
 pub(crate) fn receive(socket: &UdpSocket, buf: &mut [u8]) -> io::Result<Option<(usize, SocketAddr)>> {
     if_any(socket.recv_from(buf))
 }
 
-/// Maps the errors of an empty socket and of an absent peer to `None`.
+/// Maps `WouldBlock` (nothing to read) and `ConnectionRefused` (the peer is not running) to `None`.
 pub(crate) fn if_any<T>(received: io::Result<T>) -> io::Result<Option<T>> {
     match received {
         Ok(received) => Ok(Some(received)),

@@ -11,7 +11,7 @@ const LONGEST: u64 = 60_000_000_000;
 /// Times a run, excluding its warm-up.
 pub(crate) struct Stopwatch {
     begin: Instant,
-    /// Zero after the warm-up.
+    /// The length of the warm-up. It is reset to zero when the warm-up ends.
     warm_up: Duration,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Measured {
     pub(crate) done: u64,
     /// Operations that failed or whose outcome is unknown.
     pub(crate) failed: u64,
-    /// How long it ran.
+    /// The measured duration of the run.
     pub(crate) took: Duration,
     /// Latencies in nanoseconds.
     pub(crate) latency: Histogram<u64>,
@@ -65,7 +65,7 @@ impl Measured {
         self.latency.saturating_record(u64::try_from(latency.as_nanos()).unwrap_or(LONGEST));
     }
 
-    /// Merges another turn of the same run.
+    /// Adds the results of another measurement interval of the same run.
     pub(crate) fn add(&mut self, part: &Self) {
         self.done += part.done;
         self.failed += part.failed;
@@ -105,7 +105,7 @@ impl Measured {
     }
 }
 
-/// The processor and the kernel.
+/// Describes this host's processor model and kernel version.
 pub(crate) fn machine() -> String {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let cpu = read("/proc/cpuinfo");
@@ -127,7 +127,8 @@ impl CpuTime {
         Self::parse(&fs::read_to_string("/proc/stat").unwrap_or_default())
     }
 
-    /// The eighth number is steal time, and those after it are included in the first two (proc_stat(5)).
+    /// Parses the first line of `/proc/stat`. The eighth number is steal time. The guest times after it are skipped,
+    /// because the first two numbers already include them (proc_stat(5)).
     fn parse(stat: &str) -> Self {
         let ticks: Vec<u64> =
             stat.split_whitespace().skip(1).take(8).map_while(|word| word.parse().ok()).collect();

@@ -18,7 +18,7 @@ use crate::load::{self, Load};
 use crate::report::machine;
 use crate::{process, turns};
 
-/// The keys of a load have eight digits.
+/// The maximum number of records, because the load generator numbers its keys with eight digits.
 const RECORDS_MAX: u64 = 100_000_000;
 /// How often disk use is sampled.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(50);
@@ -52,7 +52,7 @@ pub(crate) fn run(dir: &Path, sizes: &[u64], overwrites: u64) -> Result<(), Stri
     Ok(())
 }
 
-/// Kills and restarts the cluster with its files in the page cache, and again without. Returns the table's row.
+/// Kills and restarts the cluster twice: with a warm page cache, then with a cold one. Returns the table's row.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 fn measure_restarts(
     daemons: &mut Daemons,
@@ -86,7 +86,7 @@ fn measure_restarts(
     ))
 }
 
-/// Overwrites random records, and samples the largest state directory. Returns the table's row.
+/// Overwrites random records while sampling the size of the largest data directory. Returns the table's row.
 fn overwrite(daemons: &Daemons, records: u64, times: u64, over: &AtomicBool) -> Result<String, String> {
     let load = Load { operations: records * times, ..daemons.puts("overwrites", BULK, records) };
     let mut peak = 0;

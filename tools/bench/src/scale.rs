@@ -1,4 +1,4 @@
-//! How cost grows: with partitions, clients and the length of values.
+//! Measures how performance scales with the number of partitions, the number of clients and the value size.
 
 use std::time::Duration;
 
@@ -9,19 +9,19 @@ use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::report::Measured;
 
-/// Partitions that a cluster is divided into.
+/// The partition counts to measure.
 const PARTITIONS: [u32; 4] = [1, 8, 64, 512];
-/// Clients, each with a session.
+/// The client counts to measure. Each client has its own sessions.
 const CLIENTS: [usize; 4] = [10, 100, 1_000, 10_000];
-/// Bytes of a value.
+/// The value sizes to measure, in bytes.
 const VALUES: [usize; 6] = [10, 100, 1 << 10, 10 << 10, 100 << 10, 1 << 20];
-/// The number of clients while another parameter varies.
+/// The number of clients while the partition count varies.
 const CLIENTS_ELSE: usize = 64;
 /// The number of clients while the value size varies.
 const CLIENTS_FEW: usize = 16;
 /// The value size while another parameter varies.
 const VALUE_ELSE: usize = 100;
-/// Bytes of all values together, at most.
+/// The limit on the total size of the stored values, in bytes.
 const STORED: usize = 128 << 20;
 /// Time for a new cluster to elect leaders and distribute the map.
 const SETTLING: Duration = Duration::from_secs(2);

@@ -21,7 +21,7 @@ use crate::relay;
 
 /// Datagrams received and sent per loop iteration, as in the daemon.
 const TURN: usize = 512;
-/// Datagrams per clock reading, as in the daemon.
+/// The clock is read again after this many datagrams, as in the daemon.
 const BATCH: usize = 16;
 
 /// The message size for bulk transfer: about that of a snapshot piece.
@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 pub(crate) struct Stream {
     /// The address of this end.
     pub(crate) listen: SocketAddr,
-    /// The other end, if this one sends.
+    /// The receiver's address, or `None` if this end is the receiver.
     pub(crate) to: Option<SocketAddr>,
     pub(crate) congestion: Congestion,
     /// Bytes of each message.
@@ -42,7 +42,7 @@ pub(crate) struct Stream {
     pub(crate) duration: Duration,
 }
 
-/// Measures a link between two processes on this host, on ports from `port` on, in bytes per second.
+/// Returns the goodput, in bytes per second, of a link between two local processes. They use `port` and the next port.
 ///
 /// # Errors
 /// If the processes cannot start or connect.
@@ -73,7 +73,7 @@ pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
 /// Runs one end. The receiver prints the goodput in Mbit/s.
 ///
 /// # Errors
-/// If there is no socket, or it fails.
+/// If the socket cannot be bound or an I/O call fails.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 pub(crate) fn run(stream: &Stream) -> io::Result<()> {
     let mut seed = [0; 32];
@@ -102,7 +102,7 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
     let (mut intake, mut outflow) = (Intake::default(), Outflow::default());
     let (mut up, mut delivered) = (None, 0);
     loop {
-        // Polling may have slept.
+        // Read the clock again, since the poll may have blocked.
         now = clock();
         for count in 1..=TURN {
             relay::if_any(intake.fill(&socket))?;

@@ -17,15 +17,15 @@ use crate::report::Measured;
 
 /// Replicas of every partition.
 const REPLICAS: usize = 3;
-/// One more node than replicas, to receive the copies.
+/// The cluster has one more node than replicas. The extra node receives the snapshots.
 const NODES: usize = REPLICAS + 1;
 /// Bytes that the plain copy writes and reads at a time.
 const PIECE: usize = 256 << 10;
 /// How often the transfer's progress is polled.
 const LOOK: Duration = Duration::from_millis(10);
-/// A copy that takes longer has failed.
+/// The timeout for a snapshot transfer.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// Bytes of the keys that the load makes.
+/// The length of the load generator's keys, in bytes.
 const KEY: usize = 16;
 
 /// The parameters of a transfer.
@@ -36,11 +36,11 @@ pub(crate) struct Transfer {
     /// Bytes of each value.
     pub(crate) value: usize,
     pub(crate) partitions: u32,
-    /// How long clients are measured without a copy.
+    /// How long to measure the baseline client latency, with no transfer running.
     pub(crate) duration: Duration,
 }
 
-/// Copies as many bytes over one TCP connection on loopback.
+/// Measures how long it takes to send `bytes` bytes over one TCP connection on loopback.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
 fn plain(bytes: u64) -> Result<Duration, std::io::Error> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
@@ -64,7 +64,7 @@ fn plain(bytes: u64) -> Result<Duration, std::io::Error> {
     Ok(begin.elapsed())
 }
 
-/// The newest map that any daemon has: the others learn of it within a second.
+/// Asks every daemon for its partition map and returns the newest, since a daemon's map can lag by up to a second.
 fn newest_map(addresses: &[SocketAddr]) -> Result<PartitionMap, String> {
     // An idle connection does not refresh its map, so open a new one.
     let ask = |addr: &SocketAddr| Connection::open(Options::new([addr.to_string()]))?.map();
@@ -102,7 +102,7 @@ fn copy(addresses: &[SocketAddr], replicas: usize) -> Result<Duration, String> {
 /// Measures, and prints the ratios.
 ///
 /// # Errors
-/// If the cluster cannot be run, or does not copy.
+/// If the cluster cannot be started or a snapshot transfer fails.
 pub(crate) fn run(transfer: &Transfer) -> Result<(), String> {
     let partitions = transfer.partitions.to_string();
     let (nodes, replicas) = (NODES.to_string(), REPLICAS.to_string());

@@ -13,14 +13,15 @@ use crate::report::Measured;
 const TURNS: u32 = 20;
 /// The longest turn. A longer measurement gets more turns, which makes the ratios steadier.
 const TURN: Duration = Duration::from_millis(100);
-/// The unmeasured start of each turn. Systems defer work (etcd its commits, by 100 ms), which must not count against
-/// the next system.
+/// The unmeasured time at the start of each turn. It keeps work that the previous system deferred out of the
+/// measurement: etcd, for example, delays its commits by 100 ms.
 pub(crate) const WARM_UP: Duration = Duration::from_millis(100);
 
 /// Measures one system for the given time.
 pub(crate) type Run<'a> = Box<dyn Fn(Duration) -> Result<Measured, String> + 'a>;
 
-/// Returns a flag that a signal sets. Every measurement watches it, so that processes and files are cleaned up.
+/// Returns a flag that SIGINT, SIGTERM and SIGHUP set. Every measurement checks the flag and returns early, so that
+/// processes and files are cleaned up.
 pub(crate) fn catch_signals() -> Result<Arc<AtomicBool>, String> {
     let over = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
@@ -44,7 +45,7 @@ pub(crate) fn alternate(
     let (mut order, mut rng) = ((0..runs.len()).collect::<Vec<_>>(), Rng::from_u64(0));
     let turns = TURNS.max(duration.div_duration_f64(TURN) as u32);
     for _ in 0..turns {
-        // Shuffle, so that no system always follows the same other.
+        // Shuffle the order, so that a system does not always run after the same predecessor.
         rng.shuffle(&mut order);
         for at in order.iter().copied() {
             let measured = runs[at](duration / turns);

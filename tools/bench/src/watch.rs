@@ -10,25 +10,26 @@ use haystack_wire::rng::Rng;
 use crate::report::{Measured, Stopwatch};
 use crate::turns::{self, Run, WARM_UP};
 
-/// Connections of watchers. The writer has one more.
+/// The number of connections that carry watchers. The writer uses a separate connection.
 pub(crate) const CONNECTIONS: usize = 10;
 /// Watchers per connection.
 pub(crate) const PER_CONNECTION: usize = 100;
 const WATCHERS: usize = CONNECTIONS * PER_CONNECTION;
-/// A system that keeps a watcher waiting for this long is broken.
+/// A run fails if a watcher waits this long for an event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 
 /// What the watchers watch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Audience {
-    /// Each watches a key of its own, and a random one is written.
+    /// Each watcher has its own key, and each write goes to a random watcher's key.
     OwnKeys,
-    /// All watch the key that is written.
+    /// All watchers share one key, and every write goes to that key.
     OneKey,
 }
 
 impl Audience {
-    /// The key of a watcher. No other load writes it: a transaction that one leaves behind can commit a second later.
+    /// The key that a watcher watches. Other workloads use different keys, because a transaction left over from one of
+    /// them could commit a second later and cause an unexpected event.
     pub(crate) fn key(self, watcher: usize) -> Vec<u8> {
         match self {
             Self::OwnKeys => format!("bench-w-{watcher:08}").into_bytes(),
@@ -60,7 +61,7 @@ pub(crate) trait Watched {
     fn poll(&mut self) -> Result<Arrived, String>;
 }
 
-/// Measures each delivery to a watcher.
+/// Returns a run that records, for each event, the time from sending the write until the watcher receives the event.
 pub(crate) fn run_of<'a>(
     name: &'a str,
     system: impl Watched + 'a,

@@ -46,7 +46,7 @@ async fn transfer(client: &Client, from: &str, to: &str, amount: i64) -> Result<
             Ok(outcome) => return Ok(outcome.succeeded),
             Err(error) => error,
         };
-        // Repeating a transfer of unknown outcome could pay twice, so find out first.
+        // Repeating a transfer of unknown outcome could pay twice, so first find out whether it was applied.
         let Some(ticket) = error.ticket() else { return Err(error) };
         match client.resolve(ticket).await? {
             Resolution::Applied(outcome) => return Ok(outcome.succeeded),

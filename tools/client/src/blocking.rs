@@ -109,7 +109,8 @@ impl Connection {
         Self::with_id(NodeId, options)
     }
 
-    /// Like [`Self::open`], for a client that restores a backup. It may read and write only while it owns the restore.
+    /// Like [`Self::open`], for a client that restores a backup. The cluster serves this client's reads and writes only
+    /// while the client owns the restore in progress.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -248,13 +249,14 @@ impl Connection {
     /// Sends a maintenance request to `target`, once.
     ///
     /// # Errors
-    /// As [`admin`](Self::admin). A node of a release without feature levels never responds.
+    /// As [`admin`](Self::admin). A node whose release predates feature levels never responds.
     pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
         answer::admin(self.driver().maintain(target, request)?)
     }
 
-    /// Makes a node read its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The reply
-    /// is [`AdminReply::Again`] while it reads, and then a status whose groups list only those replicas.
+    /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The
+    /// reply is [`AdminReply::Again`] until the node has loaded them, and afterwards a status that lists only those
+    /// replicas.
     ///
     /// # Errors
     /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
@@ -265,7 +267,7 @@ impl Connection {
     /// Returns the partition map, waiting for a node to send it if necessary.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if none does in time.
+    /// [`Error::Unreachable`] if no node sends the map in time.
     pub fn map(&mut self) -> Result<PartitionMap, Error> {
         self.driver().map().cloned()
     }
@@ -287,8 +289,9 @@ impl Connection {
         self.driver().submit(operation, 0)
     }
 
-    /// Like [`submit`](Self::submit), but first through the node at position `via`, which forwards it unless it leads. This
-    /// is for testing a cluster; see [`Client::submit_via`](crate::core::Client::submit_via).
+    /// Like [`submit`](Self::submit), but sends the first attempt to the node at position `via`, which forwards it if
+    /// that node is not the leader. This is for testing a cluster; see
+    /// [`Client::submit_via`](crate::core::Client::submit_via).
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
@@ -313,7 +316,7 @@ impl Connection {
         self.driver().submit_admin(target, request)
     }
 
-    /// Like [`submit`](Self::submit), for a request of feature level 3.
+    /// Like [`submit`](Self::submit), for a [`data::Request`] such as a transaction or query. Requires feature level 3.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
@@ -385,7 +388,7 @@ impl Connection {
         driver
     }
 
-    /// Locks the driver without counting that as a call.
+    /// Locks the driver for a getter. This neither wakes the keeper nor makes it skip its next run.
     fn look(&self) -> MutexGuard<'_, Driver> {
         self.shared.driver.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -67,22 +67,20 @@ const MESSAGE_ROOM: usize = 256;
 /// - *commands*: [`submit`](Self::submit), [`submit_data`](Self::submit_data), [`submit_admin`](Self::submit_admin),
 ///   [`submit_maintenance`](Self::submit_maintenance), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
 /// - *inputs*: [`handle_datagram`](Self::handle_datagram) for each datagram received, and
-///   [`handle_timeout`](Self::handle_timeout) once [`poll_timeout`](Self::poll_timeout) is over, or at any other time:
-///   spurious calls do nothing;
-/// - *outputs*: [`poll_transmit`](Self::poll_transmit) until it has no more datagram,
-///   [`poll_completion`](Self::poll_completion) and [`poll_data_completion`](Self::poll_data_completion) until they have
-///   no more completion, then
-///   [`poll_wakeup`](Self::poll_wakeup), to sleep.
+///   [`handle_timeout`](Self::handle_timeout) at the time that [`poll_timeout`](Self::poll_timeout) returns (extra
+///   calls are harmless);
+/// - *outputs*: call [`poll_transmit`](Self::poll_transmit), [`poll_completion`](Self::poll_completion) and
+///   [`poll_data_completion`](Self::poll_data_completion) until each returns `None`, then sleep until the time that
+///   [`poll_wakeup`](Self::poll_wakeup) returns.
 ///
-/// After any number of commands and inputs the driver drains the outputs once: operations submitted together then
-/// travel in [batches](haystack_wire::batch). Time never goes back.
+/// The driver may issue any number of commands and inputs before it drains the outputs. Operations submitted together
+/// are then sent in [batches](haystack_wire::batch). The `now` arguments must never decrease.
 ///
 /// # What it promises
 ///
-/// Each submitted operation ends in exactly one [`Completion`], by its deadline (and the few milliseconds of a timer's
-/// granularity) at the latest. A write is numbered once in one session and keeps its (session, number) however often
-/// it is sent and wherever it is redirected to, so that it is applied at most once. [`Error`] says what is known
-/// of an operation that has no answer.
+/// Each submitted operation produces exactly one [`Completion`], no later than its deadline plus a few milliseconds of
+/// timer granularity. A write keeps its session and sequence number across retries and redirects, so that it is applied
+/// at most once. If an operation gets no reply, its [`Error`] says whether it may have been applied.
 ///
 /// Concurrent operations may be applied in any order, regardless of the order of submission.
 pub struct Client {
@@ -109,7 +107,8 @@ pub struct Client {
     closing: usize,
     /// The number of `Finish` calls in flight.
     finishing: usize,
-    /// Whether a watch was ever submitted. Without one, a change of leader needs no search for long polls.
+    /// Whether a watch was ever submitted. If not, the client skips searching for long polls to redirect when a leader
+    /// changes.
     has_watched: bool,
     /// Bytes of keys and values in the caller's pending operations.
     held_bytes: usize,
@@ -195,8 +194,8 @@ impl Client {
         self.submit_via(now, operation, 0, deadline)
     }
 
-    /// Like [`submit`](Self::submit), but the first attempt goes to the node at position `via`: 0 is the leader, followed
-    /// by the other replicas and then the other connected nodes. It wraps around.
+    /// Like [`submit`](Self::submit), but the first attempt goes to the node at position `via`: 0 is the leader,
+    /// followed by the other replicas and then the other connected nodes. Positions past the last node wrap around.
     ///
     /// # Errors
     /// As [`submit`](Self::submit).
@@ -229,8 +228,8 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`]. A daemon of a release without
-    /// feature levels drops it, so that it ends in [`Error::Timeout`].
+    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`]. A daemon whose release
+    /// predates feature levels ignores the request, which then fails with [`Error::Timeout`].
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -266,7 +265,7 @@ impl Client {
         Some(completion)
     }
 
-    /// Takes a datagram that arrived. Its bytes are decrypted in place.
+    /// Processes a received datagram, decrypting it in place.
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.endpoint.handle_datagram(now, from, datagram);
         self.handle_events(now);
@@ -297,7 +296,7 @@ impl Client {
         self.endpoint.append_transmit(now, buf)
     }
 
-    /// When [`handle_timeout`](Self::handle_timeout) has something to do, unless something else happens first.
+    /// The next time at which to call [`handle_timeout`](Self::handle_timeout). Any command or input may change it.
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.endpoint.poll_timeout().into_iter().chain(self.own_timeout()).min()
     }
@@ -326,8 +325,9 @@ impl Client {
         over.into_iter().for_each(|id| self.end_session(now, id, deadline));
     }
 
-    /// How many sessions are being closed, and partitions told to unlock keys. A process should let this reach zero before it
-    /// exits; unlocking is given up 2 s after its transaction has ended.
+    /// The number of pending requests that close a session or unlock a transaction's keys. A process should wait for
+    /// this to reach zero before it exits. The client stops trying to unlock keys 2 s after their transaction has
+    /// ended.
     pub const fn closing(&self) -> usize {
         self.closing + self.finishing
     }
@@ -348,7 +348,7 @@ impl Client {
     /// Replaces the keys, as in a key rotation.
     ///
     /// # Errors
-    /// If that would switch encryption on or off. Nothing has changed then.
+    /// If the new keys would switch encryption on or off. The old keys then stay in use.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
         self.endpoint.set_keys(now, keys.clone())?;
         self.config.keys = keys;

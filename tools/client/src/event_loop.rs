@@ -51,7 +51,8 @@ impl EventLoop {
         self.client.connected().next().is_some()
     }
 
-    /// Whether waiting longer would not change the result of [`map`](Self::map).
+    /// Whether a map has arrived and cluster selection has ended, so that [`map`](Self::map) need not be awaited any
+    /// longer.
     pub(crate) fn has_map(&self) -> bool {
         self.client.map().is_some() && !self.client.is_selecting()
     }
@@ -100,7 +101,8 @@ impl Drop for EventLoop {
     /// Closes the sessions and links, which the daemons would otherwise keep for minutes.
     fn drop(&mut self) {
         let until = self.now() + CLOSE_TIMEOUT;
-        // The session of a transaction can be closed only after its keys are unlocked, so in the second round.
+        // Two rounds are needed: a transaction's session can be closed only after the first round has unlocked its
+        // keys.
         for _ in 0..2 {
             self.client.close_sessions(self.now(), until);
             while self.client.closing() > 0 && self.now() < until && self.turn(until).is_ok() {}

@@ -37,7 +37,8 @@ pub use lock::{LockGuard, LockOptions};
 pub use txn::{Condition, Op, OpResult, Record, Resolution, Ttl, Txn, TxnOutcome};
 pub use watch::{Event, EventKind, Watch, WatchOptions};
 
-/// Lets a task's first request time out before the task does, since the request's error says more.
+/// Extra time added to the deadline of a watch or lock, so that its first request times out first. The request's error
+/// is more specific.
 const TASK_GRACE: Duration = Duration::from_millis(50);
 
 /// A handle to a cluster, with async methods. It works with any executor; [`BlockingClient`] needs none.
@@ -78,9 +79,9 @@ const TASK_GRACE: Duration = Duration::from_millis(50);
 ///
 /// # Closing
 ///
-/// Watches, listings and lock guards keep the connection open. Dropping the last of them and the last handle finishes
-/// pending releases of locks, closes the sessions and ends the thread. That blocks for a few round trips, or for up to
-/// 1.2 s if the cluster does not answer.
+/// Watches, listings and lock guards keep the connection open, as do clones of the handle. Dropping the last of these
+/// finishes pending lock releases, closes the sessions and stops the I/O thread. The drop blocks for a few round trips,
+/// or for up to 1.2 s if the cluster does not answer.
 #[derive(Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -97,7 +98,7 @@ impl Client {
     /// Connects to a cluster and waits until a node responds.
     ///
     /// # Errors
-    /// [`Error::Unreachable`] if none does in time, and the errors of [`open`](Self::open).
+    /// [`Error::Unreachable`] if no node responds in time, and the errors of [`open`](Self::open).
     pub async fn connect(options: Options) -> Result<Self, ClientError> {
         let (sender, opened) = async_channel::bounded(1);
         // Name resolution blocks, so it must not run on the executor.
@@ -209,7 +210,7 @@ impl Client {
     /// as 0, and an expiry is kept.
     ///
     /// # Errors
-    /// Also [`ClientError::NotANumber`] and [`ClientError::Overflow`].
+    /// [`ClientError::NotANumber`] and [`ClientError::Overflow`], besides the errors common to all calls.
     pub async fn incr(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64, ClientError> {
         match self.single(Op::incr(key, by)).await? {
             OpResult::Number(number) => Ok(number),
@@ -222,8 +223,9 @@ impl Client {
     /// A transaction across partitions locks its keys, so it needs the right to write even if it only reads.
     ///
     /// # Errors
-    /// Also [`ClientError::Invalid`] and [`ClientError::TooLarge`] if it exceeds a limit, and those of
-    /// [`incr`](Self::incr). None of these changes any key.
+    /// Besides the errors common to all calls: [`ClientError::Invalid`] or [`ClientError::TooLarge`] if the transaction
+    /// exceeds a limit, and the counter errors of [`incr`](Self::incr). These additional errors leave all keys
+    /// unchanged.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, ClientError> {
         data::check(&txn.0, &self.shared.limits)?;
         match self.call(Work::Data(data::Request::Transaction(txn.0))).await? {

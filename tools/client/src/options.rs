@@ -86,7 +86,7 @@ impl Options {
         self
     }
 
-    /// Where to record datagrams that this host refuses to send.
+    /// Sets where local send errors, such as a missing route, are recorded.
     #[must_use]
     pub fn send_errors(mut self, errors: &SendErrors) -> Self {
         self.send_errors = errors.clone();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_have_the_usual_forms_and_a_default_port() {
+    fn ipv4_and_ipv6_addresses_resolve_with_an_explicit_or_default_port() {
         let found = resolved(&["127.0.0.1:7401", "127.0.0.2", "[::1]:7402", "::1", "[::1]"]).unwrap();
         let expected = ["127.0.0.1:7401", "127.0.0.2:7400", "[::1]:7402", "[::1]:7400", "[::1]:7400"];
         assert_eq!(found, expected.map(|addr| addr.parse().unwrap()));

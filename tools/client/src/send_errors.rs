@@ -7,10 +7,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::error::Error;
 use crate::platform::send_error_hint;
 
-/// The latest datagram that this host refused to send, for example because of a firewall rule or a missing route.
+/// Records the latest failure of this host to send a datagram, for example because of a firewall rule or a missing
+/// route.
 ///
-/// Such an error fails no call: the client retries, and tries other daemons. It may explain why a call then ends with
-/// [`Error::Unreachable`], [`Error::Timeout`] or [`Error::Unknown`]. Clones share their state.
+/// A send error does not fail a call, since the client retries and tries other daemons. But it may explain why a call
+/// later ends with [`Error::Unreachable`], [`Error::Timeout`] or [`Error::Unknown`]. Clones share their state.
 ///
 /// ```no_run
 /// use haystack_client::{Connection, Options, SendErrors};

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::lines::Record;
 
-/// The first bytes of every backup. The first is not ASCII, so no text starts like this.
+/// The magic bytes that start every backup. The first byte is not ASCII, so a text file is not mistaken for a backup.
 pub(crate) const MAGIC: &[u8; 16] = b"\x89HAYSTACK-BACKUP";
 /// The format version that this release writes, and the highest that it reads.
 const VERSION: u32 = 1;
@@ -20,7 +20,7 @@ const VERSION: u32 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
 /// A block of records is closed at this size.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The largest payload: a block that is almost full, and the largest record.
+/// The maximum payload size of a block. It leaves room to append the largest possible record to an almost full block.
 const PAYLOAD_MAX: usize = 4 << 20;
 
 const HEADER: u8 = 1;
@@ -34,9 +34,10 @@ const EXPIRES: u8 = 1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
     pub(crate) cluster: ClusterId,
-    /// The highest history of any partition. All versions that the cluster has issued lie below the next one.
+    /// The highest history ID of any partition. Every version that the cluster has issued is lower than the versions of
+    /// any later history.
     pub(crate) history: HistoryId,
-    /// The instant of a point-in-time backup, or else when it began, in milliseconds since 1970.
+    /// The backup's point in time, or its start time if it is not a point-in-time backup. In milliseconds since 1970.
     pub(crate) created_ms: u64,
 }
 
@@ -63,7 +64,8 @@ pub(crate) struct Summary {
     pub(crate) id: u64,
     /// The size of the file.
     pub(crate) file_bytes: u64,
-    /// Whether all keys are from one instant, with whole transactions.
+    /// Whether this is a point-in-time backup: all keys are from one instant, and no transaction is included only in
+    /// part.
     pub(crate) is_consistent: bool,
 }
 
@@ -125,15 +127,15 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Writes the start of a point-in-time backup. It is marked by an empty block of records, which older releases read
-    /// but never write.
+    /// Writes the start of a point-in-time backup. Such a backup is marked by an initial empty block of records, which
+    /// older releases accept but never write.
     pub(crate) fn consistent(out: W, header: Header) -> io::Result<Self> {
         let mut writer = Self { is_consistent: true, ..Self::new(out, header)? };
         writer.write_block(RECORDS)?;
         Ok(writer)
     }
 
-    /// Adds a record, which is within the store's limits.
+    /// Adds a record. Its key and value must be within the store's size limits.
     pub(crate) fn add(&mut self, Record { key, value, ttl_ms }: &Record) -> io::Result<()> {
         self.pending.put_u8(if ttl_ms.is_some() { EXPIRES } else { 0 });
         self.pending.put_u32_le(key.len() as u32);
@@ -267,7 +269,7 @@ impl<R: Read> Reader<R> {
     }
 }
 
-/// The framing of a backup.
+/// Splits a backup into blocks and verifies their checksums.
 struct Blocks<R> {
     input: R,
     offset: u64,
@@ -307,7 +309,7 @@ impl<R: Read> Blocks<R> {
         Ok((prefix[0], payload))
     }
 
-    /// Reads the checksum of what began at `start`.
+    /// Reads a stored checksum and compares it with the computed one. `start` is the offset to report on a mismatch.
     fn check(&mut self, start: u64) -> Result<(), Defect> {
         let stored = self.read(8)?.get_u64_le();
         if stored == self.checksum {

@@ -300,7 +300,8 @@ pub(crate) enum Asked {
 /// Reads a command line.
 ///
 /// # Errors
-/// A usage failure: clap by itself would exit with 1.
+/// A usage failure if the command line is invalid. It is returned because clap itself would exit with status 1 instead
+/// of the usage status.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, Failure> {
     let Checked::Args(args) = args::check(&Cli::clap(), args).map_err(Failure::usage)? else {
         return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));

@@ -15,7 +15,7 @@ use crate::keys::Choice;
 use crate::load::numbered;
 use crate::report::{Measured, Stopwatch};
 
-/// A system that sends nothing for this long has failed.
+/// A run fails if the system under test sends nothing for this long.
 const SILENCE: Duration = Duration::from_secs(10);
 /// Bytes read at a time.
 const PIECE: usize = 64 << 10;
@@ -31,14 +31,14 @@ pub(crate) enum Operation {
 
 /// The client side of a wire protocol, for one connection.
 pub(crate) trait Dialect {
-    /// Appends a request to `out`. Requests are counted from 0.
+    /// Appends a request to `out`. Requests are numbered from 0, in the order of these calls.
     fn ask(&mut self, operation: Operation, key: &[u8], value: &[u8], out: &mut Vec<u8>);
 
     /// Ends the batch of requests that is about to be sent.
     fn seal(&mut self, _out: &mut Vec<u8>) {}
 
-    /// Parses the complete replies at the start of `inbound`. Adds completed requests to `done` and protocol responses
-    /// to `out`, and returns the bytes consumed.
+    /// Parses the complete replies at the start of `inbound`, and returns the bytes consumed. Appends the numbers of
+    /// completed requests to `done`, and any protocol-level acknowledgements to `out`.
     ///
     /// # Errors
     /// If a request failed.
@@ -48,12 +48,12 @@ pub(crate) trait Dialect {
 /// The parameters of a load.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Shape {
-    /// Clients. Each has a connection to every shard.
+    /// The number of clients. Each has a connection to every shard.
     pub(crate) connections: usize,
     /// Operations in flight per client.
     pub(crate) outstanding: usize,
     pub(crate) operation: Operation,
-    /// The percentage of operations that are reads instead.
+    /// The percentage of requests that are reads instead of `operation`.
     pub(crate) reads: u32,
     /// Bytes of each value.
     pub(crate) value: usize,
@@ -118,7 +118,7 @@ impl<D: Dialect> Connection<D> {
     }
 }
 
-/// The first slot of a shard, where all shards have an equal share.
+/// The first slot of `shard`, when the slots are divided evenly among `shards` shards.
 pub(super) const fn first_slot(shard: usize, shards: usize) -> usize {
     (shard * SLOTS as usize).div_ceil(shards)
 }
@@ -175,8 +175,8 @@ pub(crate) fn run<D: Dialect>(
         if strangers == 0 && is_over && measured.took.is_zero() {
             measured.took = watch.read(&mut measured);
         }
-        // Drain outstanding replies without counting them, or this system would still be busy during the next one's
-        // turn.
+        // Drain outstanding replies without counting them. Otherwise this system would still be busy while the next
+        // system is measured.
         let is_ending = !measured.took.is_zero();
         if is_ending && all.iter().all(|connection| connection.sent.is_empty()) {
             return Ok(measured);
@@ -208,7 +208,7 @@ pub(crate) fn run<D: Dialect>(
                 }
             }
         }
-        // Send only after all clients have read, as the native load generator does.
+        // Send only after all clients have read their replies, as `crate::load` does.
         for event in &events {
             let first = event.token().0 / shards * shards;
             all[first..first + shards].iter_mut().try_for_each(Connection::flush).map_err(told)?;

@@ -1,4 +1,5 @@
-//! etcd: its calls `Put`, `Range`, `Txn` and `Watch` in gRPC, with as much of HTTP/2 (RFC 9113) as they need, and three members.
+//! Starts a three-member etcd cluster, and sends it the gRPC calls `Put`, `Range`, `Txn` and `Watch`. Only the parts of
+//! HTTP/2 (RFC 9113) that these calls need are implemented.
 
 pub(super) mod watch;
 
@@ -24,13 +25,13 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
-/// Flag: a SETTINGS or PING that answers another.
+/// Flag: this SETTINGS or PING frame acknowledges the peer's frame.
 const ACK: u8 = 1;
 /// Flag: nothing follows on this stream.
 const END_STREAM: u8 = 1;
 /// Flag: all headers are in this frame.
 const END_HEADERS: u8 = 4;
-/// The setting that says how many bytes may come on a stream.
+/// The ID of the setting for each stream's initial flow-control window.
 const INITIAL_WINDOW_SIZE: u16 = 4;
 /// A flow-control window large enough that a run never has to extend it.
 const WINDOW: u32 = (1 << 31) - 1;
@@ -71,7 +72,7 @@ fn field(number: u8, bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// The complete headers of a call.
+/// Encodes a call's headers with literal values, which the server adds to its dynamic table.
 fn header_block(path: &str) -> Vec<u8> {
     let mut block = AGAIN[..2].to_vec();
     // Header names are static table indexes, except `te`, which has none.
@@ -85,7 +86,7 @@ fn header_block(path: &str) -> Vec<u8> {
     block
 }
 
-/// A gRPC message.
+/// Frames an encoded protobuf message for gRPC, by prefixing the compression flag and the length.
 fn message(encoded: &[u8]) -> Vec<u8> {
     [&[0][..], &(encoded.len() as u32).to_be_bytes(), encoded].concat()
 }
@@ -133,7 +134,7 @@ impl Dialect for Grpc {
         let mut request = Vec::new();
         if operation == Operation::PutPair {
             for key in [key, &partner(key)] {
-                // `TxnRequest.success`, of `RequestOp.request_put`.
+                // Wrap the put in `RequestOp.request_put`, and append that to `TxnRequest.success`.
                 let mut op = Vec::new();
                 field(2, &single(key), &mut op);
                 field(2, &op, &mut request);
@@ -171,7 +172,7 @@ impl Dialect for Grpc {
     }
 }
 
-/// Three members with their data in `directory`.
+/// Starts three etcd members that keep their data in `directory`.
 ///
 /// # Errors
 /// If they do not become ready in time.
@@ -210,7 +211,7 @@ pub(super) fn leader(members: &[SocketAddr]) -> Result<SocketAddr, String> {
     leader.ok_or_else(|| format!("etcd has no leader among {members:?}: are the ports free?"))
 }
 
-/// Whether a member leads, by its metrics.
+/// Whether the member's metrics page reports that it is the leader.
 fn leads(member: SocketAddr) -> std::io::Result<bool> {
     let mut stream = TcpStream::connect(member)?;
     stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;

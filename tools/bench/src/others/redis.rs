@@ -1,4 +1,4 @@
-//! Redis and Valkey: requests and answers in RESP2, a primary with its replicas, and a cluster.
+//! Starts Redis or Valkey, as a primary with replicas or as a cluster, and sends it requests in RESP2.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -14,11 +14,12 @@ use crate::process::{Process, serve};
 
 /// The RESP state of one connection.
 pub(crate) struct Resp {
-    /// Whether a write counts only once a replica has it. One WAIT goes with all writes that are sent together.
+    /// Whether a write counts as complete only after a replica has received it. If so, each batch of writes ends with
+    /// one WAIT.
     wait: bool,
     /// Writes sent since the last WAIT.
     asked: u64,
-    /// Writes done at the primary, which no WAIT has answered yet.
+    /// The number of writes that the primary has acknowledged but no WAIT reply has confirmed yet.
     local: u64,
     answered: u64,
 }
@@ -105,7 +106,7 @@ pub(super) struct Servers<'a> {
 }
 
 impl Servers<'_> {
-    /// A primary, and its replicas after it.
+    /// Starts a primary and its replicas. The primary is first in the result.
     pub(super) fn replicated(&self, replicas: u16) -> Result<Vec<Process>, String> {
         let primary = self.hosts.addr(0, self.port);
         let follows = format!("--replicaof {} {}", primary.ip(), primary.port());
@@ -115,7 +116,8 @@ impl Servers<'_> {
         Ok(processes)
     }
 
-    /// A primary on each host, and after them their replicas on the other hosts.
+    /// Starts a Redis Cluster with one primary per host, each replicated to the other hosts. The primaries are first in
+    /// the result.
     pub(super) fn cluster(&self) -> Result<Vec<Process>, String> {
         let (all, shards) = (self.hosts.addrs(HOSTS * HOSTS, self.port), usize::from(HOSTS));
         let start = |server| self.start(server, "--cluster-enabled yes");

@@ -32,9 +32,9 @@ pub(super) struct Driver {
     ready: VecDeque<Completion>,
     /// Uncollected results of requests started by `submit_data`.
     data_ready: VecDeque<data::Completion>,
-    /// Requests begun by `submit_data` that have not ended.
+    /// The number of requests started by `submit_data` that are still in flight.
     data_in_flight: usize,
-    /// Submissions since the socket was served.
+    /// The number of submissions since the event loop last ran.
     unserved: u32,
     /// Whether a call was made since the keeper thread last ran.
     was_called: bool,
@@ -201,7 +201,7 @@ impl Driver {
         Ok(pipe.ends)
     }
 
-    /// Serves the links without waiting.
+    /// Processes pending input and timers and sends pending output, without blocking.
     pub(super) fn tend(&mut self) -> Result<(), Error> {
         self.turn(Instant::ZERO)?;
         self.io.flush()
@@ -220,7 +220,8 @@ impl Driver {
         loop {
             while let Some(completion) = self.io.client.poll_completion() {
                 if completion.op == op {
-                    // Pending acknowledgements ride on the next request, or else the keeper thread sends them.
+                    // There is no need to flush: pending acknowledgements are sent with the next request or by the
+                    // keeper thread.
                     return completion.outcome;
                 }
                 self.ready.push_back(completion);

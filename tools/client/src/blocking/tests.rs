@@ -64,7 +64,7 @@ fn options(daemon: &Daemon) -> Options {
     Options::new([daemon.addr.to_string()]).cluster("test").timeout(Duration::from_secs(20))
 }
 
-/// A daemon without a key, and a connection to it.
+/// Starts a daemon without encryption, and connects to it.
 fn connected() -> (Daemon, Connection) {
     let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
     let connection = Connection::connect(options(&daemon)).unwrap();
@@ -72,7 +72,7 @@ fn connected() -> (Daemon, Connection) {
 }
 
 #[test]
-fn threads_share_a_handle_whose_last_drop_closes_its_sessions() {
+fn threads_can_share_a_client_and_dropping_the_last_clone_closes_its_sessions() {
     let daemon = start_daemon("127.0.0.1:0", KeyRing::empty());
     let client = crate::BlockingClient::connect(options(&daemon)).unwrap();
     let write_and_read = |client: crate::BlockingClient, key: String| {
@@ -146,7 +146,7 @@ fn each_blocking_call_returns_its_result() {
 }
 
 #[test]
-fn a_connection_moves_between_threads() {
+fn a_connection_still_works_after_moving_to_another_thread() {
     let (_daemon, mut connection) = connected();
     connection.put("a", "1").unwrap();
     let thread = std::thread::spawn(move || connection.get("a").unwrap().unwrap().value);
@@ -174,7 +174,7 @@ fn dropping_a_connection_does_not_hang_on_a_silent_daemon() {
 }
 
 #[test]
-fn a_connection_that_holds_a_ticket_leaves_its_session_open() {
+fn an_unknown_write_can_be_resolved_after_its_connection_is_dropped() {
     let (daemon, mut connection) = connected();
     let ticket = unanswered(&daemon, &mut connection);
     daemon.script(|store| store.is_silent = false);

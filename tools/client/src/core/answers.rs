@@ -38,7 +38,7 @@ impl Client {
             self.note_hint(now, link, key, hint);
         }
         if let Some(op) = self.ops.get(key).filter(|op| op.is_probe(attempt)) {
-            // Without a hint, the reply is the leader's own.
+            // A reply without a routing hint came directly from the leader, so other operations should go there too.
             self.end_probing(now, op.group, key, if reply.hint.is_some() { op.turns } else { 0 });
         }
         let Some(op) = self.ops.get_mut(key) else {
@@ -165,7 +165,7 @@ impl Client {
                 self.retry_or_pause(now, key);
             }
             Refusal::Overloaded => self.back_off_overloaded(now, key),
-            // Retry later, since the missing replicas may be under repair.
+            // Retry later, since the cluster may be replacing the missing replicas.
             Refusal::TooFewReplicas { .. } => self.back_off(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
             Refusal::OutOfWindow => {
@@ -244,7 +244,7 @@ impl Client {
     fn end_refused(&mut self, now: Instant, key: Key, refusal: Refusal) {
         let Some(op) = self.ops.get(key) else { return };
         match op.work {
-            // If an unanswered attempt has opened a session, that expires unused.
+            // Safe to fail: if an unanswered attempt did open a session, that session simply expires unused.
             Work::Open => self.on_open_refused(now, key, &refusal),
             _ if op.may_be_appended() && !op.work.data().is_some_and(Data::is_idempotent) => {
                 self.back_off(now, key)
@@ -255,7 +255,7 @@ impl Client {
         }
     }
 
-    /// Notes a group's leader, as learnt from an answer to `key`.
+    /// Records a group's leader, as learnt from a reply to the operation `key`.
     #[inline]
     fn note_leader(&mut self, now: Instant, group: GroupId, leader: NodeId, key: Key) {
         let before = self.groups.get_or_default(group).leader.replace(leader);
@@ -269,7 +269,7 @@ impl Client {
 
     fn note_hint(&mut self, now: Instant, link: LinkId, key: Key, hint: RouteHint) {
         self.note_epoch(now, link, hint.epoch);
-        // A hint about a group that the map does not name would grow the table for nothing.
+        // Ignore hints about groups that are not in the map, which would only add unused entries to `groups`.
         let is_known = self.map.as_ref().is_some_and(|map| map.partition(hint.group).is_some());
         if let Some(leader) = hint.leader.filter(|_| is_known) {
             self.note_leader(now, hint.group, leader, key);

@@ -37,7 +37,7 @@ pub(super) enum Data {
     Part(Part),
 }
 
-/// The lowest and highest of some slots.
+/// The smallest range that contains all of `slots`, or `None` if there are none.
 pub(super) fn span(slots: impl Iterator<Item = Slot>) -> Option<SlotRange> {
     slots
         .map(|slot| SlotRange { first: slot, last: slot })
@@ -48,7 +48,7 @@ pub(super) fn fence(session: SessionId, seq: u64, key: &Bytes) -> Bytes {
     encode_whole(&Command::Resolve { session, seq, key: key.clone() })
 }
 
-/// Decodes a decision into memory of its own.
+/// Decodes a decision, copying its keys and values so that they do not pin the receive buffer.
 pub(super) fn decode_decision(bytes: &[u8]) -> Option<Decision> {
     let mut reader = Reader::new(bytes);
     Decision::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)
@@ -161,7 +161,8 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     }
 }
 
-/// Takes ownership of a response. As in a scan, a page keeps sharing its receive buffer.
+/// Takes ownership of a response. Items and events are copied out of the receive buffer, but a page keeps sharing it,
+/// as in a scan.
 pub(super) fn take_response(response: &mut Response) -> Response {
     match response {
         Response::Items { items, .. } => {
@@ -180,7 +181,7 @@ pub(super) fn take_response(response: &mut Response) -> Response {
     core::mem::replace(response, Response::TooLarge)
 }
 
-/// A plain write's effect as the result of the equivalent transaction.
+/// Converts a plain write's effect into the verdict that the equivalent transaction would have.
 fn verdict_of(effect: &Effect) -> Verdict {
     match effect {
         Effect::Written => Verdict::Then(vec![OpResult::Done { previous: None }]),
@@ -197,12 +198,12 @@ fn verdict_of(effect: &Effect) -> Verdict {
 }
 
 impl Client {
-    /// Begins an operation of feature level 3. It ends in [`poll_data_completion`](Self::poll_data_completion), and counts
-    /// towards the same limits as those of [`submit`](Self::submit).
+    /// Begins a [`Request`], which needs feature level 3. [`poll_data_completion`](Self::poll_data_completion) returns
+    /// its result. It counts towards the same limits as operations begun by [`submit`](Self::submit).
     ///
     /// # Errors
-    /// As for [`submit`](Self::submit), and nothing was sent. What [`data::check`] rejects for another reason than a
-    /// [`Usage`] is an [`Error::Io`] of kind `InvalidInput`.
+    /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
+    /// errors are reported as [`Error::Io`] of kind `InvalidInput`.
     pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
         check(&request, &self.config.limits).map_err(|invalid| match invalid {
             Invalid::Usage(usage) => usage.into(),
@@ -226,7 +227,8 @@ impl Client {
             Request::Query(query) => {
                 self.has_watched |= matches!(query, Query::Watch { .. });
                 let mut op = operation(Data::Query(query));
-                // A log position is only meaningful in the cluster that it came from.
+                // Bind the query to the current cluster, since it may contain a log position that is meaningless in any
+                // other.
                 op.bound = self.map.as_ref().map(|map| Bound::any_history(map.cluster));
                 op
             }
@@ -234,14 +236,15 @@ impl Client {
         self.admit(now, op)
     }
 
-    /// Returns the next completed operation of those that [`submit_data`](Self::submit_data) began.
+    /// Returns the next result of a request begun by [`submit_data`](Self::submit_data).
     pub fn poll_data_completion(&mut self) -> Option<Completion> {
         let completion = self.data_completions.pop_oldest()?;
         self.held -= 1;
         Some(completion)
     }
 
-    /// Adapts an operation to the slots of the partition that it is routed to. Returns whether it is to be sent there.
+    /// Checks an operation against the slots `owned` by its target partition, and returns whether to send it. If the
+    /// partition lacks some of the required slots, a query fails and a transaction may be fenced or restarted.
     pub(super) fn fit_data(&mut self, now: Instant, key: Key, owned: SlotRange) -> bool {
         let Some(data) = self.ops.get(key).and_then(|op| op.work.data()) else { return false };
         let SlotRange { first, last } = data.slots();
@@ -287,7 +290,8 @@ impl Client {
         }
     }
 
-    /// The verdict that a `Resolve` found. A decision that other partitions may still need must never be acknowledged.
+    /// Decodes the verdict in a reply to `Resolve`. If the decision has updates for other partitions, abandons the
+    /// session: a later write would acknowledge the decision while those partitions may still need it.
     fn resolved_verdict(&mut self, session: SessionId, decision: &Bytes) -> Option<Verdict> {
         let Decision { updates, verdict } = decode_decision(decision)?;
         if !updates.is_empty() {
@@ -296,7 +300,8 @@ impl Client {
         Some(verdict)
     }
 
-    /// Ends an [`Operation::Resolve`](super::Operation::Resolve) that found a transaction.
+    /// Completes an [`Operation::Resolve`](super::Operation::Resolve) whose ticket turned out to belong to a
+    /// transaction.
     pub(super) fn on_resolved_transaction(&mut self, now: Instant, key: Key, at: Version, decision: &Bytes) {
         let Some(ticket) = self.ops.get(key).and_then(|op| op.work.resolves()) else { return };
         let effect = match self.resolved_verdict(ticket.session, decision) {

@@ -43,9 +43,11 @@ pub const OPERATIONS_LIMIT: usize = 1 << 19;
 /// A client's resource limits. In addition, each group has at most 64 writes in flight; further ones queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Submitted operations whose results have not been collected, at most [`OPERATIONS_LIMIT`].
+    /// The maximum number of submitted operations whose results have not been collected. Capped at
+    /// [`OPERATIONS_LIMIT`].
     pub operations: usize,
-    /// Bytes of keys and values of those operations. One operation alone may exceed it.
+    /// The maximum total size of the keys and values of pending operations, in bytes. A larger operation is accepted if
+    /// it is the only one pending.
     pub bytes: usize,
     /// Longest key, in bytes. The daemons may allow less.
     pub key: usize,

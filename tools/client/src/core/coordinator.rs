@@ -1,14 +1,14 @@
 //! The coordinator of a transaction (docs/internals/operations.md#transactions).
 //!
-//! Each *try* of a transaction is one operation, routed to its home. It reserves the sequence number, waits for the
-//! [participants](super::participants), and sends `Execute`. A new try is a new operation, so it never sees an answer to
-//! an earlier one.
+//! Each *try* of a transaction is one operation, routed to the *home* partition, which decides the transaction. A try
+//! reserves a sequence number, waits for the [participants](super::participants) to lock their keys, and sends
+//! `Execute`. Since each try is a new operation, it never receives a reply meant for an earlier try.
 //!
 //! Safety rests on three rules:
-//! - A number gets one `Execute`. Only its `ack_below` differs between attempts.
+//! - Each sequence number is used for only one `Execute`. Resent copies differ only in `ack_below`.
 //! - Locks are released without a decision only if that `Execute` can never apply.
-//! - A number is acknowledged only when no participant can still need its decision. If that is uncertain, the session is
-//!   abandoned: it is neither used nor closed, and the servers finish the transaction.
+//! - A sequence number is acknowledged only when no participant can still need its decision. If that is uncertain, the
+//!   session is abandoned: it is neither used nor closed, and the servers finish the transaction.
 
 use std::collections::BTreeMap;
 
@@ -37,12 +37,14 @@ pub(super) struct Coordinator {
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
     slots: SlotRange,
-    /// The slots of the keys that no participant has locked, which the home must own.
+    /// The slot range of the keys that are not locked in other partitions. The home partition must own this whole
+    /// range.
     pub(super) local: SlotRange,
     pub(super) phase: Phase,
     /// The locks in other partitions. Set only if the try spans several partitions.
     pub(super) participants: Option<Box<Participants>>,
-    /// The ID that the caller was given, set once a later try runs under another table key.
+    /// The operation ID that the caller was given. Saved on the first restart, because each try has a new key in the
+    /// operation table.
     id: Option<OpId>,
     /// The number of earlier tries that were fenced. Each doubles the timeout (patience) of the locks.
     fenced: u32,
@@ -163,7 +165,8 @@ impl Client {
         true
     }
 
-    /// Starts a try that has just been given its number. Returns whether it must lock keys before it is sent.
+    /// Starts a try that has just been given its sequence number. Returns whether keys in other partitions must be
+    /// locked before `Execute` is sent.
     pub(super) fn start_transaction(&mut self, now: Instant, key: Key) -> bool {
         let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return false };
         let (Some((session, seq)), Some(coordinator)) = (op.session, op.coordinator()) else { return false };
@@ -185,7 +188,7 @@ impl Client {
         true
     }
 
-    /// Handles the home's answer to a try.
+    /// Handles the home partition's reply to a try.
     pub(super) fn on_home_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let group = op.group;
@@ -235,7 +238,7 @@ impl Client {
         self.finish_decided(now, key, updates);
     }
 
-    /// Ends a decided try, whose result is in its phase.
+    /// Completes a decided transaction with the result stored in [`Phase::Finishing`].
     pub(super) fn complete_decided(&mut self, now: Instant, key: Key) {
         if let Some(Phase::Finishing(answer)) =
             self.ops.get_mut(key).and_then(Op::coordinator).map(|all| &all.phase)
@@ -260,7 +263,7 @@ impl Client {
         }
     }
 
-    /// Replaces a try that can never apply by a new one.
+    /// Restarts the transaction as a new operation. The current try must be certain never to apply.
     fn try_again(&mut self, now: Instant, key: Key) {
         let Some(op) = self.take(key) else { return };
         let Op { work, deadline, group, session, .. } = op;

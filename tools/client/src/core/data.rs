@@ -37,7 +37,8 @@ pub use task::{Tag, TaskError};
 pub use token::{InvalidToken, ResumeToken};
 pub use watcher::Watcher;
 
-/// Most bytes that an `Execute` adds to its transaction, without remote keys.
+/// An upper bound on the bytes that an `Execute` adds to its encoded transaction, not counting keys locked in other
+/// partitions.
 pub(super) const EXECUTE_OVERHEAD: usize = 64;
 
 /// An operation of feature level 3. A cluster below that level refuses it as `Malformed`.
@@ -84,9 +85,9 @@ pub enum Answer {
     },
     /// The answer to a query.
     Response(Response),
-    /// A `Resolve` settled that the operation was never applied and never will be.
+    /// A `Resolve` established that the operation was never applied and never will be.
     NeverApplies,
-    /// A `Resolve` came after the session expired. The operation may have been applied, and will not be any more.
+    /// A `Resolve` arrived after the session expired. The operation may have been applied, but cannot be applied later.
     Expired,
     /// The answer to a step of a backup.
     Backup(Box<BackupReply>),
@@ -100,9 +101,10 @@ pub struct Completion {
     pub op: OpId,
     /// The request's result.
     pub outcome: Result<Answer, Error>,
-    /// The group that answered or was asked last; the home of a transaction.
+    /// The group that answered or was asked last. For a transaction, this is its home partition.
     pub group: GroupId,
-    /// The session and number of a transaction's last try, if it had them: for checkers of exactly-once.
+    /// The session and sequence number of a transaction's last try, if assigned. Tests use them to check that no
+    /// transaction is applied twice.
     pub session: Option<(SessionId, u64)>,
 }
 
@@ -142,7 +144,7 @@ pub enum Invalid {
 /// Checks a transaction against the limits that the client can know.
 ///
 /// # Errors
-/// The first limit that it exceeds.
+/// Returns the first limit that the transaction exceeds.
 pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
     let count = transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len();
     if count > OPERATIONS_MAX {

@@ -74,8 +74,9 @@ fn unlist_from(queue: &mut VecDeque<Key>, key: Key) {
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 /// The maximum back-off of a transaction that holds no locks, as a multiple of the initial back-off.
 const CALL_BACKOFF_FACTOR: u32 = 5;
-/// Retries before the timeout starts to double. Daemons that forward to a dead leader are silent too, and at 100 ms
-/// each these retries cover an election (docs/internals/consensus.md#election: four timeouts of 200 ms).
+/// The number of retries before the timeout starts to double. When a leader dies, no daemon replies until a new one is
+/// elected. At 100 ms each, these retries outlast the election, which takes four timeouts of 200 ms
+/// (docs/internals/consensus.md#election).
 const EAGER_RETRIES: u32 = 10;
 
 /// The route of an attempt. It is cached, so that consecutive writes to a group need only one lookup.
@@ -114,8 +115,8 @@ pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
     partition_for(map, op).map(|partition| partition.history).filter(|history| bound < *history)
 }
 
-/// Binds an operation with a sequence number to the current history, even before it is sent: the number is invalid in
-/// any other.
+/// Binds an operation that has a sequence number to the current history. This happens even before the operation is
+/// sent, because its sequence number is invalid in any other history.
 const fn bind(map: &PartitionMap, op: &mut Op) {
     if op.bound.is_none() && (op.session.is_some() || op.is_resolve()) {
         op.bound = Some(Bound { cluster: map.cluster, history: op.history });
@@ -175,7 +176,7 @@ impl Client {
         self.route(now, key);
     }
 
-    /// Routes operations again that were removed from a queue.
+    /// Reroutes operations that the caller has already removed from their queue.
     pub(super) fn route_taken(&mut self, now: Instant, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
             if let Some(op) = self.ops.get_mut(key) {
@@ -185,7 +186,7 @@ impl Client {
         }
     }
 
-    /// Takes an operation out of the queue that its state names.
+    /// Removes an operation from the queue in which it waits, if its state has one.
     pub(super) fn unlist(&mut self, key: Key, state: State, group: GroupId) {
         match state {
             State::Parked(_) => unlist_from(&mut self.parked, key),
@@ -203,7 +204,7 @@ impl Client {
         }
     }
 
-    /// Sends an operation to the daemon that suits best.
+    /// Sends an operation to the most suitable daemon.
     pub(super) fn attempt(&mut self, now: Instant, key: Key) {
         let route = self.find_route(now, key);
         self.attempt_by(now, key, route);
@@ -251,7 +252,7 @@ impl Client {
                     server.blocked.push_back(key);
                 }
             }
-            // The link is closing. Its pending event will reroute all its operations.
+            // The link is closing. The `Down` event that follows will reroute the link's operations.
             Err(SendError::Gone) => self.back_off(now, key),
             Err(SendError::TooLong) => {
                 let limit = self.message_bytes as u64;
@@ -260,8 +261,8 @@ impl Client {
         }
     }
 
-    /// Updates `ack_below` before a write is resent. The write may have been refused because its session's cached
-    /// replies were too large.
+    /// Raises `ack_below` before a write is resent, so that the group can free cached replies. The previous attempt may
+    /// have been refused because those replies used too much memory.
     fn acknowledge_more(&mut self, key: Key) {
         let Some(session) = self.ops.get(key).and_then(|op| op.session) else { return };
         let Some(ack_below) = self.window(session.0).map(|window| window.ack_below()) else { return };
@@ -370,7 +371,7 @@ impl Client {
         }
     }
 
-    /// Lets an operation wait for a daemon or a map.
+    /// Queues an operation until a daemon is connected and has sent the partition map.
     pub(super) fn park(&mut self, now: Instant, key: Key) {
         let missing = self.missing();
         if missing == Wait::Connection {
@@ -390,8 +391,8 @@ impl Client {
         self.back_off_at_least(now, key, self.config.timeouts.backoff);
     }
 
-    /// Backs off after `Overloaded`. A call that met a lock has already waited at the leader, and a long back-off would
-    /// let newer calls starve it.
+    /// Backs off after `Overloaded`. Transactions get a shorter maximum pause: one that found a key locked has already
+    /// waited at the leader, and a long pause would let newer transactions starve it.
     pub(super) fn back_off_overloaded(&mut self, now: Instant, key: Key) {
         let backoff = self.config.timeouts.backoff;
         let most = match self.ops.get(key).and_then(|op| op.work.data()) {
@@ -430,7 +431,7 @@ impl Client {
     /// Handles an attempt that has timed out.
     pub(super) fn on_silence(&mut self, now: Instant, key: Key, since: Instant) {
         let most = self.config.timeouts.retry_most.max(self.answer_time.bound());
-        // An idle link is no sign of failure while it carries a long poll.
+        // Mark the daemon as suspect, unless the request is a long poll, for which silence is normal.
         let link = self.ops.get(key).filter(|op| op.work.wait().is_none()).and_then(|op| op.link);
         if let Some(link) = link {
             self.suspect(link, since);
@@ -520,7 +521,7 @@ impl Client {
         }
     }
 
-    /// Takes an operation out of the client, with its timer and its place in a queue.
+    /// Removes an operation from the table and from any queue, cancels its timer, and returns it.
     pub(super) fn take(&mut self, key: Key) -> Option<Op> {
         let op = self.ops.take(key)?;
         self.wheel.disarm(key.place);

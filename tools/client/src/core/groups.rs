@@ -57,8 +57,8 @@ impl Client {
             op.ack_below = seq.ack_below;
             let known = group.route.filter(|route| route.generation == self.generation);
             let route = known.or_else(|| self.find_route(now, key));
-            // Cache the route only in a burst of submissions. While an input is being handled the route may still
-            // change, and a single operation gains nothing.
+            // Cache the route only when the caller submits several operations in a row. A route chosen while handling a
+            // datagram or timer may still change, and a single operation gains nothing from the cache.
             if known.is_none() && self.is_submitting && self.held > 1 {
                 self.groups.get_or_default(id).route = route;
             }
@@ -171,7 +171,8 @@ impl Client {
         }
     }
 
-    /// Whether any write still waits for this `Open` operation. If not, the operation is dropped.
+    /// Drops an `Open` operation for which no write waits any more, and then returns false. Returns true in every other
+    /// case, including for other kinds of operations.
     pub(super) fn is_open_wanted(&mut self, key: Key) -> bool {
         let Some(op) = self.ops.get(key).filter(|op| matches!(op.work, Work::Open)) else { return true };
         match self.groups.get_mut(&op.group) {
@@ -224,7 +225,7 @@ impl Client {
         self.groups.get_mut(&session.group)?.window(session)
     }
 
-    /// What a queued write waits for, and why its session is not open yet if a daemon said so.
+    /// Returns what the group's queued writes are waiting for, and the latest refusal to open their session, if any.
     pub(super) fn queued_for(&self, id: GroupId) -> (Wait, Option<Refusal>) {
         match self.groups.get(&id).map(|group| &group.session) {
             Some(Session::Open(_)) => (Wait::Window(id), None),
@@ -248,7 +249,7 @@ struct Place {
 }
 
 impl Group {
-    /// Whether a session is open and every operation of it has its answer.
+    /// Whether a session is open and none of its writes is in flight or has an unknown outcome.
     pub(super) fn is_answered(&self) -> bool {
         matches!(&self.session, Session::Open(window) if window.is_answered())
     }

@@ -24,7 +24,7 @@ pub enum Operation {
     Get {
         /// The key.
         key: Bytes,
-        /// Whether any replica may answer from what it has, marked as stale.
+        /// Whether any replica may answer from its local state, which may be out of date.
         stale: bool,
     },
     /// Writes a key at most once, however often the request is retried.
@@ -39,9 +39,12 @@ pub enum Operation {
         /// The approximate page size in bytes of keys and values. A page has at least one pair if any remain.
         limit: u32,
     },
-    /// Settles a write whose outcome is unknown: afterwards it was applied, and the answer is the one that was
-    /// lost, or it never will be. A transaction is reported as [`Effect::Written`] if its conditions held and it did not
-    /// fail, else as an empty [`Effect::Mismatch`]; [`data::Request::Resolve`](super::data::Request::Resolve) has its results.
+    /// Determines the outcome of a write that ended as unknown. If the write was applied, the answer is its original
+    /// result. Otherwise the write is fenced, so that it can never be applied.
+    ///
+    /// A transaction is reported as [`Effect::Written`] if its conditions held and it did not fail, and otherwise as an
+    /// empty [`Effect::Mismatch`]. Use [`data::Request::Resolve`](super::data::Request::Resolve) to get its full
+    /// results.
     Resolve(Ticket),
 }
 
@@ -90,7 +93,7 @@ impl Operation {
     }
 }
 
-/// To which daemon an admin request goes.
+/// The daemon to which an admin request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AdminTarget {
     /// Any reachable daemon.
@@ -104,7 +107,7 @@ pub enum AdminTarget {
 /// The answer to an operation. Its positions are log indexes in the group that the operation's completion names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The write was applied at `at`, now or when it was first tried.
+    /// The write was applied at `at`, by this attempt or an earlier one.
     Applied {
         /// The write's log position, which is the new version if it changed the key.
         at: Version,
@@ -122,7 +125,7 @@ pub enum Answer {
     Page {
         /// The position of the read.
         at: LogIndex,
-        /// The pairs, in the order of keys. They share the memory that the page arrived in: copy one that is kept for long.
+        /// The pairs in key order. They share the page's receive buffer, so copy any that you keep for long.
         pairs: Vec<Pair>,
         /// Whether keys are left after the last one.
         more: bool,
@@ -138,10 +141,9 @@ pub enum Answer {
         /// The value, or `None` if the key did not exist.
         found: Option<Versioned>,
     },
-    /// A `Resolve` settled that the write was never applied and never will be.
+    /// A `Resolve` established that the write was never applied and never will be.
     NeverApplies,
-    /// A `Resolve` came too late: the session has expired. The write may have been applied, and will not be any
-    /// more.
+    /// A `Resolve` arrived after the session expired. The write may have been applied, but cannot be applied later.
     Expired,
     /// The answer to an admin request.
     Admin(Box<AdminReply>),
@@ -158,7 +160,7 @@ pub struct Completion {
     pub attempts: u32,
     /// The group that answered or was tried last. It is the directory for admin requests and for unrouted operations.
     pub group: GroupId,
-    /// The session and number of a write, if it was given one: for checkers of exactly-once.
+    /// The session and sequence number of a write, if assigned. Tests use them to check that no write is applied twice.
     pub session: Option<(SessionId, u64)>,
 }
 
@@ -182,7 +184,7 @@ pub(super) enum Work {
     Open,
     /// Closes a session in the operation's group.
     Close,
-    /// An operation of feature level 3.
+    /// A transaction, query or other request that needs feature level 3 or higher.
     Data(Box<Data>),
 }
 
@@ -229,8 +231,8 @@ impl Work {
             || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
     }
 
-    /// Whether the request may be resent. A change to the cluster may not, because a delayed duplicate could undo a
-    /// later change.
+    /// Whether the request may be resent. Admin requests that change the cluster are sent only once, because a delayed
+    /// duplicate could undo a later change.
     pub(super) const fn may_repeat(&self) -> bool {
         !matches!(
             self,

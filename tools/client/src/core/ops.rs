@@ -17,7 +17,8 @@ use crate::error::{Ticket, Wait};
 const PLACE_BITS: u32 = 20;
 /// Bits of a request ID that hold the attempt number.
 const ATTEMPT_BITS: u32 = 6;
-/// Attempts that request IDs can distinguish. If more are unanswered, the oldest count as lost.
+/// The number of attempts that request IDs can distinguish. An attempt that is still unanswered when its number is
+/// reused counts as lost.
 const ATTEMPTS: u32 = 1 << ATTEMPT_BITS;
 /// The generation gets the remaining bits of a request ID, which is a 62-bit varint.
 const GENERATION_MASK: u64 = (1 << (62 - PLACE_BITS - ATTEMPT_BITS)) - 1;
@@ -96,7 +97,8 @@ pub(super) struct Op {
     pub(super) history: HistoryId,
     /// The history in which the session and sequence number are valid. The operation fails if that history ends.
     pub(super) bound: Option<Bound>,
-    /// The session and sequence number, which all retries reuse. A `Close` has the first unused number.
+    /// The session and sequence number, which all retries reuse. For a `Close`, this is the session's first unused
+    /// number.
     pub(super) session: Option<(SessionId, u64)>,
     /// The `ack_below` of the latest attempt.
     pub(super) ack_below: u64,
@@ -106,21 +108,24 @@ pub(super) struct Op {
     pub(super) turns: u32,
     /// Attempts that had no answer in time.
     pub(super) silences: u32,
-    /// Whether the operation's latest attempt has timed out, and another operation probes its group.
+    /// Whether the latest attempt has timed out and the retry is deferred until another operation's probe of the group
+    /// is answered.
     pub(super) awaits_probe: bool,
     /// Refusals that were retried at once, without back-off.
     pub(super) immediate_retries: u32,
-    /// Attempts without an answer: bit `attempt % 64`.
+    /// A bitmap of the unanswered attempts, indexed by the attempt number modulo 64.
     open: u64,
-    /// An unanswered attempt has dropped out of `open`, so the write may have been appended whatever is refused later.
+    /// Whether an unanswered attempt's bit in `open` was reused. From then on, no refusal can prove that the write was
+    /// not appended.
     lost: bool,
-    /// An attempt was refused as `Full`. Further attempts are fences, which settle the unanswered ones.
+    /// Whether further attempts send a `Resolve` instead of the write, to learn or fence the outcome of unanswered
+    /// attempts. Set after a `Full` refusal, or when a split moves a transaction's keys.
     pub(super) is_fencing: bool,
     /// The link of the latest attempt.
     pub(super) link: Option<LinkId>,
     /// How long the next attempt waits for its answer.
     pub(super) retry: Duration,
-    /// The back-off after the next refusal; zero before the first.
+    /// The latest back-off, which the next refusal doubles. Zero before the first refusal.
     pub(super) backoff: Duration,
     pub(super) refusal: Option<Refusal>,
     /// The size of the operation's keys and values, which counts towards the client's byte limit.
@@ -172,7 +177,7 @@ impl Op {
         self.work.resolves().is_some()
     }
 
-    /// Whether a newer map or a new leader could fix the latest refusal.
+    /// Whether the operation is backing off after a refusal that a newer map or a new leader could fix.
     pub(super) const fn awaits_news(&self) -> bool {
         matches!(self.state, State::BackingOff)
             && matches!(
@@ -196,7 +201,7 @@ impl Op {
         }
     }
 
-    /// Notes that the next attempt, number `attempts`, goes out.
+    /// Counts a newly sent attempt and marks it as unanswered.
     pub(super) const fn begin_attempt(&mut self) {
         let bit = 1 << (self.attempts % ATTEMPTS);
         self.lost |= self.open & bit != 0;
@@ -204,8 +209,8 @@ impl Op {
         self.attempts = self.attempts.saturating_add(1);
     }
 
-    /// Notes that an attempt was refused, or answered in a way that shows it was not appended. Returns whether it
-    /// was open.
+    /// Records that an attempt's reply shows it was not appended to the log. Returns whether this was the first such
+    /// reply to that attempt.
     pub(super) const fn end_attempt(&mut self, attempt: u32) -> bool {
         let bit = 1 << (attempt % ATTEMPTS);
         let was_open = self.open & bit != 0;
@@ -213,7 +218,7 @@ impl Op {
         was_open
     }
 
-    /// Whether an attempt may have been appended, or may be yet.
+    /// Whether any attempt may have been appended to the log, or may still be appended.
     pub(super) const fn may_be_appended(&self) -> bool {
         self.open != 0 || self.lost
     }
@@ -223,8 +228,8 @@ impl Op {
         self.attempts.wrapping_sub(1) % ATTEMPTS == attempt
     }
 
-    /// When an attempt was sent. Known for the latest one, and for the first, which is the one that a slow cluster
-    /// answers.
+    /// The time at which an attempt was sent, if known. Only two times are kept: the latest attempt's, and the first
+    /// attempt's, since a slow cluster answers that one after it has been retried.
     pub(super) const fn sent(&self, attempt: u32) -> Option<Instant> {
         match self.state {
             State::Sent(since) if self.is_last(attempt) => Some(since),

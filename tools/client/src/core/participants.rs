@@ -24,14 +24,15 @@ use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
 use crate::error::{Error, Usage, Wait};
 
-/// How long a first try may hold its locks before the servers can abort it. [`PATIENCE_ROUND_TRIPS`] are added per
-/// partition.
+/// The base time for which a transaction's first try may hold its locks before the servers can abort it.
+/// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 3;
 /// The minimum time for which a `Finish` is retried, even past its transaction's deadline. After that, the servers
 /// finish the transaction.
 const FINISH_GRACE: Duration = Duration::from_secs(2);
-/// Most `Finish` calls in flight. Further ones are left to the servers.
+/// The maximum number of `Finish` calls in flight. Beyond it, the client skips the call and the servers finish the
+/// transaction.
 const FINISHES_MAX: usize = 65_536;
 /// The maximum length of a counter's decimal value, including its sign.
 const NUMBER_BYTES: usize = 20;
@@ -42,12 +43,13 @@ pub(super) struct Participants {
     pub(super) id: TransactionId,
     cluster: ClusterId,
     patience_ms: u32,
-    /// All keys, the home's included, by ascending slot: the order in which they are locked.
+    /// All of the transaction's keys, including those in the home partition. They are sorted by slot, which is the
+    /// locking order.
     keys: Vec<Planned>,
     /// The state of the keys locked so far, which are a prefix of `keys`.
     pub(super) remote: Vec<Remote>,
     remote_bytes: usize,
-    /// How many of the leading entries of `keys` may be locked. An unanswered `Prepare` counts.
+    /// The length of the prefix of `keys` that may be locked, including the keys of an unanswered `Prepare`.
     touched: usize,
     /// The slots that were locked, each with the history of its partition.
     histories: Vec<(Slot, HistoryId)>,
@@ -73,7 +75,7 @@ pub(super) struct Part {
     pub(super) call: Call,
 }
 
-/// Bytes that an operation may add to its partition.
+/// An upper estimate of the bytes by which an operation grows its partition.
 fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
@@ -113,7 +115,7 @@ impl Participants {
         self.patience_ms = (first.as_millis() << doublings.min(16)).min(PATIENCE_MAX_MS.into()) as u32;
     }
 
-    /// The keys to lock next, unless all remaining ones are the home's.
+    /// The range of `keys` to lock next, or `None` if all remaining keys are in the home partition.
     fn next_keys(&self, map: &PartitionMap) -> Option<Range<usize>> {
         let start = self.remote.len();
         let last = map.partition_of(self.keys[start].slot)?.last;
@@ -132,7 +134,8 @@ impl Participants {
         Part { parent: Some(parent), slots, call }
     }
 
-    /// The new history of a partition that may have lost its locks.
+    /// If a participant has started a new history since it locked its keys, and so may have lost the locks, returns
+    /// that history.
     fn forked(&self, map: &PartitionMap) -> Option<HistoryId> {
         let newer = |(slot, history): &(Slot, HistoryId)| {
             Some(map.partition_of(*slot)?.history).filter(|current| current > history)
@@ -140,7 +143,7 @@ impl Participants {
         self.histories.iter().find_map(newer)
     }
 
-    /// Notes that the current `Prepare`, which had `count` keys, may have locked them.
+    /// Records that the `count` keys of the current `Prepare` may be locked.
     fn touch(&mut self, count: usize) {
         self.touched = self.touched.max(self.remote.len() + count);
     }
@@ -217,7 +220,7 @@ impl Client {
         self.route(now, prepare);
     }
 
-    /// Reports the end of a `Prepare` or `Finish`, whose operation has been taken out.
+    /// Passes the outcome of a `Prepare` or `Finish` to its transaction. `op` has already been removed from the table.
     pub(super) fn end_part(&mut self, now: Instant, op: Op, outcome: Result<Answer, Error>) {
         let may_be_appended = op.may_be_appended();
         let Op { work: Work::Data(data), deadline, bound, refusal, .. } = op else { return };
@@ -242,7 +245,8 @@ impl Client {
                         Err(Error::Protocol("not the locks requested".into())),
                     ),
                     Err(Error::Usage(Usage::NoPartition { .. })) => self.prepare_next(now, parent),
-                    // Without an `Execute` the transaction fails definitely, whatever became of its locks.
+                    // No `Execute` was sent, so report a definite failure even though the `Prepare` may have locked
+                    // keys.
                     Err(Error::Timeout(wait)) => {
                         let error = refusal.map_or(Error::Unreachable(wait), Error::Refused);
                         self.complete_data(now, parent, Err(error));
@@ -313,7 +317,8 @@ impl Client {
         let Some(participants) = op.coordinator().and_then(|all| all.participants.as_mut()) else { return };
         let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
         let unchanged = participants.touched_keys().filter(|key| !updated.contains(key)).cloned().collect();
-        // Count one extra `Finish`, so that the try cannot complete before all of them have been sent.
+        // Start the count of pending `Finish` calls at one, so that the try cannot complete before all calls have been
+        // sent.
         (participants.finishing, participants.unapplied) = (1, updates.len());
         let (parts, cluster) =
             (finishes(map, Some(key), participants.id, updates, unchanged), participants.cluster);

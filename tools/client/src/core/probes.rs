@@ -1,8 +1,8 @@
 //! Keeps a leader's pause from causing a storm of retries.
 //!
-//! When a leader pauses for longer than the retry time, all operations in flight time out together. Repeating them all would
-//! only send the same leader their duplicates. Instead one operation per group and retry time is repeated as a probe. The others
-//! follow as soon as any daemon replies to a probe, or the leader changes.
+//! When a leader pauses for longer than the retry timeout, all operations in flight time out together. Retrying them
+//! all would only flood that leader with duplicates. Instead, in each retry period one more operation per group is
+//! retried as a *probe*. The others are retried as soon as any daemon replies to a probe, or the leader changes.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ pub(super) struct Probing {
     has_waiting: bool,
 }
 
-/// Whether a silent leader is what makes an operation time out. Any replica serves a stale read, and a long poll waits on purpose.
+/// Whether a timeout of this operation suggests that the leader is unresponsive. That is not so for stale reads, which
+/// any replica serves, or for long polls, which the leader holds on purpose.
 fn needs_leader(op: &Op) -> bool {
     match &op.work {
         Work::User(Operation::Get { stale, .. }) => !stale,
@@ -38,7 +39,8 @@ impl Op {
 }
 
 impl Client {
-    /// Lets an operation that has timed out wait for another's probe. Returns false if it is to be repeated itself.
+    /// Defers the retry of a timed-out operation while another operation probes its group. Returns false if this
+    /// operation should be retried now.
     pub(super) fn awaits_probe(&mut self, now: Instant, key: Key, retry: Duration) -> bool {
         let Some(op) = self.ops.get_mut(key).filter(|op| needs_leader(op)) else { return false };
         let probing = &mut self.groups.get_or_default(op.group).probing;
@@ -52,7 +54,8 @@ impl Client {
         true
     }
 
-    /// Repeats the operations that wait for a probe, on the route that `turns` selects. `except` is being answered.
+    /// Retries the operations that were waiting for a probe, at the daemon that `turns` selects. Skips `except`, the
+    /// operation whose reply is being handled.
     pub(super) fn end_probing(&mut self, now: Instant, id: GroupId, except: Key, turns: u32) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         if !core::mem::take(&mut group.probing).has_waiting {

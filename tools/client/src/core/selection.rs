@@ -1,4 +1,4 @@
-//! Which cluster the client works with, when its addresses may lead to more than one.
+//! Selects the cluster to use, since the configured addresses may lead to more than one.
 //!
 //! The first operation waits until every configured address has answered, or for a short grace period. If two clusters
 //! answer, new operations fail until the daemons of one have closed their links or have been replaced.
@@ -21,11 +21,12 @@ use super::ops::Key;
 use super::servers::Server;
 use crate::ClusterConflict;
 
-/// How long a silent address is awaited after the first answer. Covers one handshake retransmission.
+/// How long to wait for the remaining addresses after the first daemon has answered. This allows for one handshake
+/// retransmission.
 const GRACE: Duration = Duration::from_millis(150);
 /// Round trips added to the grace period: a handshake and a map request.
 const GRACE_ROUND_TRIPS: u32 = 3;
-/// Upper bound of the wait. It applies in full to a daemon that has completed its handshake.
+/// The maximum grace period. A daemon that has completed its handshake gets this long to answer the map request.
 const GRACE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -42,7 +43,8 @@ enum Phase {
     /// No daemon has answered.
     #[default]
     Connecting,
-    /// Silent addresses are awaited until `silent`, linked daemons until `linked`.
+    /// Waiting for the remaining addresses: until `silent` for those without a handshake, and until `linked` for
+    /// connected daemons that have not answered the map request.
     Comparing {
         silent: Instant,
         linked: Instant,
@@ -54,7 +56,8 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Foreign {
     cluster: ClusterId,
-    /// Whether both clusters were seen running at once. Otherwise this one may be the successor of the selected one.
+    /// Whether this cluster and the selected cluster were seen running at the same time. If not, this cluster may have
+    /// replaced the selected one.
     concurrent: bool,
 }
 
@@ -78,7 +81,8 @@ impl Client {
         self.selection.conflict.as_ref()
     }
 
-    /// Parks or fails an operation for which no cluster can be chosen. Returns whether it did.
+    /// Parks an operation while the cluster is still being selected, or fails it if there is a conflict. Returns false
+    /// if the operation may proceed.
     pub(super) fn hold_for_selection(&mut self, now: Instant, key: Key) -> bool {
         if !self.is_selecting() && self.selection.conflict.is_none() {
             return false;
@@ -114,7 +118,7 @@ impl Client {
     /// Starts the grace period again, because `link` brought the first map of a cluster.
     pub(super) fn restart_selection(&mut self, now: Instant, link: LinkId) {
         let round_trip = self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt);
-        // A dead address must not use up an operation's time limit.
+        // Wait at most half of any pending operation's remaining time, so that a dead address cannot make it time out.
         let halves = self.ops.iter().map(|(_, op)| op.deadline.saturating_since(now) / 2);
         let limit = halves.fold(GRACE_MAX, Duration::min);
         let silent = now + limit.min(GRACE + GRACE_ROUND_TRIPS * round_trip);
@@ -173,14 +177,16 @@ impl Client {
         }
     }
 
-    /// A member answered, so the selected cluster runs alongside every other one seen so far.
+    /// Called when a daemon of the selected cluster answers. Marks all other known clusters as running concurrently
+    /// with it.
     pub(super) fn note_member_alive(&mut self) {
         for foreign in self.servers.values_mut().filter_map(|server| server.foreign.as_mut()) {
             foreign.concurrent = true;
         }
     }
 
-    /// Whether `cluster` ran alongside the selected one, which may still exist. Silence is then no reason to switch.
+    /// Whether `cluster` was seen running alongside the selected cluster, to which a link still exists. If so, the
+    /// client must not switch to `cluster` just because the selected cluster is silent.
     pub(super) fn is_rival(&self, cluster: ClusterId) -> bool {
         let mut foreign = self.servers.values().filter_map(|server| server.foreign);
         foreign.any(|foreign| foreign.cluster == cluster && foreign.concurrent)

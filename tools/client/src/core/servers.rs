@@ -24,13 +24,13 @@ use crate::error::{Error, Wait};
 
 /// The maximum number of connections to nodes learned from the map. Other nodes are reached by forwarding.
 const DIAL_LIMIT: usize = 16;
-/// Time until a daemon without a map is asked again.
+/// The delay before repeating the map request to a daemon that had no map.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// Time until a daemon with the map of another cluster, or one that is not valid, is asked again.
+/// The delay before repeating the map request to a daemon that sent an invalid map or another cluster's map.
 const ASK_FOREIGN_AGAIN: Duration = Duration::from_secs(1);
-/// Time until a daemon that has not answered is asked again.
+/// The delay before repeating an unanswered map request.
 const ASK_SILENT_AGAIN: Duration = Duration::from_secs(2);
-/// Most links that are kept to processes whose address another process has taken.
+/// The maximum number of detached links kept. A link is detached when a new process answers at its peer's address.
 const DETACHED_LIMIT: usize = 16;
 
 /// The process at the other end of a link.
@@ -50,7 +50,7 @@ pub(super) struct Server {
     pub(super) detached: bool,
     /// Whether the daemon has been removed from the map.
     left: bool,
-    /// When an unanswered attempt was sent, if the daemon has been silent since.
+    /// The send time of an attempt that timed out. Cleared by the daemon's next message.
     suspect: Option<Instant>,
     asking: Asking,
     /// Operations that wait for space in the link's send window.
@@ -220,7 +220,8 @@ impl Client {
         self.ask_above(now, link, held);
     }
 
-    /// Requests a map with an epoch above `held`. Epochs may be lower in a new history.
+    /// Requests a map with an epoch above `held`. Pass epoch 0 after a change of history, because the new history's
+    /// epochs may be lower.
     pub(super) fn ask_above(&mut self, now: Instant, link: LinkId, held: Epoch) {
         let Some(server) = self.servers.get_mut(&link) else { return };
         if matches!(server.asking, Asking::Asked(again) if again > now) {
@@ -333,7 +334,7 @@ impl Client {
         self.ask_what_is_due(now);
     }
 
-    /// Takes a newer map, or that of another cluster. Sessions end with the history of their partition.
+    /// Installs a newer map or another cluster's map. Drops the sessions of partitions that have started a new history.
     fn adopt(&mut self, now: Instant, map: PartitionMap) {
         self.dial_nodes(now, &map);
         let old = self.map.replace(map);
@@ -462,7 +463,7 @@ impl Client {
         self.route_taken(now, waiting);
     }
 
-    /// Whether an unroutable operation lacks a connection or a map.
+    /// What an operation that cannot be routed is waiting for: a connection or the partition map.
     pub(super) fn missing(&self) -> Wait {
         if self.servers.values().any(|server| !server.detached) { Wait::Map } else { Wait::Connection }
     }

@@ -9,7 +9,7 @@ pub struct Stats {
     pub submitted: u64,
     /// Submissions rejected because too many operations were in flight.
     pub busy: u64,
-    /// Requests sent, sessions and repetitions included.
+    /// Requests sent, including retries and requests that open or close sessions.
     pub attempts: u64,
     /// Attempts made because an earlier one had no answer in time.
     pub retries: u64,
@@ -21,9 +21,9 @@ pub struct Stats {
     pub unknown: u64,
     /// Sessions opened.
     pub sessions: u64,
-    /// Sessions given up because of writes of unknown outcome.
+    /// Sessions abandoned because a write of unknown outcome blocked their window.
     pub sessions_stuck: u64,
-    /// Sessions that a group was asked to end, as they were not needed any more.
+    /// Sessions that the client asked to close because it no longer needed them.
     pub sessions_closed: u64,
     /// Sessions that expired.
     pub sessions_expired: u64,
@@ -31,9 +31,9 @@ pub struct Stats {
     pub blocked: u64,
     /// Undecodable or unexpected messages, which were dropped.
     pub malformed: u64,
-    /// Maps of another cluster than the one that the client works with; dropped.
+    /// Partition maps that were ignored because they came from another cluster.
     pub foreign_maps: u64,
-    /// Times that a process took the address of another.
+    /// Times that a new process answered at the address of a connected daemon.
     pub replaced: u64,
 }
 

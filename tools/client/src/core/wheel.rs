@@ -10,7 +10,8 @@ use haystack_wire::Instant;
 
 /// Nanoseconds of one tick: about a millisecond, the granularity of the event loop's own timer.
 const TICK_NANOS: u64 = 1 << 20;
-/// Ticks on the wheel: about 2.1 s. Later deadlines wait at its far end and are armed again from there.
+/// The number of ticks on the wheel, which span about 2.1 s. A timer with a later deadline fires at the last tick and
+/// must be armed again.
 const TICKS: u64 = 2048;
 const WORDS: usize = (TICKS / 64) as usize;
 /// Marks the end of a list, and a timer that is not armed.
@@ -26,7 +27,7 @@ struct Timer {
 
 const IDLE: Timer = Timer { tick: None, before: NONE, after: NONE };
 
-/// Timers numbered from 0, each armed at most once.
+/// A set of timers, numbered from 0. Each timer has at most one deadline at a time.
 pub(super) struct Wheel {
     heads: Vec<u32>,
     words: [u64; WORDS],
@@ -103,7 +104,7 @@ impl Wheel {
         self.next_tick().map(|tick| Instant::ZERO + Duration::from_nanos(tick.saturating_mul(TICK_NANOS)))
     }
 
-    /// The first occupied tick after `past`, on the way around the wheel.
+    /// The first tick after `past` that has an armed timer. The search wraps around the wheel.
     fn next_tick(&self) -> Option<u64> {
         let first = self.past + 1;
         let start = (first % TICKS) as usize;

@@ -1,4 +1,4 @@
-//! The window of a session: which sequence numbers are given out, finished, or held.
+//! Tracks which of a session's sequence numbers are allocated, and which of their replies the group must keep.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::SessionId;
@@ -6,9 +6,9 @@ use haystack_wire::message::client::SESSION_WINDOW;
 
 /// An open session, as the client sees it.
 ///
-/// A sequence number is *finished* once nobody will ask for its reply again: its operation was answered, or
-/// surely never appended. One whose operation ended unknown is *held*: the reply that the group remembers for
-/// it may still be asked for by a `Resolve`, so `ack_below` must not pass it.
+/// A sequence number is *finished* once its reply will not be needed again: its write was answered, or was definitely
+/// never appended. It is *held* if its write ended with an unknown outcome. A `Resolve` may still ask for that write's
+/// cached reply, so `ack_below` must not advance past a held number.
 #[derive(Debug)]
 pub(super) struct Window {
     pub(super) id: SessionId,
@@ -67,7 +67,8 @@ impl Window {
         self.ack_below == self.next
     }
 
-    /// Whether the window is full until a write is resolved. Later writes should then use a new session.
+    /// Whether the window is full and cannot advance because its oldest write has an unknown outcome. Later writes
+    /// should then use a new session.
     pub(super) const fn is_stuck(&self) -> bool {
         self.next >= self.ack_below + SESSION_WINDOW && self.held & 1 != 0
     }

@@ -14,7 +14,8 @@ use crate::send_errors::SendErrors;
 
 /// Longest datagram of UDP, in bytes.
 const DATAGRAM_MAX: usize = 65_536;
-/// The maximum number of datagrams read before the client sends again: a few windows of small replies.
+/// The maximum number of datagrams read before the client sends again. It covers the replies to a few full session
+/// windows.
 const READ_BUDGET: usize = 256;
 /// The number of sockets: one each for IPv4 and IPv6, opened on first use.
 const FAMILIES: usize = 2;
@@ -77,7 +78,7 @@ impl Sockets {
         Ok(())
     }
 
-    /// Waits for a datagram, or for the time to pass. Returns at once if datagrams are left from before.
+    /// Waits up to `time` for a datagram. Returns at once if a socket still has unread datagrams.
     pub(super) fn wait(&mut self, time: Duration) -> Result<(), Error> {
         let is_readable = self.families.iter().flatten().any(|endpoint| endpoint.is_readable);
         let time = if is_readable { Duration::ZERO } else { time };
@@ -107,7 +108,7 @@ impl Sockets {
                         budget -= 1;
                     }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => endpoint.is_readable = false,
-                    // The kernel reports ICMP errors of earlier sends here.
+                    // Ignore ICMP errors caused by earlier sends, which the kernel reports on receive.
                     Err(error) if is_transient(error.kind()) => {}
                     Err(error) => return Err(Error::io("receiving", &error)),
                 }

@@ -12,7 +12,7 @@ use crate::error::{Error, Ticket};
 
 /// The reason a call of [`Client`](super::Client) failed.
 ///
-/// Only [`Request`](Self::Request) can leave the outcome of a write open; see [`is_definite`](Self::is_definite).
+/// Only [`Request`](Self::Request) can leave the outcome of a write unknown; see [`is_definite`](Self::is_definite).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ClientError {
@@ -124,7 +124,8 @@ impl ClientError {
         }
     }
 
-    /// The error of a request that needs feature level 3.
+    /// Converts the error of a request that needs feature level 3. A cluster below that level refuses such requests as
+    /// `Malformed`.
     pub(super) fn of_data(error: Error) -> Self {
         match error {
             Error::Refused(Refusal::Malformed) => Self::FeatureLevel,
@@ -148,7 +149,7 @@ impl ClientError {
 impl From<Invalid> for ClientError {
     fn from(invalid: Invalid) -> Self {
         match invalid {
-            // A key that is too long is the same error in every call.
+            // Report an oversized key or value with the same variant that `get` and `put` use.
             Invalid::Usage(usage) => Self::Request(usage.into()),
             other => Self::Invalid(other),
         }

@@ -17,10 +17,10 @@ use super::shared::Owned;
 use super::{Client, ClientError, Op, OpResult, Txn, own};
 use crate::core::data::Lister;
 
-/// Keys that `delete_prefix` collects before it deletes them, by count and by bytes. The latter also keeps each
-/// transaction below its size limit.
+/// The maximum number of keys that `delete_prefix` collects before it deletes them. [`DELETE_BYTES_MAX`] limits their
+/// total size, which also keeps each transaction below its size limit.
 const DELETE_KEYS_MAX: usize = 16 * DELETE_BATCH;
-/// Keys per transaction. Each stalls its partition's replicas for about a millisecond.
+/// The maximum number of keys deleted per transaction. Applying a full batch blocks a replica for about a millisecond.
 const DELETE_BATCH: usize = 1000;
 const DELETE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -119,8 +119,8 @@ impl Stream for List {
 impl Client {
     /// Lists the keys that start with `prefix` in key order, with their values. Pages are fetched as the stream is read.
     ///
-    /// A listing is not a snapshot. It has every key that exists throughout, and no key twice. The timeout applies to
-    /// each page.
+    /// A listing is not a snapshot. It includes every key that exists for its whole duration, and no key twice. The
+    /// timeout applies to each page.
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> List {
         self.list_with(ListOptions::prefix(prefix))
     }

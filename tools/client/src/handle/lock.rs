@@ -34,8 +34,8 @@ impl LockOptions {
         Self::default()
     }
 
-    /// Sets how long the lock outlives a dead or disconnected holder: at least 100 ms. It is renewed after each third of
-    /// this time, so it needs a few seconds to survive a failover.
+    /// Sets how long the lock outlives a dead or disconnected holder; the minimum is 100 ms. The lock is renewed every
+    /// third of this time. Use at least a few seconds if the lock must survive a failover.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
@@ -77,8 +77,8 @@ impl LockGuard {
         self.fencing_token
     }
 
-    /// A condition that holds only while this guard has the lock. A [transaction](super::Txn::when) with it cannot
-    /// overlap with another holder. It counts as two conditions toward the transaction's limit.
+    /// A condition that holds only while this guard has the lock. A [transaction](super::Txn::when) that includes it
+    /// cannot succeed once another client holds the lock. It counts as two conditions toward the transaction's limit.
     pub fn fence(&self) -> Condition {
         self.fence.clone()
     }
@@ -88,7 +88,7 @@ impl LockGuard {
         self.task.with(|state| matches!(state.machine.state(self.task.now()), LeaseState::Held { .. }))
     }
 
-    /// How long nobody else can hold the lock, even if no further renewal succeeds. Zero once it is lost.
+    /// The time for which the lock remains exclusive even if no further renewal succeeds. Zero once the lock is lost.
     pub fn remaining(&self) -> Duration {
         self.task.with(|state| {
             let now = self.task.now();
@@ -99,8 +99,8 @@ impl LockGuard {
         })
     }
 
-    /// Completes when the lock is lost. If renewals fail, that is shortly before the lock expires. If another client
-    /// changes or deletes the key, the next renewal finds out.
+    /// Completes when the lock is lost. If renewals fail, this happens shortly before the lock expires. If another
+    /// client changes or deletes the key, it happens at the next renewal.
     pub async fn lost(&self) {
         let lost = self.task.until(|state| match state.machine.state(self.task.now()) {
             LeaseState::Held { .. } => None,
@@ -132,18 +132,18 @@ impl LockGuard {
 impl Client {
     /// Acquires the lock `name`, which is an ordinary key with a time to live. It needs the rights to read and to write.
     ///
-    /// Waiters watch the key and are not served in order. Locks are not reentrant. Dropping the future gives up, and
-    /// releases the lock if it was just acquired.
+    /// Waiters watch the key and are not served in order. Locks are not reentrant. Dropping the future cancels the
+    /// wait, and releases the lock if it was just acquired.
     ///
     /// # Errors
-    /// [`ClientError::LockHeld`] or [`ClientError::LockTimeout`] if the options limit the wait. Otherwise it waits
-    /// through outages, provided that it reached the cluster within the timeout.
+    /// [`ClientError::LockHeld`] or [`ClientError::LockTimeout`] if the options limit the wait. Without a limit, the
+    /// call keeps waiting during outages, provided that it first reached the cluster within the timeout.
     pub async fn lock(&self, name: impl AsRef<[u8]>, options: LockOptions) -> Result<LockGuard, ClientError> {
         self.lock_with(name, options, |_| {}).await
     }
 
-    /// Like [`lock`](Self::lock). While it waits, it calls `on_contact` with false when the lock's partition stops
-    /// answering, and with true when it answers again.
+    /// Like [`lock`](Self::lock), but reports outages during the wait. Calls `on_contact(false)` when the lock's
+    /// partition stops answering, and `on_contact(true)` when the partition answers again.
     pub async fn lock_with(
         &self,
         name: impl AsRef<[u8]>,
@@ -159,7 +159,8 @@ impl Client {
             .wait
             .map(|limit| if waits { self.shared.clock.now() + limit } else { self.task_deadline() });
         let task = Owned::start(&self.shared, lease, self.timeout, deadline);
-        // Yields the key's version once the lock is held, and whether there is contact.
+        // Ends the wait on an error, when the lock is acquired, or when contact with the partition is lost or regained.
+        // The result is the key's version (if the lock is held) and whether there is contact.
         let check = |state: &mut State<Lease>, had_contact: bool| {
             let now = task.now();
             let error = match state.machine.state(now) {
@@ -175,7 +176,8 @@ impl Client {
                 }
                 LeaseState::Acquiring => {
                     match (state.map_error.as_ref().or(state.machine.last_error()), options.wait) {
-                        // The lease settles an acquisition of unknown outcome itself.
+                        // Do not pass on an error with a ticket: the lease itself resolves an acquisition of unknown
+                        // outcome.
                         (Some(error), _) if error.ticket().is_none() => error.clone().into(),
                         (None, Some(waited)) if waits => ClientError::LockTimeout { waited },
                         _ => Error::Timeout(Wait::Daemon).into(),

@@ -40,7 +40,8 @@ impl Shared {
     pub(super) fn start(options: Options) -> Result<(Self, Duration), Error> {
         let send_errors = options.send_errors.clone();
         let (timeout, mut config, names) = options.resolve()?;
-        // The thread applies the limits to calls only, so that waiting watches cannot block them.
+        // Lift the core client's limits, and let the I/O thread apply them to calls only. Otherwise the long polls of
+        // watches could use up the limits and block calls.
         let limits = Limits { operations: config.limits.operations.clamp(1, CALLS_MAX), ..config.limits };
         (config.limits.operations, config.limits.bytes) = (OPERATIONS_LIMIT, usize::MAX);
         let io = EventLoop::new(NodeId, config, names, send_errors)?;
@@ -61,7 +62,8 @@ impl Shared {
     }
 
     fn control(&self, control: Control) {
-        // If the thread has ended, its tasks are marked as stopped.
+        // Sending fails only if the I/O thread has ended. Its tasks are then marked as stopped, which reports the
+        // failure.
         drop(self.controls.send(control));
         self.wake();
     }
@@ -80,12 +82,14 @@ impl Shared {
 }
 
 impl Drop for Shared {
-    /// Waits for the thread, so that a program that exits next has released its locks and sessions.
+    /// Waits for the I/O thread to finish, so that locks and sessions are released even if the program exits right
+    /// away.
     fn drop(&mut self) {
         self.control(Control::Stop);
-        // An executor may drop a future, and with it the last handle, while the I/O thread wakes it.
+        // The I/O thread must not join itself. It can get here when it wakes a future and the executor drops that
+        // future, along with the last handle.
         if let Some(thread) = self.thread.take().filter(|own| own.thread().id() != thread::current().id()) {
-            // A panic has been reported already.
+            // Joining fails only after a panic, which has already been reported.
             drop(thread.join());
         }
     }
@@ -98,7 +102,8 @@ pub(super) fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> Result<J
         .map_err(|error| Error::io("starting a thread", &error))
 }
 
-/// The application's end of a task. Dropping it winds the task down.
+/// The application's handle to a task. Dropping it makes the I/O thread stop the task and release any lock that the
+/// task holds.
 pub(super) struct Owned<M> {
     id: TaskId,
     task: Arc<Task<M>>,
@@ -124,7 +129,7 @@ impl<M> Owned<M> {
         access(&mut self.task.lock())
     }
 
-    /// Has the thread poll the machine, after the application has changed it.
+    /// Asks the I/O thread to poll the state machine. Call this after changing the machine's state.
     pub(super) fn schedule(&self) {
         if !self.with(|state| std::mem::replace(&mut state.is_scheduled, true)) {
             self.shared.control(Control::Poll(self.id));

@@ -11,13 +11,13 @@ use haystack_wire::message::directory::PartitionMap;
 use crate::core::data::{Answer, Lease, LeaseState, Lister, Request, Tag, Watcher};
 use crate::error::Error;
 
-/// The contract of [`crate::core::data`]'s state machines.
+/// The common interface of the state machines in [`crate::core::data`].
 pub(super) trait Machine: Send + 'static {
     fn poll_request(&mut self, map: &PartitionMap, now: Instant) -> Option<(Tag, Request)>;
     fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant);
     fn poll_timeout(&self) -> Option<Instant>;
 
-    /// Cleans up after the application has dropped the task. Returns whether that is done.
+    /// Cleans up after the application has dropped the task. Returns whether the cleanup has finished.
     fn wind_down(&mut self, _now: Instant) -> bool {
         true
     }
@@ -109,7 +109,7 @@ impl<M: ?Sized> Task<M> {
                 ready!(Pin::new(listening).poll(cx));
                 *listener = None;
             } else {
-                // The next round checks again, since a change may have come before the listener.
+                // Register a listener, then check again: the state may have changed before the listener was registered.
                 *listener = Some(self.changed.listen());
             }
         }

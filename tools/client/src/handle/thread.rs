@@ -19,11 +19,12 @@ use crate::core::{AdminTarget, Answer, Limits, OPERATIONS_LIMIT, OpId, Operation
 use crate::error::{Error, Wait};
 use crate::event_loop::EventLoop;
 
-/// Calls, and messages about tasks, that are handled before the sockets are served again.
+/// The maximum number of calls, and likewise of control messages, handled between two polls of the sockets.
 const BATCH: usize = 256;
-/// Most calls in flight, whatever the options say. Tasks use the rest of the core's capacity.
+/// The maximum number of calls in flight, regardless of the options. The rest of the core client's capacity is left for
+/// tasks.
 pub(super) const CALLS_MAX: usize = OPERATIONS_LIMIT / 4;
-/// With this many requests of tasks in flight, watches and listings pause. The remainder is reserved for renewing locks.
+/// Watches and listings pause while this many task requests are in flight. That leaves capacity for lock renewals.
 const TASK_QUERIES_MAX: usize = OPERATIONS_LIMIT / 2;
 /// How long the thread continues after the last handle is dropped, to release locks and finish writes.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,18 +59,19 @@ pub(super) struct Call {
     pub(super) reply: Reply,
 }
 
-/// A message that needs no admission. At most two per task are queued.
+/// A message to the I/O thread that bypasses the limits on calls. The queue stays small, because each task has at most
+/// two messages in it.
 pub(super) enum Control {
     Start(TaskId, Running),
     Poll(TaskId),
     Stop,
 }
 
-/// The thread's end of a task. Dropping it tells the application that no more will happen.
+/// The I/O thread's handle to a task. Dropping it marks the task as stopped and wakes the application.
 pub(super) struct Running {
     task: Arc<Task<dyn Machine>>,
     timeout: Duration,
-    /// When to wake the application, which has a deadline of its own.
+    /// When to wake the application so that it can check its own deadline.
     alarm: Option<Instant>,
     map_deadline: Option<Instant>,
     /// The task's entry in [`Thread::timers`].
@@ -92,7 +94,7 @@ impl Drop for Running {
 /// What the thread shares with the handles, beside the queues.
 #[derive(Default)]
 pub(super) struct Signals {
-    /// The thread will look at its queues without another wake-up.
+    /// Whether the I/O thread has been woken and will check its queues, so that another wake-up is unnecessary.
     pub(super) is_awake: AtomicBool,
     /// The error that ended the thread.
     pub(super) failure: OnceLock<Error>,
@@ -107,7 +109,7 @@ pub(super) struct Thread {
     /// Calls in flight, with their sizes.
     replies: HashMap<OpId, (Reply, usize)>,
     bytes: usize,
-    /// The limits were reached since the queue of calls was last empty.
+    /// Whether the limits have been reached at any time since the call queue was last empty.
     is_congested: bool,
     /// Calls that wait for a connection or a map.
     waiting: Vec<Call>,
@@ -337,13 +339,14 @@ impl Thread {
         }
         let times = [state.machine.poll_timeout(), running.alarm, running.map_deadline];
         running.timer = earliest(times.map(|at| at.filter(|at| now < *at)));
-        // Without a map, an abandoned lock is left to expire.
+        // Stop an abandoned task if there is no map with which to release its lock. The lock then expires.
         !(state.is_abandoned && state.map_error.is_some())
     }
 }
 
 impl Drop for Thread {
-    /// Ends the queued calls, which the channel would keep for as long as a handle exists.
+    /// Drops the queued calls, so that their callers get an error. The channel would otherwise keep them for as long as
+    /// a handle exists.
     fn drop(&mut self) {
         self.calls.close();
         while self.calls.try_recv().is_ok() {}

@@ -109,8 +109,8 @@ impl Condition {
         Self::new(key, Test::AtMost(bound))
     }
 
-    /// The key is still the lock that `owner` acquired. Neither test suffices alone: a restore brings the value back, and a
-    /// version could recur after a forced recovery.
+    /// The key is still the lock that `owner` acquired. Both value and version are tested, because restoring a backup
+    /// can bring back the value, and a version could recur after a forced recovery.
     pub(super) const fn fence(key: Bytes, owner: Bytes, version: Version) -> Self {
         Self { key, test: Test::Value(owner), version: Some(version) }
     }
@@ -194,7 +194,8 @@ fn after(ttl: Duration) -> Expiry {
 pub struct Record {
     /// The value; empty if it was not requested.
     pub value: Bytes,
-    /// The version. Changing only the expiry keeps it. It is meaningless if the same transaction wrote the value.
+    /// The value's version, which a change of expiry alone does not alter. It is meaningless if the transaction read a
+    /// value that it had written itself.
     pub version: Version,
     /// The remaining time to live, or `None` if the key does not expire.
     pub ttl: Option<Duration>,
@@ -244,8 +245,8 @@ pub struct TxnOutcome {
     pub succeeded: bool,
     /// One result per operation of the branch that ran.
     pub results: Vec<OpResult>,
-    /// Where the transaction was decided. If all its keys are in one partition, this is the version of the values that it
-    /// wrote.
+    /// The log position at which the transaction was decided. If all its keys are in one partition, this is also the
+    /// version of the values that it wrote.
     pub at: Version,
 }
 

@@ -15,7 +15,7 @@ use super::{Client, ClientError, ResumeToken, own};
 use crate::core::data::Watcher;
 use crate::error::{Error, Wait};
 
-/// What [`Client::watch_with`] watches, and from where.
+/// The keys that [`Client::watch_with`] watches, and the position from which it starts.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct WatchOptions {
@@ -48,7 +48,7 @@ impl WatchOptions {
 pub struct Event {
     /// The key.
     pub key: Bytes,
-    /// The position of the change, which is the version of a value that it set.
+    /// The log position of the change. For a put, this is the new value's version.
     pub version: Version,
     /// What happened.
     pub kind: EventKind,
@@ -108,12 +108,13 @@ impl Watch {
         self.task.with(|state| state.machine.resume_token()).expect("the watch was established")
     }
 
-    /// False while the watch waits through an outage: a partition has not answered within the timeout, plus up to 5 s.
+    /// Whether all watched partitions are responding. It becomes false once a partition has been silent for the
+    /// client's timeout plus the long-poll time of up to 5 s.
     pub fn has_contact(&self) -> bool {
         self.task.with(|state| state.map_error.is_none() && state.machine.has_contact())
     }
 
-    /// Like [`next`](Self::next), but repeats the final error.
+    /// Like [`next`](Self::next), but after the watch has failed, keeps returning its error instead of `None`.
     pub(super) async fn next_event(&mut self) -> Result<Event, ClientError> {
         poll_fn(|cx| self.poll_event(cx)).await
     }
@@ -145,7 +146,7 @@ impl Stream for Watch {
 impl Client {
     /// Watches a key. The stream has every change that is made after this call returns.
     ///
-    /// To keep a copy, start the watch first, then read, then apply the events in order.
+    /// To maintain a local copy of the key, start the watch, then read the key, then apply the events in order.
     ///
     /// # Errors
     /// If the watch is refused, or is not established within the timeout.
@@ -162,7 +163,7 @@ impl Client {
     /// Like [`watch`](Self::watch), with options.
     ///
     /// # Errors
-    /// Also [`ClientError::HistoryLost`] if a resume token is too old.
+    /// The errors of [`watch`](Self::watch), and [`ClientError::HistoryLost`] if a resume token is too old.
     pub async fn watch_with(&self, options: WatchOptions) -> Result<Watch, ClientError> {
         let watcher = match &options.resume {
             Some(token) => Watcher::resume(options.pattern, token)?,

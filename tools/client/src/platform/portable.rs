@@ -1,4 +1,5 @@
-//! Other systems: only calls that `std`, `mio`, `socket2` and `rustix` offer on both Unix and Windows.
+//! The socket and clock for systems other than Linux. They use only calls that `std`, `mio`, `socket2` and `rustix`
+//! offer on both Unix and Windows.
 //!
 //! Unlike on Linux, the system may fragment datagrams, a full send buffer drops them, and the clock may stop during
 //! suspend.

@@ -33,7 +33,7 @@ fn write(records: &[Record], scanned: Vec<SlotRange>) -> io::Result<(Vec<u8>, Su
     Ok((file, summary))
 }
 
-/// The defect of the golden file with one byte changed and valid checksums.
+/// Changes one byte of the golden file, recomputes its checksums, and returns the error from reading it.
 fn defect_with(offset: usize, byte: u8) -> String {
     let mut file = GOLDEN.to_vec();
     file[offset] = byte;
@@ -41,7 +41,7 @@ fn defect_with(offset: usize, byte: u8) -> String {
 }
 
 #[test]
-fn the_golden_file_is_written_and_read() {
+fn the_writer_reproduces_the_golden_file_and_the_reader_recovers_its_records() {
     let (file, summary) = write(&golden_records(), ranges(2)).unwrap();
     assert_eq!(file, GOLDEN);
     assert_eq!(summary.totals, Totals { records: 3, bytes: 18 });
@@ -49,7 +49,7 @@ fn the_golden_file_is_written_and_read() {
 }
 
 #[test]
-fn the_golden_file_with_expiry_is_written_and_read() {
+fn the_golden_file_with_expiry_round_trips_and_an_out_of_range_ttl_is_rejected() {
     let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-expiry");
     let with = |ttl_ms| [Record { ttl_ms: Some(ttl_ms), ..record(b"lease", b"n1") }, record(b"key", b"")];
     let (file, summary) = write(&with(1), ranges(1)).unwrap();
@@ -115,7 +115,7 @@ fn newer_archive_error_names_the_unknown_version_block_type_or_flags() {
 }
 
 #[test]
-fn slots_must_be_covered_exactly_once() {
+fn writer_and_reader_reject_a_backup_that_does_not_cover_every_slot_exactly_once() {
     let all = ranges(3);
     for scanned in [vec![], all[..2].to_vec(), vec![all[0], all[2]], [&all[..], &all[1..2]].concat()] {
         assert!(write(&[], scanned).is_err());
@@ -125,7 +125,7 @@ fn slots_must_be_covered_exactly_once() {
 }
 
 #[test]
-fn the_largest_records_fit_behind_an_almost_full_block() {
+fn maximum_size_records_round_trip_when_appended_to_an_almost_full_block() {
     use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
     let largest = record(&vec![1; KEY_LIMIT], &vec![2; VALUE_LIMIT]);
     let records = [record(b"", &vec![0; BLOCK_BYTES - 10]), largest.clone(), largest];
@@ -144,7 +144,7 @@ proptest! {
     }
 
     #[test]
-    fn no_input_with_valid_checksums_panics(edits in prop::collection::vec((0..GOLDEN.len(), any::<u8>()), 1..4)) {
+    fn reading_a_corrupt_backup_never_panics(edits in prop::collection::vec((0..GOLDEN.len(), any::<u8>()), 1..4)) {
         let mut file = GOLDEN.to_vec();
         edits.into_iter().for_each(|(offset, byte)| file[offset] = byte);
         fuzz::backup(&file);

@@ -159,7 +159,7 @@ pub(crate) struct List {
 }
 
 impl List {
-    /// The prefix, in either spelling.
+    /// The prefix, whether it was given as an operand or with `--prefix`.
     pub(crate) fn prefix(&self) -> &OsStr {
         self.operand.as_deref().or(self.prefix.as_deref()).unwrap_or_default()
     }
@@ -183,7 +183,8 @@ pub(crate) struct Dump {
     pub(super) options: Options,
 }
 
-/// Parses a time to live, and rounds it up to milliseconds. It needs a unit: other stores disagree on the default one.
+/// Parses a time to live, and rounds it up to milliseconds. A unit is required, because other stores disagree on
+/// whether a bare number means seconds or milliseconds.
 pub(crate) fn ttl_ms(text: &str) -> Result<u64, String> {
     let invalid = |problem: &str| format!("invalid time to live `{text}`: {problem}");
     let range = "use a duration from 1ms to 10 years, such as 30s, 5min, 12h or 7d";

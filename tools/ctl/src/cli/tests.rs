@@ -16,7 +16,7 @@ fn refusal(line: &str) -> Failure {
 }
 
 #[test]
-fn options_go_before_and_after_the_command_and_the_later_wins() {
+fn global_options_are_accepted_before_or_after_the_command_and_the_last_one_wins() {
     let (_, options) = asked("haystackctl --connect a,b:1 --timeout 2 get k --timeout 0.5 --json");
     assert_eq!(options.connect, Some(Addresses(vec!["a".into(), "b:1".into()])));
     assert_eq!(options.timeout, Some(Duration::from_millis(500)));
@@ -188,7 +188,7 @@ fn every_suggested_command_and_flag_exists() {
         all += &help(&format!("haystackctl {command} --help"));
     }
     let listed = tool.split("SUBCOMMANDS:").nth(1).and_then(|rest| rest.split("\n\n").next()).unwrap();
-    // `help` is clap's own.
+    // The extra line is the `help` subcommand, which clap adds.
     assert_eq!(listed.trim().lines().count(), COMMANDS.len() + 1, "{listed}");
     for flag in FLAGS {
         assert!(all.contains(flag), "{flag}: {all}");
@@ -196,7 +196,7 @@ fn every_suggested_command_and_flag_exists() {
 }
 
 #[test]
-fn commands_recommended_to_operators_parse() {
+fn every_haystackctl_command_in_the_operations_docs_parses() {
     let pages = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operations")).unwrap();
     let text: String = pages.map(|page| std::fs::read_to_string(page.unwrap().path()).unwrap()).collect();
     let lines: Vec<_> = text.lines().filter(|line| line.starts_with("haystackctl ")).collect();
@@ -208,7 +208,7 @@ fn commands_recommended_to_operators_parse() {
 }
 
 #[test]
-fn a_time_to_live_needs_a_unit_and_is_in_range() {
+fn a_time_to_live_without_a_unit_or_out_of_range_is_rejected_with_the_reason() {
     for (text, ms) in [
         ("1ms", 1),
         ("1.5ms", 2),
@@ -271,7 +271,7 @@ fn an_increment_may_be_negative() {
 }
 
 #[test]
-fn a_key_and_a_prefix_exclude_each_other_and_a_locked_command_keeps_its_options() {
+fn invalid_delete_watch_and_lock_arguments_fail_and_lock_passes_flags_to_its_command() {
     for line in [
         "delete",
         "delete k --prefix p",

@@ -44,7 +44,8 @@ impl Denial {
         }
     }
 
-    /// Converts this to the failure of a change, which may have been applied even without a reply.
+    /// Converts this to the failure of a command that changes the cluster. Such a request may have been applied even
+    /// without a reply.
     pub(crate) fn failure_of_order(&self, context: &Context) -> Failure {
         match self {
             Self::Unknown(why) => Failure::new(Exit::Unknown, why.clone()),
@@ -104,7 +105,7 @@ pub(crate) fn settings(connection: &mut Connection, target: AdminTarget) -> Resu
 /// Sends a maintenance request, and returns the description of its result.
 ///
 /// # Errors
-/// If it was not carried out, or that is not known.
+/// If the request was refused, or its outcome is unknown.
 pub(crate) fn maintain(
     connection: &mut Connection,
     target: AdminTarget,
@@ -146,7 +147,7 @@ fn retry_until_elected(
     let elected = limit.at_most(ELECTED_WITHIN);
     loop {
         return match ask(limit.left()) {
-            // Retry only if there is time for the pause, and as much again for the request.
+            // Retry only if the remaining time covers the pause plus an equal time for the request.
             Ok(AdminReply::Again(_)) if elected.left() >= 2 * AGAIN_AFTER => {
                 clock::pause(AGAIN_AFTER);
                 continue;
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_limit_ends_the_wait_with_the_last_answer() {
+    fn retries_stop_at_the_timeout_and_the_error_quotes_the_last_reply() {
         let timeout = Duration::from_millis(700);
         let (start, mut asked) = (clock::now(), 0);
         let reply = retry_until_elected(timeout, |left| {

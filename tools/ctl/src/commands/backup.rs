@@ -78,7 +78,8 @@ fn take(asked: &Backup, context: &Context) -> Result<(Summary, String), Failure>
     Ok((summary, name))
 }
 
-/// Writes a point-in-time backup if possible, and else one without a common instant.
+/// Writes a point-in-time backup if possible. Otherwise falls back to a page-by-page copy, unless `--consistent` was
+/// given.
 fn fill(
     asked: &Backup,
     destination: &mut Destination,
@@ -100,7 +101,8 @@ fn fill(
         Err(Stop::Unwritable(error)) => return Err(cannot_write(error)),
         Err(Stop::Prevented(reason)) => format!("cannot take a consistent backup: {reason}"),
     };
-    // A refusal does not name the missing right, and without `r` the fallback would fail too. Any read shows that.
+    // Try a read to find out whether the key lacks the `r` right, without which the fallback would fail too. The
+    // backup's own refusal does not say which right is missing.
     if let Err(error @ Error::Refused(Refusal::Forbidden)) = connection.get("backup") {
         return Err(context.failure(&error, false).prefixed("a backup needs a key with the `r` right"));
     }
@@ -118,7 +120,8 @@ fn fill(
     copy(connection, destination.writer(), signals, context)
 }
 
-/// Writes a point-in-time backup to a stream through an unnamed file, because a stream cannot take back a failed attempt.
+/// Writes a point-in-time backup to a temporary file, and then copies it to the stream. A failed attempt must be
+/// discarded, which is impossible once it has been written to a stream.
 fn spool(
     connection: &mut Connection,
     out: &mut dyn Write,
@@ -147,7 +150,8 @@ fn holds_consistent_backup(file: &Path) -> bool {
     File::open(file).is_ok_and(|file| Reader::new(file).is_ok_and(Reader::starts_consistent))
 }
 
-/// Typing `backup` for `restore` must not replace the only copy of the data with an empty cluster's.
+/// Refuses to overwrite a non-empty file unless it is a backup of this cluster. Otherwise, typing `backup` instead of
+/// `restore` could replace the only copy of the data with a backup of an empty cluster.
 fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     if !file.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
         return Ok(());
@@ -160,7 +164,7 @@ fn check_replaceable(file: &Path, cluster: ClusterId) -> Result<(), Failure> {
     Err(Failure::usage(format!("{what}. Choose another name, or pass --force to replace it")))
 }
 
-/// Writes a backup without a common instant: each page is a linearizable read of its own.
+/// Writes a backup that is not a point-in-time copy: each page is a separate linearizable read.
 fn copy(
     connection: &mut Connection,
     out: &mut dyn Write,
@@ -210,7 +214,8 @@ fn check_history(
     ))
 }
 
-/// Whether every slot is still in the history that it had. Otherwise acknowledged writes may be missing.
+/// Whether both maps show the same cluster and the same history for every slot. If not, the backup may lack
+/// acknowledged writes.
 fn continues(before: &PartitionMap, after: &PartitionMap) -> bool {
     before.cluster == after.cluster
         && after

@@ -16,7 +16,7 @@ use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// The minimum copy rate in bytes per second. A lower value probably lacks its unit.
+/// The minimum `snapshot_rate` in bytes per second. A lower value probably means that the user forgot the unit.
 const RATE_MIN: u64 = 1 << 20;
 /// The minimum delay before a silent node is replaced, as in the daemon's configuration.
 const REPAIR_AFTER_MIN: Duration = Duration::from_secs(1);
@@ -86,7 +86,7 @@ fn known(key: &str) -> Result<&'static str, Failure> {
     })
 }
 
-/// The settings with one of them changed.
+/// Parses `value`, and returns `settings` with the setting `key` changed to it.
 fn with(mut settings: Settings, key: &str, value: &str) -> Result<Settings, Failure> {
     let count = |most: usize| {
         let count = value.parse().ok().filter(|count| (1..=most as u32).contains(count));
@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_setting_reads_back_as_it_is_shown() {
+    fn every_setting_is_displayed_in_the_form_in_which_it_was_set() {
         let changes = [
             ("min_replicas_for_writes", "2"),
             ("repair_after", "90s"),
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_without_its_unit_is_refused() {
+    fn a_snapshot_rate_below_1_mib_per_second_is_rejected() {
         for value in ["50", "0", "1023KiB"] {
             assert!(with(Settings::default(), "snapshot_rate", value).is_err(), "{value}");
         }

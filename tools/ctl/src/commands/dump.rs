@@ -98,7 +98,7 @@ fn unwritable(error: io::Error) -> Result<Exit, Failure> {
     }
 }
 
-/// A counter on the terminal, if the dump itself goes elsewhere.
+/// Creates a progress indicator if standard error is a terminal and standard output is not.
 fn progress() -> Option<ProgressBar> {
     let is_wanted = io::stderr().is_terminal() && !io::stdout().is_terminal();
     is_wanted.then(ProgressBar::new_spinner)

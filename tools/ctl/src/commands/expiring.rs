@@ -1,9 +1,10 @@
-//! A PUT or CAS with a time to live, which travels as a transaction.
+//! Converts a PUT or CAS with a time to live into a transaction, since plain writes cannot set an expiry.
 
 use haystack_client::{Expect, Write};
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction};
 
-/// The transaction that does `write` and sets its time to live. If a CAS does not match, it reads the key.
+/// Builds a transaction that performs `write` and sets the key's time to live. If a CAS does not match, the transaction
+/// reads the key instead.
 pub(super) fn transaction(write: Write, ttl_ms: u64) -> Transaction {
     let put = |value| Action::Put { value, expiry: Expiry::After(ttl_ms) };
     match write {

@@ -30,7 +30,7 @@ enum Response {
 /// Makes every initial member abandon its previous cluster.
 ///
 /// # Errors
-/// If it is not confirmed, or no daemon answers.
+/// If the user does not confirm, or no daemon answers.
 pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     // One address is enough, because each daemon knows the initial members and the other standby daemons.
     let limit = Limit::of(context.timeout);
@@ -44,8 +44,9 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     if let Some(conflict) = ClusterConflict::among(clusters) {
         return Err(context.failure(&conflict.into(), false));
     }
-    // While a member runs, a founder that is cut off from it must not abandon the cluster. Only the members are asked
-    // then: each refuses and explains what to do. Standby daemons of an earlier cluster may still abandon that one.
+    // If the cluster still has a running member, a daemon that is merely cut off from it must not abandon the cluster.
+    // In that case, send the request only to running members, which refuse and explain what to do, and to standby
+    // daemons of an earlier cluster, which can safely abandon theirs.
     let running = members().next().map(|(_, status)| status.cluster);
     let is_safe = |status: &Status| {
         running.is_some_and(|running| status.standing == Standing::Member || status.cluster != running)
@@ -88,7 +89,7 @@ pub(crate) fn found(asked: &Found, context: &Context) -> Result<Exit, Failure> {
     Ok(exit)
 }
 
-/// The given addresses, followed by the founders and standby daemons that the answers name.
+/// The given addresses, followed by those of the initial members and standby daemons listed in the `known` statuses.
 fn recipients(given: &[String], known: &[(String, Status)]) -> Vec<String> {
     let founders = known.iter().flat_map(|(_, status)| status.founders.iter().cloned());
     let joined = known.iter().flat_map(|(_, status)| &status.nodes);
@@ -99,7 +100,8 @@ fn recipients(given: &[String], known: &[(String, Status)]) -> Vec<String> {
     distinct_addresses(given, founders.chain(joined).collect(), &named.collect::<Vec<_>>())
 }
 
-/// Collects the statuses of the daemons at the given addresses. After the first answer, the others have [`GRACE`].
+/// Collects the statuses of the daemons at the given addresses. After the first answer, waits at most [`GRACE`] for the
+/// others.
 ///
 /// # Errors
 /// The first error, if no daemon answers.
@@ -139,8 +141,8 @@ fn own_address(status: &Status) -> Option<SocketAddr> {
     own.map(|node| node.addr)
 }
 
-/// The given addresses, plus those of `others` that are not known aliases of them. A remaining duplicate is harmless,
-/// as the request is idempotent.
+/// The `given` addresses, plus each address in `others` that is not known to reach the same daemon as one of them. An
+/// undetected alias is harmless, as the request is idempotent.
 fn distinct_addresses(
     given: &[String],
     others: Vec<String>,
@@ -167,7 +169,7 @@ fn confirm(yes: bool, addresses: &[String]) -> Result<(), Failure> {
     context::confirm(&what)
 }
 
-/// The overall exit status. An unreachable daemon takes precedence over one that refused because its cluster is alive.
+/// The overall exit status. A refusal by any daemon takes precedence over an unreachable daemon.
 fn exit(said: &[Response]) -> Exit {
     if said.iter().any(|said| matches!(said, Response::Refused(_))) {
         Exit::Refused

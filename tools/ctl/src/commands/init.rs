@@ -27,7 +27,8 @@ const ADMIN_KEY: &str = "admin.key";
 /// The only setting in the Debian package's default config, which `init` may replace.
 const UNTOUCHED: &str = "founders = [\"127.0.0.1:7400\"]";
 
-/// Writes all files or none, and never overwrites a customized one.
+/// Writes the config and key files. Writes nothing if any of them already exists, except that the package's unmodified
+/// default config may be replaced.
 ///
 /// # Errors
 /// If the host list is invalid, or a file already exists or cannot be written.
@@ -120,7 +121,7 @@ fn config(asked: &Init) -> Result<String, Failure> {
         Some(port) if !asked.join && port != DEFAULT_PORT => format!("[::]:{port}"),
         _ => "[::]".to_owned(),
     };
-    // Omitting `durable` keeps the file valid for the first release.
+    // For memory mode, omit `durable` instead of writing `false`, because the first release does not know that key.
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
     } else {
@@ -140,7 +141,7 @@ fn config(asked: &Init) -> Result<String, Failure> {
     ))
 }
 
-/// The port of the hosts, if they all use the same.
+/// The hosts' common port, or `None` if their ports differ.
 fn shared_port(hosts: &[String]) -> Option<u16> {
     let mut ports = hosts.iter().filter_map(|host| host.parse().ok()).map(|address| match address {
         Address::Name(_, port) => port,
@@ -160,7 +161,8 @@ fn own_address(host: &str) -> Result<IpAddr, Failure> {
     found.map_err(|error| Failure::usage(format!("cannot reach `{host}`: {error}")))
 }
 
-/// The source address for the first of `targets` that has a route. A host may lack either IP version.
+/// The local source address for the first of `targets` that has a route. All are tried because this host may lack IPv4
+/// or IPv6.
 fn source_address(targets: impl IntoIterator<Item = SocketAddr>) -> io::Result<IpAddr> {
     let source = |to: SocketAddr| {
         let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;

@@ -1,4 +1,4 @@
-//! `load`: puts every record of a file.
+//! `load`: writes every record of a file to the cluster.
 
 mod binary;
 mod consul;
@@ -29,10 +29,11 @@ pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
 pub(super) use report::Report;
 
-/// Puts every record of a file, and says what it did.
+/// Writes every record of a file to the cluster, and prints a report.
 ///
 /// # Errors
-/// If the file cannot be opened, its format is unsupported or ambiguous, or no daemon answers. What happens later is in the report.
+/// If the file cannot be opened, its format is unsupported or ambiguous, or no daemon answers. Failures after loading
+/// has started appear in the report and the exit status instead.
 pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let name = asked.file.display().to_string();
     let (input, size): (Box<dyn Read + Send>, Option<u64>) = if name == "-" {
@@ -46,7 +47,8 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         }
         (Box::new(file), metadata.is_file().then_some(metadata.len()))
     };
-    // A pipe may stay silent for long, which must not delay the report of an unreachable cluster.
+    // If the input is a pipe, connect before reading it. The read may block for a long time, which would delay the
+    // error for an unreachable cluster.
     let is_pipe = size.is_none();
     let connection = is_pipe.then(|| connect(context)).transpose()?;
     let name = if name == "-" { "standard input".to_owned() } else { name };

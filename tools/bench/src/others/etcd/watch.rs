@@ -15,12 +15,12 @@ struct Connection {
     stream: TcpStream,
     grpc: Grpc,
     inbound: Vec<u8>,
-    /// The payloads of DATA frames, from the first incomplete message on.
+    /// Payload bytes of DATA frames that do not yet form a complete gRPC message.
     body: Vec<u8>,
 }
 
 impl Connection {
-    /// Returns how many messages and how many ends of calls have arrived.
+    /// Reads pending input. Returns the number of gRPC messages received and the number of calls that completed.
     fn read(&mut self, piece: &mut [u8]) -> io::Result<(usize, usize)> {
         loop {
             match self.stream.read(piece) {
@@ -83,7 +83,8 @@ impl Watchers {
             });
         }
         let mut all = Self { poll, events: Events::with_capacity(64), connections, piece: vec![0; 64 << 10] };
-        // The first message of each watcher says that it was created. With one write in flight, each later one has one event.
+        // Wait for each watcher's first message, which confirms its creation. Every later message carries exactly one
+        // event, because only one write is in flight at a time.
         let mut created = 0;
         while created < CONNECTIONS * PER_CONNECTION {
             created += all.turn()?.events;
@@ -109,7 +110,7 @@ impl Watchers {
     }
 }
 
-/// The start of a connection that watches these keys.
+/// Encodes the connection preface, followed by a `Watch` call that creates a watcher for each key.
 fn subscribe(keys: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     let mut out = Vec::new();
     Grpc::greet(&mut out);

@@ -22,22 +22,24 @@ use crate::error::{Error, Usage};
 const QUICK_ATTEMPTS: u32 = 8;
 /// The pause between attempts doubles up to this.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The pause before each further attempt. It is long because every attempt delays writes.
+/// The pause between attempts once [`QUICK_ATTEMPTS`] have failed. It is long because every attempt delays writes.
 const LONG_PAUSE: Duration = Duration::from_secs(4);
 /// A feature level that was just raised reaches all nodes within this time.
 const LEVEL_DELAY: Duration = Duration::from_millis(400);
-/// Most pages and decisions that are in flight or wait for the caller.
+/// The maximum number of page reads and transaction lookups that are in flight or whose results the caller has not
+/// collected.
 const READS_MAX: usize = 4;
-/// How often the frozen states are renewed: a sixth of the time for which replicas keep an idle one.
+/// How often the frozen states are renewed. Replicas discard a frozen state that has been unused for six such periods.
 const RENEW_PERIOD: Duration = Duration::from_secs(5);
 
-/// What a [`Backup`] hands out.
+/// An output of a [`Backup`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BackupOutput {
     /// A new attempt has fixed the backup's point in time. Discard the entries of earlier attempts.
     Begin,
-    /// A batch of keys, with their times to live at the backup's point in time. A value that its partition had yet to
-    /// apply has the version [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
+    /// A batch of keys, with their times to live at the backup's point in time. If a transaction had committed a value
+    /// but the key's partition had not applied it yet, its version is
+    /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
     Entries(Vec<Listed>),
     /// The backup is complete: every key was returned once. Holds the slot ranges of the partitions.
     Complete(Vec<SlotRange>),
@@ -45,7 +47,8 @@ pub enum BackupOutput {
     Failed(BackupError),
 }
 
-/// Why there is no point-in-time backup. Except after [`Self::Request`], the keys can probably still be listed.
+/// Why a point-in-time backup failed. Unless the error is [`Self::Request`], an ordinary listing of the keys will
+/// probably still work.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum BackupError {
@@ -61,7 +64,7 @@ pub enum BackupError {
          `memory_limit`. Back up at a quieter time or over a faster link, or raise the limit"
     )]
     WriteRate,
-    /// A partition's pause of writes expired before the client released it.
+    /// A partition resumed writes on a timeout, before the client told it to.
     #[error(
         "the partitions did not all answer within the {HOLD_MAX:?} for which writes may wait. Back up from a host near \
          the cluster, or at a quieter time"
@@ -107,13 +110,15 @@ struct Job {
 }
 
 impl Job {
-    /// Whether the attempt waits for the answer. A failed renewal matters only if the partition is needed again.
+    /// Whether the backup attempt needs this job's reply to proceed. Renewals are optional, because a lost frozen state
+    /// matters only if the partition is read again.
     const fn is_required(&self) -> bool {
         !matches!(self.request.step, Step::Renew { .. } | Step::End)
     }
 }
 
-/// Yields all keys as they were at one instant, with whole transactions. See the [module](super) for how to drive it.
+/// Yields all keys as they were at one instant. Each transaction is included completely or not at all. See the
+/// [module](super) for how to drive it.
 ///
 /// After the last output or [`cancel`](Self::cancel), drive it until it [is idle](Self::is_idle), so that the nodes free
 /// their memory at once. Otherwise they do so after 30 s.
@@ -133,7 +138,7 @@ pub struct Backup {
     /// Requests that count towards [`READS_MAX`].
     reads: VecDeque<Job>,
     in_flight: BTreeMap<Tag, Job>,
-    /// The required jobs of this attempt that have no answer, queued ones included.
+    /// The number of this attempt's required jobs that are queued or in flight.
     unanswered: usize,
     last_tag: Tag,
     /// When to submit requests again, after the client rejected one as busy.
@@ -162,7 +167,8 @@ impl Backup {
         }
     }
 
-    /// Keeps retrying interrupted or slow attempts for `period` after the first failure, beyond the default of eight.
+    /// Keeps retrying an interrupted or slow backup for `period` after the first failure, even beyond the default limit
+    /// of eight attempts.
     #[must_use]
     pub const fn retry_for(mut self, period: Duration) -> Self {
         self.retry_period = period;
@@ -204,7 +210,7 @@ impl Backup {
         Some((self.last_tag, request))
     }
 
-    /// Takes the outcome of a request. If a partition loses its frozen state, the whole backup starts again.
+    /// Handles the outcome of a request. If a partition loses its frozen state, the whole backup starts again.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         let Some(job) = self.in_flight.remove(&tag) else { return };
         if !job.is_required() {
@@ -218,7 +224,7 @@ impl Backup {
                 self.retry_at = Some(now + RETRY_PAUSE);
                 return self.urgent.push_back(job);
             }
-            // The map was out of date. Nothing is held yet, so this does not count as an attempt.
+            // The map was out of date. No partition has paused writes yet, so retry without counting a failed attempt.
             Err(Error::Usage(Usage::NoPartition { .. })) if is_probe => {
                 return self.end_attempt(Phase::Waiting(now + RETRY_PAUSE));
             }
@@ -235,7 +241,7 @@ impl Backup {
         }
     }
 
-    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
     pub const fn poll_timeout(&self) -> Option<Instant> {
         match (self.retry_at, self.phase) {
             (Some(at), _) | (_, Phase::Waiting(at) | Phase::Reading { renew_at: at }) => Some(at),
@@ -317,7 +323,8 @@ impl Backup {
     fn advance(&mut self, now: Instant) {
         match self.phase {
             Phase::Probing => self.enter(Phase::Holding, &Step::Hold),
-            // This is the backup's instant: every state is frozen, and each release will confirm that it was still current.
+            // This is the backup's point in time: all partitions have frozen their state. Each reply to `Release` will
+            // confirm that the partition's writes were still paused.
             Phase::Holding => self.enter(Phase::Releasing, &Step::Release),
             Phase::Releasing => {
                 self.outputs.push_back(BackupOutput::Begin);
@@ -375,14 +382,14 @@ impl Backup {
             // Read partitions round-robin, so that all free their saved values steadily and a restore writes to all in
             // parallel.
             Step::Read { .. } => self.reads.push_back(job),
-            // Locked keys wait in memory, so they go before further pages.
+            // Resolve locked keys before reading further pages, because they occupy memory until they are resolved.
             Step::Resolve { .. } => self.reads.push_front(job),
             _ => self.urgent.push_back(job),
         }
     }
 }
 
-/// The locked keys as they are once their transaction's updates are applied.
+/// Applies a transaction's updates to the keys that it had locked, and returns the entries that exist afterwards.
 fn resolve(locked: Vec<LockedKey>, updates: &[Update]) -> Vec<Listed> {
     let changes: BTreeMap<_, _> = updates.iter().map(|update| (&update.key, &update.change)).collect();
     let finish = |LockedKey { lock, item, .. }| {

@@ -15,11 +15,13 @@ use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
 use super::{Answer, Invalid, Request, Watcher};
 use crate::error::{Error, Ticket};
 
-/// The shortest time to live of a lock. One that is to survive a failover needs a few seconds.
+/// The minimum time to live of a lock. To survive a failover, a lock needs a time to live of a few seconds.
 pub const LEASE_TTL_MIN: Duration = Duration::from_millis(100);
-/// The holder gives up this much earlier than the key expires, plus 1 % of the time to live for clock drift.
+/// The holder treats the lock as lost this long before the key expires. A further 1 % of the time to live is subtracted
+/// for clock drift.
 const MARGIN: Duration = Duration::from_millis(2);
-/// After this many answers that left no time for a renewal, a lease stops blocking others with a lock that it cannot use.
+/// Acquisition fails after this many replies that arrived too late to leave time for a renewal. Otherwise the lease
+/// would block other clients indefinitely with a lock that it cannot use.
 const SLOW_ANSWERS_MAX: u32 = 8;
 
 /// The state of a [`Lease`].
@@ -35,18 +37,19 @@ pub enum LeaseState {
         /// No other client can hold the lock before this time. Renewals extend it.
         valid_until: Instant,
     },
-    /// Another owner holds the lock, and this lease does not wait. Final.
+    /// Another owner holds the lock, and this lease was configured not to wait. This state is final.
     Taken {
         /// The other owner.
         owner: Bytes,
     },
-    /// The lock was not renewed in time, or its key was changed. It is never held again.
+    /// The lock was not renewed in time, or its key was changed. This lease does not acquire the lock again.
     Lost,
     /// The lease is releasing the lock.
     Releasing,
     /// The lease has been released and does not hold the lock. This state is final.
     Released,
-    /// The lease could not acquire or release the lock. A key that it leaves behind expires. Final.
+    /// The lease could not acquire or release the lock. If it created the key, the key is left to expire. This state is
+    /// final.
     Failed(TaskError),
 }
 
@@ -93,8 +96,9 @@ enum Step {
 }
 
 impl Lease {
-    /// Starts to acquire the lock `name`. `owner` becomes the key's value, and **must be unique to this lease**: include
-    /// random bytes. Unless it `waits`, the lease ends as [`LeaseState::Taken`] if the lock is held.
+    /// Starts to acquire the lock `name`. `owner` becomes the key's value, and **must be unique to this lease**:
+    /// include random bytes. If another owner holds the lock and `waits` is false, the lease ends as
+    /// [`LeaseState::Taken`].
     ///
     /// # Errors
     /// If `ttl` is below [`LEASE_TTL_MIN`] or above 10 years.
@@ -127,7 +131,7 @@ impl Lease {
         if self.has_lapsed(now) { LeaseState::Lost } else { self.state.clone() }
     }
 
-    /// The version of the key, which is known while the lock is held. Renewals keep it.
+    /// The version of the lock's key, which is known while the lock is held. Renewals do not change the version.
     pub(crate) const fn version(&self) -> Option<Version> {
         self.version
     }
@@ -137,18 +141,20 @@ impl Lease {
         self.last_error.as_ref()
     }
 
-    /// False while a failed request is retried, including those that watch another holder.
+    /// Whether the cluster is responding. False while any failed request is being retried, including the watch that
+    /// waits for another holder to release the lock.
     pub fn has_contact(&self) -> bool {
         self.last_error.is_none() && self.watcher.as_ref().is_none_or(Watcher::has_contact)
     }
 
-    /// Stops acquiring or holding the lock, and deletes the key if it is this owner's. The lease is to be driven until it
-    /// is [`Released`](LeaseState::Released) or [`Failed`](LeaseState::Failed).
+    /// Stops acquiring or holding the lock, and deletes the key if this lease owns it. Keep driving the lease until its
+    /// state is [`Released`](LeaseState::Released) or [`Failed`](LeaseState::Failed).
     pub fn release(&mut self) {
         if !matches!(self.state, LeaseState::Acquiring | LeaseState::Held { .. } | LeaseState::Lost) {
             return;
         }
-        // A late renewal does no harm, but an acquisition must be awaited.
+        // Forget a renewal in flight, which is harmless if applied late. Wait for an acquisition, which could otherwise
+        // create the key after the release.
         self.in_flight = self.in_flight.filter(|request| request.step != Step::Renew);
         let is_clean = !self.may_own && self.in_flight.is_none();
         self.enter(if is_clean { LeaseState::Released } else { LeaseState::Releasing });
@@ -172,7 +178,7 @@ impl Lease {
         Some((tag, request))
     }
 
-    /// Takes the outcome of a request.
+    /// Handles the outcome of a request.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         self.check_validity(now);
         if let Some((_, inner)) = self.watching.take_if(|(own, _)| *own == tag) {
@@ -204,7 +210,7 @@ impl Lease {
         }
     }
 
-    /// When [`poll_request`](Self::poll_request) has more to do or the state changes, unless an outcome arrives first.
+    /// When to call [`poll_request`](Self::poll_request) and check the state again, unless an outcome arrives first.
     pub fn poll_timeout(&self) -> Option<Instant> {
         let due = self.due.filter(|_| self.in_flight.is_none());
         earliest([due, self.valid_until(), self.watcher.as_ref().and_then(Watcher::poll_timeout)])
@@ -228,7 +234,7 @@ impl Lease {
         }
     }
 
-    /// Changes the state, and cancels what the previous one had planned.
+    /// Changes the state, and cancels the scheduled request and the watch.
     fn enter(&mut self, state: LeaseState) {
         (self.state, self.due, self.watcher, self.watching) = (state, None, None, None);
     }
@@ -255,12 +261,14 @@ impl Lease {
         (step, Request::Transaction(transaction))
     }
 
-    /// Handles a reply showing that this lease owns the key. The time to live began after `sent`, if that is known.
+    /// Handles a reply showing that this lease owns the key. `sent`, if known, is the send time of the request that set
+    /// the key's time to live.
     fn on_owned(&mut self, version: Version, sent: Option<Instant>, now: Instant) {
         (self.version, self.may_own, self.due) = (Some(version), true, Some(now));
         let Some(sent) = sent.filter(|_| self.state != LeaseState::Releasing) else { return };
         let valid_until = sent + (self.ttl - self.ttl / 100 - MARGIN);
-        // After a slow acquisition, the caller gets the lock only once a renewal has left time for the next one.
+        // If the reply took two thirds of the time to live or more, too little time is left to renew. Do not report the
+        // lock as held until a renewal is answered faster.
         if self.state == LeaseState::Acquiring && now >= sent + self.ttl * 2 / 3 {
             self.slow_answers += 1;
             if self.slow_answers == SLOW_ANSWERS_MAX {
@@ -282,7 +290,7 @@ impl Lease {
             None => self.enter(LeaseState::Failed(TaskError::NotALock)),
             Some(_) if !self.waits => self.enter(LeaseState::Taken { owner: item.value }),
             Some(ms) => {
-                // An event may have asked for another try while this one was in flight.
+                // Try again when the holder's key expires, unless a watch event has already scheduled a retry.
                 self.due.get_or_insert(now + Duration::from_millis(ms.min(TTL_MAX_MS)));
                 self.watcher.take_if(|watcher| watcher.error().is_some());
                 self.watcher.get_or_insert_with(|| Watcher::new(Pattern::Key(self.name.clone())));

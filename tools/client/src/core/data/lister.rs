@@ -21,15 +21,15 @@ const PAGE_MIN: usize = 4 * 1024;
 const PAGE_MAX: usize = 512 * 1024;
 /// The limit on the sum of all partitions' page sizes, in bytes.
 const PAGES_MAX: usize = 16 * 1024 * 1024;
-/// Above this many buffered bytes, a page that a large value has inflated is dropped and read again when its turn
-/// comes.
+/// A soft limit on buffered bytes. Above it, a page of more than twice the requested size (due to a large value) is
+/// dropped, and is requested again when the merge reaches its first key.
 const BUFFER_MAX: usize = 2 * PAGES_MAX;
 const REQUESTS_MAX: usize = 16;
 
 /// Yields the entries with a prefix in key order. See the [module](super) for how to drive it.
 ///
-/// Each page is atomic, but the listing is not: it has every key that exists throughout, and no key twice. It buffers up
-/// to about 64 MiB, whatever the number of partitions.
+/// Each page is read atomically, but the listing as a whole is not. It includes every key that exists for its whole
+/// duration, and no key twice. It buffers up to about 64 MiB, whatever the number of partitions.
 #[derive(Debug)]
 pub struct Lister {
     prefix: Bytes,
@@ -49,7 +49,8 @@ pub struct Lister {
     error: Option<TaskError>,
 }
 
-/// The listing's progress in one slot range, which was within one partition at its last request.
+/// The listing's progress in one slot range. If the range spans several partitions, the cursor is split at its next
+/// request.
 #[derive(Clone, Debug)]
 struct Cursor {
     slots: SlotRange,
@@ -120,7 +121,8 @@ impl Lister {
         Some((index as Tag, Request::Query(query)))
     }
 
-    /// Takes the outcome of a request. Splits and a busy client are retried; any other error ends the listing.
+    /// Handles the outcome of a request. The request is retried if the partition has split or the client was busy. Any
+    /// other error ends the listing.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         let index = tag as usize;
         self.in_flight -= 1;
@@ -141,7 +143,7 @@ impl Lister {
         }
     }
 
-    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.retry_at
     }
@@ -149,7 +151,7 @@ impl Lister {
     /// Takes the next entry. `None` means that requests must run first, or that the listing [is finished](Self::is_finished).
     ///
     /// # Errors
-    /// If the listing has failed. A new one can continue after the last key.
+    /// If the listing has failed. A new `Lister` can continue after the last key returned.
     pub fn poll_entry(&mut self) -> Result<Option<Listed>, TaskError> {
         if let Some(error) = &self.error {
             return Err(error.clone());
@@ -195,7 +197,8 @@ impl Lister {
         self.schedule(index);
     }
 
-    /// Returns a cursor to the merge, or has its next page requested.
+    /// Pushes the cursor's next key onto the merge heap or, if the cursor has run out of entries, queues a request for
+    /// its next page.
     fn schedule(&mut self, index: usize) {
         let cursor = &self.cursors[index];
         match cursor.entries.front() {

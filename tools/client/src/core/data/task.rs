@@ -73,7 +73,8 @@ pub(super) const fn is_transient(error: &Error) -> bool {
     )
 }
 
-/// The slots that matching keys can have: one for a key or a prefix with a complete `{tag}`, otherwise all.
+/// The slot range that can contain matching keys. It is a single slot for an exact key or for a prefix with a complete
+/// `{tag}`, and all slots otherwise.
 pub(super) fn slots_of(pattern: &Pattern) -> SlotRange {
     let bytes = pattern.bytes();
     let inside = bytes.iter().position(|byte| *byte == b'{').map(|open| &bytes[open + 1..]);

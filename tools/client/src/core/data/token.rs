@@ -16,9 +16,9 @@ use thiserror::Error;
 /// flag.
 const FORMAT: u8 = 1;
 
-/// Where a watch continues: just after the events that were handed out.
+/// The position from which a watch can resume: just after the last events returned to the caller.
 ///
-/// Its text is URL-safe, and has about 45 characters plus 10 for each further partition.
+/// Its text form is URL-safe. It has about 45 characters for one partition, plus 10 for each additional partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResumeToken {
     pub(super) cluster: ClusterId,
@@ -27,13 +27,14 @@ pub struct ResumeToken {
     pub(super) parts: Vec<(SlotRange, Position)>,
 }
 
-/// A position in the changes of a partition. It stays valid in each part of a split.
+/// A position in a partition's change history. If the partition splits, the position is valid in both halves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) history: HistoryId,
     /// The events of all log entries below this index have been returned to the caller.
     pub(super) index: LogIndex,
-    /// Progress within the entry at `index`: all events of lower slots were handed out, and this many of this slot.
+    /// Progress within the log entry at `index`, as `(slot, count)`. The caller has received all events of lower slots,
+    /// and the first `count` events of `slot`.
     pub(super) within: Option<(Slot, u64)>,
 }
 
@@ -43,7 +44,7 @@ pub(super) struct Position {
 #[non_exhaustive]
 pub struct InvalidToken;
 
-/// The checksum by which a token recognizes its pattern.
+/// A checksum of the pattern. A token stores it to detect an attempt to resume with a different pattern.
 pub(super) fn fingerprint(pattern: &Pattern) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&[u8::from(matches!(pattern, Pattern::Prefix(_)))]);

@@ -14,7 +14,8 @@ use super::token::{Position, ResumeToken, fingerprint};
 use super::{Answer, Request};
 use crate::error::{Error, Usage};
 
-/// How long a leader may hold a request. It bounds how long a silently failed leader goes unnoticed.
+/// How long a leader may hold a long poll when a single partition is watched. This bounds how long a silently failed
+/// leader goes unnoticed.
 const WAIT_ONE_MS: u32 = 2000;
 /// Like [`WAIT_ONE_MS`], for a watch of all partitions. Longer, because every partition is polled.
 const WAIT_ALL_MS: u32 = 5000;
@@ -33,7 +34,7 @@ pub struct Watcher {
     idle: VecDeque<usize>,
     /// Cursors that have events.
     ready: VecDeque<usize>,
-    /// Cursors that have never been answered.
+    /// The number of cursors that have not received their first reply.
     unanswered: usize,
     is_resumed: bool,
     retry_at: Option<Instant>,
@@ -41,7 +42,8 @@ pub struct Watcher {
     error: Option<TaskError>,
 }
 
-/// The watch's progress in one slot range, which was within one partition at its last request.
+/// The watch's progress in one slot range. If the range spans several partitions, the cursor is split at its next
+/// request.
 #[derive(Clone, Debug)]
 struct Cursor {
     slots: SlotRange,
@@ -69,10 +71,11 @@ impl Cursor {
         }
     }
 
-    /// Buffers those of an answer's events that were not handed out before.
+    /// Buffers a reply's events, skipping those that were already returned to the caller or lie outside the cursor's
+    /// slots.
     fn fill(&mut self, next: LogIndex, events: Vec<Event>) {
         let mut events: Vec<_> = events.into_iter().map(|event| (slot_of(&event.key), event)).collect();
-        // The sort is stable, so a key that expires and is set in one entry keeps that order.
+        // The sort is stable, so if one log entry expires a key and then sets it, the two events stay in that order.
         events.sort_by(|(slot, event), (other_slot, other)| {
             (event.version.index, slot, &event.key).cmp(&(other.version.index, other_slot, &other.key))
         });
@@ -106,7 +109,7 @@ impl Cursor {
 }
 
 impl Watcher {
-    /// Watches for changes from when it [is established](Self::is_established).
+    /// Creates a watcher that reports all changes made after it [is established](Self::is_established).
     pub fn new(pattern: Pattern) -> Self {
         let start = Position { history: HistoryId(0), index: LogIndex::ZERO, within: None };
         let cursor = Cursor::new(slots_of(&pattern), start);
@@ -155,7 +158,8 @@ impl Watcher {
         }
         let index = *self.idle.front()?;
         let cursor = &mut self.cursors[index];
-        // A token can be newer than the map. The partition then refuses these wider slots, which updates the map.
+        // A resume token can reflect a split that the map does not show yet. The partition then refuses the outdated
+        // slot range, which makes the client refresh its map.
         let partition = map.partition_of(cursor.slots.first)?;
         let from = (cursor.is_answered || self.is_resumed).then_some(cursor.position.index);
         if from.is_none() {
@@ -178,7 +182,7 @@ impl Watcher {
         Some((index as Tag, Request::Query(query)))
     }
 
-    /// Takes the outcome of a request.
+    /// Handles the outcome of a request.
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         if self.error.is_some() {
             return;
@@ -196,7 +200,7 @@ impl Watcher {
                     self.ready.push_back(index)
                 }
             }
-            // Nothing is lost before the watch has begun: the map had an old history.
+            // A watch that has not started cannot have missed events. The map's history ID was out of date, so retry.
             Ok(Answer::Response(Response::HistoryLost)) if !cursor.is_answered && !self.is_resumed => {
                 self.retry(index, now);
             }
@@ -212,7 +216,7 @@ impl Watcher {
         }
     }
 
-    /// When [`poll_request`](Self::poll_request) has more to do, unless an outcome arrives first.
+    /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.retry_at
     }
@@ -220,7 +224,7 @@ impl Watcher {
     /// Takes the next event. A new watch has none before it is established.
     ///
     /// # Errors
-    /// If the watch has ended, after the events that it had received.
+    /// If the watch has failed. Buffered events are returned before the error.
     pub fn poll_event(&mut self) -> Result<Option<Event>, TaskError> {
         let Some(&index) = self.ready.front().filter(|_| self.has_position()) else {
             return self.error.clone().map_or(Ok(None), Err);
@@ -234,7 +238,8 @@ impl Watcher {
         Ok(event)
     }
 
-    /// Whether every partition has answered. A read that starts now and the events together miss no change.
+    /// Whether every partition has answered. From then on, every change that a subsequent read does not see is reported
+    /// as an event.
     pub const fn is_established(&self) -> bool {
         self.unanswered == 0
     }
@@ -252,12 +257,12 @@ impl Watcher {
         self.error.as_ref()
     }
 
-    /// The transient error of the latest outcome, for a driver that gives up waiting.
+    /// The latest transient error, cleared by the next successful reply. A driver can report it when it stops waiting.
     pub const fn last_error(&self) -> Option<&Error> {
         self.last_error.as_ref()
     }
 
-    /// False from a transient error until every partition that had one has answered again.
+    /// Whether all partitions are responding. False while the request to any partition is being retried after an error.
     pub fn has_contact(&self) -> bool {
         !self.cursors.iter().any(|cursor| cursor.is_failing)
     }

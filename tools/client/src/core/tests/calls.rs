@@ -1,4 +1,5 @@
-//! How the fake groups answer calls and queries. They have no clock, so nothing expires and no lock is recovered.
+//! How the fake groups answer calls and queries. They have no clock, so keys never expire and abandoned locks are never
+//! released.
 
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;

@@ -141,7 +141,8 @@ fn move_away(sim: &mut ClientSim, new: usize) {
     map.partitions[0].replicas = vec![node];
 }
 
-/// A cluster whose last node joins later, and a client that does not know it.
+/// A four-node cluster whose last node is missing from both the map and the client's addresses, so that a test can add
+/// it later.
 fn without_the_last(seed: u64) -> ClientSim {
     let sim = ClientSim::with(seed, 4, 1, |config| config.addresses.truncate(3));
     let last = NodeId([4; 16]);

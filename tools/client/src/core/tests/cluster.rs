@@ -42,7 +42,7 @@ pub(crate) struct SessionState {
 pub(crate) struct Cluster {
     pub(crate) map: Option<PartitionMap>,
     pub(super) groups: BTreeMap<GroupId, GroupState>,
-    /// Whether a daemon that does not lead passes requests on.
+    /// Whether a daemon that is not the leader forwards requests to the leader.
     pub(super) forwards: bool,
 }
 
@@ -98,8 +98,8 @@ impl Cluster {
         self.groups.get_mut(&GroupId(group)).unwrap()
     }
 
-    /// Gives the upper half of a group's slots to a new group, as the log of the old one decides it. The map does not
-    /// say so before [`Self::record`].
+    /// Moves the upper half of a group's slots to a new group, like a split entry in the old group's log. The map stays
+    /// unchanged until [`Self::record`] is called.
     pub(super) fn split(&mut self, group: u32, new: u32) -> Slot {
         let old = self.group(group);
         let (first, last) = (*old.slots.start(), *old.slots.end());

@@ -31,7 +31,7 @@ pub(super) enum Act {
     Serve,
     /// Applies the request, but sends no reply.
     ServeSilently,
-    /// Loses the request.
+    /// Drops the request without applying it.
     Ignore,
     /// Keeps the request until [`ClientSim::release`].
     Keep,
@@ -40,7 +40,7 @@ pub(super) enum Act {
     PointTo(usize),
 }
 
-/// Chooses what a daemon does with some requests, ahead of its script.
+/// Overrides a daemon's script for the requests for which it returns an action.
 pub(super) type Rule = Box<dyn Fn(&Request) -> Option<Act>>;
 
 /// A fake daemon.

@@ -61,7 +61,7 @@ fn a_hint_of_a_newer_epoch_fetches_the_map() {
 }
 
 #[test]
-fn a_stale_map_reply_is_requested_again_after_the_next_hint() {
+fn after_a_stale_map_reply_the_next_hint_makes_the_client_request_the_map_again() {
     let mut sim = sim(2, 3, &[0, 1, 2], 0);
     settle(&mut sim);
     let map = sim.cluster().map().clone();

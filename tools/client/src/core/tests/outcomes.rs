@@ -20,7 +20,7 @@ fn put(key: &str, value: &str) -> Operation {
 }
 
 #[test]
-fn operations_are_answered_in_one_session_per_group() {
+fn put_cas_and_delete_return_their_effects_and_share_one_session() {
     let mut sim = ClientSim::new(1, 3, 1);
     assert_eq!(effect(sim.call(put("a", "1"), 5000)), Effect::Written);
     assert_eq!(value(sim.call(Operation::get("a"), 5000)), Some(Bytes::from("1")));
@@ -134,7 +134,7 @@ fn a_transient_refusal_is_retried_until_the_deadline() {
 }
 
 #[test]
-fn a_session_is_closed_once_every_operation_of_it_is_answered() {
+fn a_session_can_be_closed_only_after_all_its_writes_are_answered() {
     let mut sim = ClientSim::new(11, 3, 1);
     sim.call(put("a", "0"), 5000).unwrap();
     let op = sim.submit(put("a", "1"), 5000);
@@ -396,7 +396,7 @@ fn a_short_value_does_not_pin_the_receive_buffer() {
 }
 
 #[test]
-fn a_forbidden_session_fails_its_writes_although_an_attempt_to_open_it_is_unanswered() {
+fn a_write_fails_promptly_if_opening_its_session_is_forbidden_after_a_lost_attempt() {
     let mut sim = ClientSim::new(5, 1, 1);
     sim.daemons[0].script.push_back(Act::Ignore);
     sim.daemons[0].default_act = Act::Refuse(Refusal::Forbidden);

@@ -15,7 +15,7 @@ fn written(answer: Result<Answer, Error>) {
 }
 
 #[test]
-fn a_hint_leads_to_the_leader_and_is_remembered() {
+fn after_a_leader_hint_later_requests_go_directly_to_the_leader() {
     let mut sim = ClientSim::new(1, 3, 1);
     sim.cluster().group(1).leader = Some(2);
     written(sim.call(Operation::put("a", "1"), 5000));
@@ -28,7 +28,7 @@ fn a_hint_leads_to_the_leader_and_is_remembered() {
 }
 
 #[test]
-fn a_daemon_that_does_not_forward_costs_one_more_hop_and_no_pause() {
+fn a_write_redirected_by_a_non_forwarding_daemon_is_retried_once_without_back_off() {
     let mut sim = ClientSim::new(2, 3, 1);
     sim.cluster().forwards = false;
     written(sim.call(Operation::put("a", "1"), 5000));
@@ -94,8 +94,8 @@ fn only_probes_are_retried_while_the_leader_is_paused() {
     sim.run(250);
     sim.release(0);
     let attempts: u32 = burst.iter().map(|op| sim.complete(*op).attempts).sum();
-    // Expect three extra attempts: one probe after the first retry timeout, then its retry and a new probe after the
-    // second.
+    // Expect three extra attempts. The first retry timeout sends one probe. The second timeout resends that probe and
+    // sends another.
     assert_eq!(attempts as usize, burst.len() + 3);
 }
 
@@ -196,7 +196,7 @@ fn the_client_reconnects_after_the_daemons_drop_its_links() {
 }
 
 #[test]
-fn a_new_process_at_an_old_address_is_recognized_as_a_new_node() {
+fn writes_apply_once_after_a_new_process_takes_over_the_leaders_address() {
     let mut sim = ClientSim::new(5, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.daemons[0].script.push_back(Act::Ignore);
@@ -361,7 +361,7 @@ fn scanning_a_split_partition_fails_and_scanning_its_halves_succeeds() {
 }
 
 #[test]
-fn an_admin_request_reaches_its_target_and_a_change_is_never_resent() {
+fn admin_requests_reach_their_target_and_mutating_ones_are_never_resent() {
     let mut sim = ClientSim::new(12, 3, 1);
     let deadline = sim.now + ms(4000);
     let target = AdminTarget::Address(sim.daemons[1].addr);
@@ -419,7 +419,7 @@ fn a_status_request_fails_over_to_a_daemon_that_answers() {
 }
 
 #[test]
-fn a_stale_read_spreads_over_the_replicas() {
+fn stale_reads_are_spread_over_all_replicas() {
     let mut sim = ClientSim::new(14, 3, 1);
     written(sim.call(Operation::put("a", "1"), 5000));
     sim.run(100);

@@ -8,7 +8,7 @@ use super::fake::{ClientSim, STATUS, ms};
 use crate::core::{AdminTarget, Answer, Operation};
 use crate::error::Error;
 
-/// Replaces a daemon with one that is a cluster of its own.
+/// Replaces a daemon with a new process that forms a separate one-node cluster.
 fn split_off(sim: &mut ClientSim, index: usize) {
     let old = sim.daemons[index].cluster.clone();
     sim.restart(index, &old);
@@ -21,7 +21,7 @@ fn put(sim: &mut ClientSim) -> Result<Answer, Error> {
 }
 
 #[test]
-fn nothing_is_sent_until_the_conflict_ends_whichever_cluster_answers_first() {
+fn requests_fail_unsent_while_the_configured_addresses_lead_to_two_clusters() {
     for index in 0..3 {
         let mut sim = ClientSim::new(1, 3, 1);
         let original = sim.daemons[0].cluster.clone();
@@ -44,7 +44,7 @@ fn nothing_is_sent_until_the_conflict_ends_whichever_cluster_answers_first() {
 }
 
 #[test]
-fn a_cluster_that_answers_late_stops_further_operations() {
+fn operations_fail_with_a_conflict_once_a_second_cluster_answers_late() {
     let mut sim = ClientSim::new(2, 3, 1);
     split_off(&mut sim, 0);
     sim.network.isolated = [sim.daemons[1].addr, sim.daemons[2].addr].into();
@@ -71,7 +71,7 @@ fn an_established_client_reports_a_second_cluster_and_never_switches_to_it() {
 }
 
 #[test]
-fn addresses_of_one_cluster_work_although_its_map_leads_to_another() {
+fn another_cluster_at_an_address_known_only_from_the_map_does_not_block_writes() {
     let mut sim = ClientSim::with(4, 3, 1, |config| config.addresses.truncate(2));
     split_off(&mut sim, 2);
     sim.run(3000);
@@ -80,7 +80,7 @@ fn addresses_of_one_cluster_work_although_its_map_leads_to_another() {
 }
 
 #[test]
-fn a_dead_address_costs_one_short_wait_within_the_time_limit() {
+fn a_dead_address_delays_only_the_first_operation_and_does_not_make_it_time_out() {
     for (is_alive, timeout, within) in [(true, 5000, 50), (false, 5000, 200), (false, 100, 100)] {
         let mut sim = ClientSim::new(5, 3, 1);
         sim.daemons[2].alive = is_alive;

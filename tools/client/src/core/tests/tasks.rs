@@ -181,7 +181,7 @@ fn a_token_resumes_in_the_middle_of_an_entry_even_after_a_split() {
 }
 
 #[test]
-fn a_watcher_asks_again_only_when_its_events_are_taken_and_reports_every_gap() {
+fn a_watcher_applies_backpressure_and_fails_on_lost_history_or_an_invalid_token() {
     let (map, pattern) = (map(8), Pattern::Prefix("{a}/".into()));
     let log = [Event { key: "{a}/1".into(), version: version(5), kind: EventKind::Deleted }];
     let mut watcher = Watcher::new(pattern.clone());
@@ -263,7 +263,7 @@ impl Locking {
 }
 
 #[test]
-fn a_lease_counts_from_sending_its_renewal_and_stays_lost_after_a_late_reply() {
+fn a_lease_is_timed_from_sending_its_renewal_and_is_lost_if_a_renewal_is_late_or_fails() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", applied(7));
     assert_eq!((lock.poll(999), lock.0.poll_timeout()), (None, Some(at(1000))));
@@ -286,7 +286,7 @@ fn a_lease_counts_from_sending_its_renewal_and_stays_lost_after_a_late_reply() {
 }
 
 #[test]
-fn a_lock_waiter_retries_after_subscribing_on_release_and_on_expiry() {
+fn a_lock_waiter_retries_when_its_watch_starts_and_when_the_lock_is_released_or_expires() {
     let mut lock = Locking::new(true);
     lock.expect(0, "acquire", found("other", Some(2000)));
     lock.expect(10, "watch", changes(9, Vec::new()));
@@ -324,7 +324,7 @@ fn an_unknown_acquisition_is_settled_before_the_lock_is_held_or_released() {
 }
 
 #[test]
-fn a_lease_does_not_wait_for_a_persistent_key_or_with_no_wait() {
+fn a_lease_gives_up_at_once_if_the_existing_key_has_no_ttl_or_waiting_is_disabled() {
     for (waits, ttl_ms, state) in [
         (true, None, LeaseState::Failed(TaskError::NotALock)),
         (false, Some(5), LeaseState::Taken { owner: "other".into() }),

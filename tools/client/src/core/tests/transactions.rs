@@ -107,7 +107,8 @@ impl ClientSim {
         value(self.call(Operation::get(key(eighth)), 1000))
     }
 
-    /// Whether the decision of the first transaction is still remembered, after the client has had every chance to free it.
+    /// Whether the home partition still caches the first transaction's decision after the client has made another write
+    /// and closed its sessions. Either would normally free the decision.
     fn keeps_first_decision(&mut self, home: u32, eighth: u16) -> bool {
         let session = *self.cluster().group(home).sessions.keys().next().unwrap();
         self.call(Operation::delete(key(eighth)), 1000).unwrap();
@@ -118,7 +119,7 @@ impl ClientSim {
 }
 
 #[test]
-fn a_single_partition_transaction_needs_one_request_and_an_empty_one_none() {
+fn a_single_partition_transaction_sends_one_request_and_an_empty_one_sends_nothing() {
     let mut sim = ClientSim::ready(2);
     assert_eq!(verdict(sim.request(increment(&[]), 1000)), numbers(0, 0));
     let absent = Verdict::Then(vec![OpResult::Got(None); 3]);
@@ -129,7 +130,7 @@ fn a_single_partition_transaction_needs_one_request_and_an_empty_one_none() {
 }
 
 #[test]
-fn partitions_are_locked_in_slot_order_and_all_are_finished_even_after_a_failure() {
+fn partitions_are_locked_in_slot_order_and_unlocked_even_if_the_transaction_fails() {
     let mut sim = ClientSim::ready(4);
     assert_eq!(verdict(sim.request(increment(&[7, 4, 0, 1]), 1000)), numbers(1, 4));
     assert_eq!(sim.calls(), [("prepare", 1), ("prepare", 3), ("execute", 4), ("finish", 1), ("finish", 3)]);
@@ -167,7 +168,7 @@ fn an_unanswered_execute_keeps_its_locks_and_its_decision_even_after_a_resolve()
 }
 
 #[test]
-fn an_unanswered_prepare_fails_definitely_and_is_released_across_a_split() {
+fn an_unanswered_prepare_fails_definitely_and_its_locks_are_released_despite_a_split() {
     let mut sim = ClientSim::ready(2);
     sim.on("prepare", Act::ServeSilently);
     let op = sim.begin(increment(&[0, 3, 7]), 500);
@@ -231,7 +232,7 @@ fn an_unanswered_execute_applies_once_if_its_home_partition_splits() {
 }
 
 #[test]
-fn a_participant_that_forks_before_execute_aborts_the_transaction() {
+fn a_transaction_aborts_if_a_participant_starts_a_new_history_before_execute() {
     let mut sim = ClientSim::ready(4);
     sim.daemons[0].rule = Some(Box::new(|request| {
         (kind(request).is_some() && request.group == GroupId(2)).then_some(Act::Keep)

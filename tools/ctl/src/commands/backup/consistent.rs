@@ -22,14 +22,15 @@ use crate::failure::Failure;
 const PAGE_BYTES: u32 = 128 * 1024;
 /// How often signals and the task's timer are checked while no answer arrives.
 const POLL_PERIOD: Duration = Duration::from_millis(20);
-/// How long the partitions get to confirm the end of the backup. One that misses it frees its state after a timeout.
+/// How long to wait for the partitions to confirm the end of the backup. A partition that misses the request frees its
+/// frozen state after a timeout.
 const END_WAIT: Duration = Duration::from_millis(500);
 /// How long interrupted attempts are retried: long enough to outlast a series of splits or moves.
 const RETRY_PERIOD: Duration = Duration::from_secs(90);
 
 /// Why no point-in-time backup was written.
 pub(super) enum Stop {
-    /// A point-in-time backup is impossible for this reason, but one without a common instant may still work.
+    /// A point-in-time backup is impossible for this reason, but a page-by-page copy may still work.
     Prevented(String),
     Unwritable(io::Error),
     Failed(Failure),
@@ -53,7 +54,7 @@ pub(super) fn clear(mut file: &File) -> io::Result<()> {
     file.rewind()
 }
 
-/// Writes the backup to `file`. However that ends, the partitions are told to release what they hold.
+/// Writes the backup to `file`. Whether or not that succeeds, the partitions are then told to free their frozen states.
 pub(super) fn write(
     connection: &mut Connection,
     file: &File,

@@ -14,7 +14,8 @@ use crate::context::say;
 use crate::failure::{Exit, Failure};
 use crate::signals::failure;
 
-/// The time that the backup gets to end in good order. It may be blocked on a full pipe or a silent cluster.
+/// How long the backup has to stop cleanly before the process is forced to exit. The backup may be blocked on a full
+/// pipe or an unresponsive cluster.
 const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for the final message to be printed, since standard error may be blocked too.
 const MESSAGE_WAIT: Duration = Duration::from_millis(50);
@@ -26,7 +27,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// Starts the thread that waits for the first signal. Later ones change nothing.
+    /// Starts the thread that waits for the first signal. Later signals are ignored.
     pub(super) fn install() -> Result<Arc<Self>, Failure> {
         let caught = [stop_signals(), vec![SIGQUIT]].concat();
         let mut incoming = iterator::Signals::new(&caught).map_err(failure)?;
@@ -37,7 +38,7 @@ impl Signals {
             let Some(signal) = incoming.forever().next() else { return };
             shared.received.get_or_init(|| signal);
             pause(GRACE);
-            // The file is gone if the backup has just removed or renamed it.
+            // Ignore errors: the backup may have just removed or renamed the file itself.
             drop(shared.temporary.get().map(fs::remove_file));
             drop(thread::Builder::new().spawn(|| say("the backup was interrupted")));
             pause(MESSAGE_WAIT);

@@ -105,7 +105,8 @@ fn no_key_is_skipped_or_repeated_when_partitions_split_during_a_dump() {
     let mut ask = |question| {
         asked += 1;
         match asked {
-            // Split before the first page, in the middle of a partition, the same partition twice, and an unread half.
+            // Cover four cases: a split before the first page, a split of the partition being read, a second split of
+            // that partition, and a split of a half that has not been read yet.
             1 => store.split(Slot(SLOTS / 4)),
             30 => store.split(Slot(SLOTS / 8)),
             40 => {
@@ -143,7 +144,7 @@ fn an_interleaved_walk_reads_every_key_and_slot_once_across_splits() {
 }
 
 #[test]
-fn a_partition_that_overlaps_other_slots_is_not_read_twice() {
+fn a_dump_fails_if_a_new_partition_extends_beyond_the_slot_range_being_read() {
     let mut store = store(2);
     let parts = store.parts.clone();
     store.parts = vec![SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }];
@@ -187,7 +188,7 @@ fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
 }
 
 #[test]
-fn an_empty_page_with_more_keys_is_not_mistaken_for_the_end() {
+fn an_empty_page_that_claims_more_keys_fails_the_dump() {
     let mut ask = |_| Ok(Told::Page(Page { records: Vec::new(), more: true }));
     let parts = store(1).parts;
     let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});

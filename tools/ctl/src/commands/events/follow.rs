@@ -1,4 +1,4 @@
-//! Follows the events of one daemon, and of another one when that is gone.
+//! Follows one daemon's event log, and switches to another daemon if that one stops answering.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,18 +45,18 @@ struct Daemon {
     name: String,
 }
 
-/// Follows the events of one daemon, and of another one when that is gone.
+/// Polls one daemon's event log, and switches to another daemon if that one stops answering.
 #[derive(Debug)]
 pub(super) struct Follower {
     daemon: Option<Daemon>,
-    /// The daemon that was followed, if it does not answer.
+    /// The previously followed daemon, from when it stops answering until a poll succeeds again.
     lost: Option<Daemon>,
     /// The number of the next event.
     next: u64,
     /// The time of the latest successful poll.
     heard: Duration,
     names: BTreeMap<NodeId, String>,
-    /// Nodes whose name even the daemon does not know.
+    /// Nodes whose names were looked up without success, so that the lookup is not repeated.
     nameless: BTreeSet<NodeId>,
 }
 
@@ -73,7 +73,7 @@ impl Follower {
         }
     }
 
-    /// Whether a daemon was followed that does not answer now.
+    /// Whether the followed daemon has stopped answering and no poll has succeeded since.
     pub(super) const fn is_lost(&self) -> bool {
         self.lost.is_some()
     }
@@ -91,7 +91,7 @@ impl Follower {
         let mut told = Vec::new();
         let daemon = self.daemon(source, &mut told)?;
         let asked = source.elapsed();
-        // Each process numbers its events independently.
+        // After switching to another daemon, start from event 0, because each process numbers its events independently.
         let is_other = self.lost.as_ref().is_some_and(|lost| lost.node != daemon.node);
         let next = if is_other { 0 } else { self.next };
         let mut records = match source.events(daemon.node, next) {
@@ -115,7 +115,8 @@ impl Follower {
         }
         self.next = records.last().map_or(next, |record| record.number + 1);
         if is_other {
-            // Skip the events that the previous daemon already reported. Ages are relative to this reply.
+            // Keep only the events since the last successful poll, as the previous daemon reported the older ones. An
+            // event's age is measured from this reply.
             let since = source.elapsed().saturating_sub(self.heard);
             records.retain(|record| Duration::from_millis(record.age_ms) <= since);
         }

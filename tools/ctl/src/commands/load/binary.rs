@@ -1,4 +1,4 @@
-//! Recognizes input that is not text, so that it is rejected by name.
+//! Recognizes binary input, so that the error can name its format.
 
 const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
@@ -29,9 +29,9 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
 /// Rejects a sample that is not text. Legacy 8-bit encodings pass: keys and values are bytes.
 pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
     let has_controls = sample.iter().any(|byte| byte.is_ascii_control() && !b"\t\n\r\x1b".contains(byte));
-    // The sample may end inside a character.
+    // Accept an incomplete UTF-8 sequence at the end, since the sample may be cut off inside a character.
     let is_utf8 = str::from_utf8(sample).err().is_none_or(|error| error.error_len().is_none());
-    // Text may start like a signature, as the key `PAR1` does.
+    // Accept plain text before checking signatures, because text may start with one, for example with the key `PAR1`.
     if is_utf8 && !has_controls {
         return Ok(());
     }
