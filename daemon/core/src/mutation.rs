@@ -26,23 +26,26 @@ macro_rules! mutations {
 mutations! {
     /// Mutations of log replication.
     BROADCAST {
-        /// Rule 5: an Accept that overlaps the log cuts it.
+        /// Rule 5: a follower truncates its log when an Accept overlaps it.
         OverlapTruncates,
         /// Rule 6: a follower acknowledges entries after a gap.
         AckAcrossGap,
         /// Rule 7: a follower adopts the decided index before its log is synchronized.
         DecideUnsynced,
-        /// Rule 3: the start of a Sync forgets that the adopted log may be shorter than the follower's.
+        /// Rule 3: the leader picks a Sync's start index without considering that its adopted log may be shorter than
+        /// the follower's.
         SyncStartWithoutMin,
         /// Rule 2: the longest log is adopted, whatever its round.
         AdoptByLength,
-        /// Rule 4: `accepted_round` is set, and the log cut, by the first piece of a Sync.
+        /// Rule 4: a follower sets `accepted_round` and truncates its log on the first piece of a Sync instead of the
+        /// last.
         AcceptedRoundEarly,
-        /// Rule 4: a Sync of the same round cuts the log.
+        /// Rule 4: a follower truncates its log on a late Sync of the round that it has already accepted.
         LateSyncTruncates,
-        /// Rule 4: a candidate writes pulled pieces into its log as they come.
+        /// Rule 4: a candidate writes each fetched piece of the adopted log into its own log, instead of waiting for
+        /// all pieces.
         AdoptUnstaged,
-        /// Rule 4: a snapshot is installed as soon as it is at hand.
+        /// Rule 4: a follower installs a snapshot as soon as it is fetched, without waiting for the Sync to complete.
         SnapshotOutsideSync,
         /// Rule 1: a candidate does not promise its own ballot.
         LeaderSkipsPromise,
@@ -50,16 +53,17 @@ mutations! {
         BallotReused,
         /// Rule 6: an acknowledgement counts whatever its ballot.
         AckWithoutBallot,
-        /// Rule 2: when the source of an adoption stalls, the next best log is taken while its promise still counts.
+        /// Rule 2: when the replica with the best log stalls, the candidate adopts the next best log but still counts
+        /// the stalled replica's promise.
         StalledPromiseCounts,
-        /// Rule 9: entries are appended behind a stop-sign.
+        /// Rule 9: entries are appended after a stop-sign.
         AppendPastStop,
     }
     /// Mutations of reads, sessions and outcomes.
     GROUP {
         /// Reads: a leader answers without asking whether it still leads.
         ReadUnconfirmed,
-        /// Reads: one that arrives while a round is under way is served by it.
+        /// Reads: a read is confirmed by a heartbeat round that started before the read arrived.
         ReadNonceReused,
         /// Reads: a new leader answers before it knows what its predecessors have decided.
         ReadBeforeFloor,
@@ -72,9 +76,9 @@ mutations! {
     VIEWS {
         /// A replica entering a view drops its undecided entries, although the view's start proves them decided.
         ViewDropsTail,
-        /// A view is closed before a majority of the next has the log, and a replica without the log may lead.
+        /// A view is closed before a majority of the next view has the log, and a replica without the log may lead.
         LeadWithoutState,
-        /// A view is closed as soon as its stop-sign is decided, before a majority of the next has the log.
+        /// A view is closed as soon as its stop-sign is decided, before a majority of the next view has the log.
         ClosedTooEarly,
         /// A leader serves reads after the stop-sign is decided.
         ReadAfterStop,
@@ -82,7 +86,7 @@ mutations! {
         ClosedUndecided,
         /// A replica entering a view keeps undecided entries from a deposed leader.
         ViewKeepsTail,
-        /// What a learner has accepted counts as a vote.
+        /// A learner's acknowledgement counts towards a majority.
         LearnerCounts,
     }
     /// Mutations of leases.
@@ -104,7 +108,7 @@ mutations! {
         BootUnsynced,
         /// A candidate sends Prepare and counts itself before its own promise is on disk.
         PrepareUnsynced,
-        /// Promise is sent before it is on disk.
+        /// A replica sends Promise before the promised ballot is on disk.
         PromiseUnsynced,
         /// A voter acknowledges entries that are not on disk.
         AcceptUnsynced,
@@ -128,15 +132,15 @@ mutations! {
         TombstoneUnlogged,
         /// A forced recovery is announced before it is on disk.
         RecoveryUnsynced,
-        /// A completed sync counts for the current view and round, whichever it was for.
+        /// A completed disk sync is credited to the current view and round, even if it was started in an earlier one.
         StaleCompletion,
         /// A restarted node promises at once, although it may have granted a lease.
         NoLeaseWait,
-        /// The map creates empty replicas before the stored ones are in place.
+        /// At startup, the node creates empty replicas from the map before it has loaded the stored ones.
         LoadingSeatedEmpty,
-        /// A split's child does not keep its parent's checkpoint and log.
+        /// After a split, the parent's checkpoint and log may be deleted while the child still needs them.
         ParentUnpinned,
-        /// Segments are released when a checkpoint begins.
+        /// Log segments are released when a checkpoint begins, instead of when it is committed.
         SegmentFreedEarly,
         /// A checkpoint claims one entry more than it holds.
         CheckpointOffByOne,
@@ -146,13 +150,14 @@ mutations! {
         DamageCutAsTorn,
         /// Only a transaction's last batch is synced.
         TwoBatchesUnsynced,
-        /// A start trusts the last batch, which may exist only in the page cache.
+        /// A restarted node relies on the log's last batch without rewriting it, although it may exist only in the page
+        /// cache.
         LastBatchNotCopied,
         /// A failed sync is retried.
         SyncRetried,
         /// A node ignores a peer's evidence that its disk was rolled back.
         WitnessIgnored,
-        /// A node contacts the peers that it remembers without checking that it is no copy.
+        /// A node contacts the peers that it remembers without checking whether its state directory is a copy.
         CopyUnvetted,
         /// The feature level is raised although a node does not support it.
         LevelRaisedEarly,
@@ -161,42 +166,45 @@ mutations! {
     OPERATIONS {
         /// Expiry: a leader stamps entries with its own uptime.
         ClockFromUptime,
-        /// Expiry: a read treats a key as absent by the leader's time alone.
+        /// Expiry: a read treats a key as expired based on the leader's clock, before the log has recorded that time.
         ExpiredWithoutTick,
         /// Expiry: a new deadline for an existing key is acknowledged but not set.
         RenewalIgnored,
-        /// Transactions: one that is in the log twice takes effect twice.
+        /// Transactions: a transaction that is in the log twice takes effect twice.
         ExecutedTwice,
         /// Transactions: a read does not wait for a locked key.
         ReadIgnoresLock,
         /// Transactions: a write does not wait for a locked key.
         WriteIgnoresLock,
-        /// Transactions: an undecided one is reported as aborted, but can still commit.
+        /// Transactions: an undecided transaction is reported as aborted, but can still commit.
         RecoveredWithoutFence,
-        /// Transactions: an update is applied again under the lock of a duplicate Prepare.
+        /// Transactions: an update is applied a second time after a duplicate Prepare has locked its key again.
         UpdateIgnoresLockVersion,
-        /// Transactions: an idle session expires with decisions that other partitions lack.
+        /// Transactions: an idle session expires while it holds commit decisions that other partitions have not learned
+        /// yet.
         DecisionExpires,
-        /// Prefixes: a page is served although the partition has given slots away.
+        /// Prefixes: a page is served although a split has moved some of the requested slots to another partition.
         PageIgnoresSplit,
         /// Watches: a split's child starts without the recorded changes.
         SplitDropsHistory,
-        /// Watches: a change is dropped without invalidating the positions before it.
+        /// Watches: a change is dropped from the history, and watchers at earlier positions are not told that they
+        /// missed it.
         HistoryDroppedSilently,
     }
     /// Mutations of point-in-time backups.
     BACKUPS {
-        /// A partition resumes as soon as it is frozen, without waiting for the others.
+        /// A partition resumes writes as soon as it is frozen, without waiting until the other partitions are frozen
+        /// too.
         ReleasedEarly,
-        /// A replica confirms a release without checking that it still leads.
+        /// A replica confirms the release of a backup's write hold without checking that it still leads.
         ReleaseUnconfirmed,
-        /// A release succeeds although the hold ran out and more was decided.
+        /// Releasing a backup's write hold succeeds although the hold had expired and further entries were decided.
         HoldExpiryIgnored,
-        /// A locked key keeps its old value although its transaction has committed.
+        /// The backup stores a locked key's old value although the key's transaction has committed.
         DecisionsIgnored,
-        /// An update is applied again under the lock of a duplicate Prepare.
+        /// The backup applies an update a second time after a duplicate Prepare has locked its key again.
         BackupIgnoresLockVersion,
-        /// Old values are dropped when their page is sent, before it has arrived.
+        /// The old values kept for a backup are dropped when their page is sent, before the client has received it.
         OverlayDroppedEarly,
         /// A partition that has lost its frozen state freezes a newer one and continues.
         OnePartitionRetried,
@@ -211,12 +219,12 @@ pub struct Mutations {
 }
 
 impl Mutations {
-    /// Keeps every rule.
+    /// The empty set, which breaks no rule.
     pub fn none() -> Self {
         Self::default()
     }
 
-    /// Breaks the rule of this name. `None` if there is none, or without the feature.
+    /// The set with only the mutation called `name`. `None` if the name is unknown or the `mutations` feature is off.
     pub fn named(name: &str) -> Option<Self> {
         let found = Mutation::all().find(|mutation| format!("{mutation:?}") == name);
         #[cfg(feature = "mutations")]

@@ -156,7 +156,7 @@ impl Node {
         self.with_control(now, |control, cx| control.handle_command(cx, command))
     }
 
-    /// All records up to and including `upto` are on disk.
+    /// Notifies the node that all records up to and including `upto` are on disk.
     pub fn handle_persisted(&mut self, now: Instant, upto: Lsn) {
         self.with_control(now, |control, cx| control.handle_persisted(cx, upto));
     }
@@ -174,7 +174,7 @@ impl Node {
     /// Makes the first key primary and accepts all of them: see [`Endpoint::set_keys`].
     ///
     /// # Errors
-    /// If none is a cluster key, or the node was started without keys. Nothing has changed then.
+    /// If `keys` contains no cluster key, or the node was started without keys. The previous keys then stay in use.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
         self.transport.set_keys(now, keys)
     }
@@ -184,7 +184,8 @@ impl Node {
         self.driver_bytes = bytes;
     }
 
-    /// Notes the wall clock, in milliseconds since 1970. It only numbers new [histories](haystack_wire::history).
+    /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)
+    /// and is reported in the status.
     pub const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
         self.worker.note_wall_clock(now, unix_ms);
     }
@@ -201,18 +202,19 @@ impl Node {
         self.worker.poll_disk(now)
     }
 
-    /// A disk job has finished.
+    /// Handles the completion of a disk job.
     pub fn handle_disk(&mut self, now: Instant, completion: Completion) {
         self.worker.handle_disk(now, completion);
         self.drain_worker(now);
     }
 
-    /// Whether [`Self::poll_disk`] would start a new write to the log. A driver may put that off, so that more entries share it.
+    /// Whether [`Self::poll_disk`] would start a new write to the log. A driver may delay the write to batch more
+    /// entries into it.
     pub fn has_log_write(&self) -> bool {
         self.worker.journal().is_some_and(Journal::can_seal)
     }
 
-    /// Whether nothing waits to be written to the log. Stopping is safe either way.
+    /// Whether all log records have been written. It is safe to stop the process even if they have not.
     pub fn is_flushed(&self) -> bool {
         self.worker.journal().is_none_or(Journal::is_flushed)
     }
@@ -311,7 +313,7 @@ impl Node {
         self.control.cluster().name_of(node)
     }
 
-    /// Whether names should be resolved again because no member responds.
+    /// Whether the seeds' host names should be resolved again because no member responds.
     pub fn wants_seeds(&self) -> bool {
         self.control.cluster().membership().wants_seeds()
     }
@@ -460,7 +462,7 @@ impl Node {
         }
     }
 
-    /// Routes a local group's call like a client's request.
+    /// Routes a local group's call to the partition that owns `slot`, in the same way as a client's request.
     fn on_call(&mut self, now: Instant, from: GroupId, slot: Slot, call: Bytes) {
         let Some(&Partition { group, history, .. }) = self.map().and_then(|map| map.partition_of(slot))
         else {

@@ -8,7 +8,7 @@ macro_rules! counters {
     ($(#[$about:meta])* $vis:vis struct $Counters:ident; $($(#[doc = $doc:literal])+ $name:ident,)*) => {
         $(#[$about])*
         ///
-        /// Each only grows.
+        /// The counters never decrease.
         #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
         $vis struct $Counters {
             $($(#[doc = $doc])+ $vis $name: u64,)*
@@ -47,7 +47,8 @@ pub struct Durations {
 }
 
 impl Durations {
-    /// The bounds in microseconds: from less than a round trip between neighbours to longer than a client waits.
+    /// The buckets' upper bounds in microseconds. They range from less than a LAN round trip to longer than a client's
+    /// timeout.
     pub const BOUNDS_US: [u64; 16] = [
         50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
         2_500_000, 10_000_000,
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_duration_counts_below_the_first_bound_that_it_does_not_exceed() {
+    fn duration_is_counted_in_the_first_bucket_whose_bound_it_does_not_exceed() {
         let mut durations = Durations::default();
         for micros in [0, 50, 51, 10_000_000, 10_000_001] {
             durations.note(Duration::from_micros(micros));

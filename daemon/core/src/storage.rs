@@ -1,7 +1,8 @@
 //! Durable storage: one write-ahead log per node, and a checkpoint per replica (docs/internals/storage.md).
 //!
-//! A running node does no I/O. Its `Journal` decides what to write and hands [`Job`]s to the driver, which runs them on a
-//! [`Disk`]. [`open()`] reads the same `Disk` before the node starts, so the simulator runs the recovery that ships.
+//! A running node does no I/O. Its `Journal` decides what to write and hands [`Job`]s to the driver, which runs them on
+//! a [`Disk`]. [`open()`] reads the same `Disk` before the node starts, so the simulator runs the same recovery code as
+//! the daemon.
 
 mod catalog;
 mod checkpoint;

@@ -22,7 +22,7 @@ struct Alone {
     group: Group,
     now: Instant,
     sink: Sink,
-    /// The history that the client sends in its requests.
+    /// The history ID that the test client puts in its requests.
     history: HistoryId,
 }
 
@@ -160,7 +160,7 @@ fn reelected_leader_restarts_session_idle_timers() {
     alone.open();
     alone.pass(Duration::from_secs(10 * 60));
     assert_eq!(alone.sessions(), 1);
-    // Another leader could serve the session during this time without this replica noticing.
+    // Step down for ten minutes, during which another leader could serve the session without this replica noticing.
     alone.group.replica.broadcast.step_down(alone.now);
     let (now, ballot) = (alone.now, alone.group.replica.broadcast.promised());
     alone.group.pump(now, &mut alone.sink);

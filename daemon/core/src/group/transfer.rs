@@ -24,10 +24,10 @@ use crate::store::{FrozenId, Remains};
 use fetch::{Fetch, Progress};
 use serve::Serving;
 
-/// Records and leaves of a discarded state that are freed per call: a few tenths of a millisecond.
+/// How many records and tree leaves of a discarded state one call frees. This takes a few tenths of a millisecond.
 const FREED_AT_ONCE: usize = 2_000;
 
-/// The snapshot transfers of one replica. One snapshot is frozen and one is fetched at a time.
+/// The snapshot transfers of one replica, which serves at most one snapshot and fetches at most one at a time.
 #[derive(Debug, Default)]
 pub(super) struct Transfer {
     serving: Serving,
@@ -42,13 +42,13 @@ impl Transfer {
         &mut self.serving
     }
 
-    /// How many bytes of the served snapshot `node` has.
+    /// How many bytes of the served snapshot `node` has received so far.
     pub(super) fn served(&self, node: NodeId) -> u64 {
         self.serving.served(node)
     }
 
-    /// Starts fetching from `source` and `others`, unless this snapshot is already being fetched. Returns true if it is
-    /// complete.
+    /// Starts fetching `snapshot` from `source` and `others`, unless the fetch is already running. Returns true if the
+    /// snapshot has been fetched completely.
     pub(super) fn fetch(
         &mut self,
         now: Instant,
@@ -199,7 +199,7 @@ impl Transfer {
     /// Replaces `old` with the fetched snapshot.
     ///
     /// # Panics
-    /// If it was not fetched: the broadcast installs nothing else.
+    /// If `snapshot` has not been fetched completely. The broadcast only asks to install fetched snapshots.
     pub(super) fn install(&mut self, snapshot: SnapshotId, old: &mut Machine) {
         let new = match self.ready.take() {
             Some((ready, machine)) if ready == snapshot => machine,
@@ -237,7 +237,8 @@ impl Transfer {
     pub(super) fn freeze(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         let index = replica.broadcast.freezable();
         let Some(chain) = replica.broadcast.chain(index) else { return };
-        // Reuse the previous leader's snapshot, so that learners keep the pieces they already have.
+        // If this replica still holds the snapshot that it froze for the previous leader, reuse it, so that learners
+        // keep the pieces they already have.
         let known = self.serving.helps();
         if let Some(snapshot) =
             known.filter(|known| (replica.broadcast.compacted()..=index).contains(&known.index))

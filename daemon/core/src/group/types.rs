@@ -41,7 +41,7 @@ pub enum Out {
         /// The message.
         message: PeerMessage,
     },
-    /// Send a part of a heartbeat message.
+    /// Send this group's share of the node's combined heartbeat message.
     Heartbeat {
         /// The recipient.
         to: NodeId,
@@ -57,7 +57,7 @@ pub enum Out {
         /// The reply.
         reply: Reply,
     },
-    /// Submit a command again that has waited for a lock. Its rights were checked.
+    /// Resubmit a command that was waiting for a lock. The client's access rights have already been checked.
     Retry {
         /// The requester.
         reply_to: ReplyTo,
@@ -73,7 +73,7 @@ pub enum Out {
         /// The encoded call.
         call: Bytes,
     },
-    /// The trusted leader changed.
+    /// The election now regards a different replica, or none, as the group's leader.
     Leader(GroupId, Option<Ballot>),
     /// The directory has a new map.
     Map,
@@ -145,7 +145,8 @@ pub enum Out {
 pub enum Trouble {
     /// A decided command is unknown to this release. The replica has halted.
     UnknownCommand,
-    /// A majority agrees on another state. The replica retires, and is rebuilt.
+    /// A majority of the replicas agrees on a state that differs from this replica's. This replica retires and is
+    /// rebuilt.
     Diverged,
     /// The replicas differ, and no state has a majority.
     Disagreement,

@@ -35,14 +35,14 @@ impl Group {
         self.reconfiguration.on_change(now, &mut self.replica, change, sink);
     }
 
-    /// A voter has lost its replica and may not vote in this view again, so the leader starts another with the same voters.
-    /// Any other change in progress has the same effect.
+    /// Starts a new view with the same voters, because a voter that has lost its replica may not vote in the current
+    /// view again. A view change that is already in progress serves the same purpose.
     pub fn renew_view(&mut self, now: Instant, sink: &mut Sink) {
         self.reconfiguration.renew_view(now, &mut self.replica, sink);
     }
 
-    /// The leader's dismissal of a node outside the view. A former learner may hold a stop-sign that was never decided,
-    /// and would otherwise wait forever for the next view.
+    /// Builds the message with which the leader tells `node`, if it is outside the view, to remove its replica. A
+    /// former learner may hold a stop-sign that was never decided, and would otherwise wait forever for the next view.
     pub fn needless(&self, node: NodeId) -> Option<ViewMessage> {
         let Role::Leader { ballot, ready: true } = self.replica.broadcast.role() else { return None };
         let idle = !self.replica.takes_part(node) && !self.replica.broadcast.stopped();
@@ -77,7 +77,7 @@ impl Group {
         }
     }
 
-    /// Handles a leader's request to become a learner in the view `start`.
+    /// Handles a leader's request that this replica become a learner in the view `start`.
     pub fn on_learn(&mut self, now: Instant, start: ViewStart, sink: &mut Sink) {
         let newer = (start.history, start.view) > (self.history(), self.view());
         // A voter ignores this until it learns that its own view has ended, and is then recreated as a learner.
@@ -119,15 +119,16 @@ impl Group {
         if let Some((stop, sign)) = passed {
             self.split(stop, &sign, sink);
         }
-        // Apply the remaining decided entries and reply to their clients before refusing the rest.
+        // Apply the remaining decided entries and reply to their clients, before refusing the requests that are still
+        // waiting.
         self.pump(now, sink);
         self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, successor, sink);
     }
 
-    /// Performs the split in the stop-sign at `stop`, if any. Every replica that applies it does so, and a majority of
-    /// the next view has the log up to here, so both groups survive the loss of a minority.
+    /// Performs the split that the stop-sign at `stop` orders, if any. Every replica that applies the stop-sign splits,
+    /// and a majority of the next view has the log up to `stop`, so both groups survive the loss of a minority.
     pub(super) fn split(&mut self, stop: LogIndex, sign: &StopSign, sink: &mut Sink) {
         let (Some(Division { at, new }), Machine::Data(store)) = (sign.division, &mut self.replica.machine)
         else {
@@ -167,8 +168,8 @@ impl Group {
         sink.push_back(Out::Retired { group: self.id(), by });
     }
 
-    /// Handles a new map, and retires this replica if a later view excludes it. That is safe because a view begins only
-    /// once a majority of it has the whole log.
+    /// Handles a new map, and retires this replica if a later view excludes it. Retiring is safe because a view begins
+    /// only once a majority of its voters has the whole log.
     pub fn on_map(&mut self, map: &PartitionMap, sink: &mut Sink) {
         self.replica.set_map(map.epoch, map.settings.min_replicas_for_writes);
         let (history, view, slots, replicas) = match map.partition(self.id()) {
@@ -200,7 +201,8 @@ impl Group {
             }
         } else if self.reconfiguration.poll_resend(now, self.leads()) {
             if self.replica.is_over() {
-                // The next view is late. Readers retry instead of waiting without a reply.
+                // This view has ended and the next has not begun yet. Refuse waiting reads, so that their clients retry
+                // instead of hanging.
                 self.requests.refuse_waiting(&self.replica, &Refusal::NotReady, sink);
             }
             self.reconfiguration.sync_learners(now, &mut self.replica, sink);
@@ -220,9 +222,9 @@ impl Group {
         self.replica.broadcast.defer_promises(now + Duration::from_millis(u64::from(LEASE_MAX)));
     }
 
-    /// Continues alone in the view `next` with this replica's data. First performs the splits in `given`, which the map
-    /// already has (highest slots first), and any split in the log. The caller collects the new groups with
-    /// [`Self::take_child`].
+    /// Performs a forced recovery: this replica keeps its data and becomes the only voter of the view `next`. It first
+    /// performs the splits in `given` (those that the map already records, highest slots first) and any split in the
+    /// log. The caller collects the new groups with [`Self::take_child`].
     pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
         self.pump(now, sink);
         self.replica.broadcast.decide_all(now);

@@ -17,11 +17,11 @@ use crate::store::{ByPattern, Coverage, Store};
 
 /// A watch request may time out this much early, which limits how often all waiting requests are scanned.
 const SWEEP_PERIOD: Duration = Duration::from_millis(250);
-/// Most changes that one flush looks at or copies for waiting requests. The other watchers are told to ask again, which spreads
-/// their cost over many loop iterations.
+/// Maximum number of changes that one flush scans or copies for waiting requests. Once the budget is spent, the
+/// remaining watchers get an empty response and poll again, which spreads the work over many loop iterations.
 const WAKE_BUDGET: usize = 16 * 1024;
 
-/// A request for the changes from a position on.
+/// A waiting watch request for the changes from log index `from` onwards.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Poll {
     pub(super) reply_to: ReplyTo,
@@ -83,7 +83,8 @@ impl Watchers {
         self.len
     }
 
-    /// Answers a watch request of this history, or lets it wait. Returns a call to append if the watch must subscribe first.
+    /// Answers a watch request, or queues it until a matching change occurs. The caller has checked the request's
+    /// history ID. If the watch needs a subscription first, returns the encoded `Subscribe` call to append to the log.
     pub(super) fn on_watch(
         &mut self,
         cx: &mut Context<'_>,

@@ -14,17 +14,15 @@
 //!
 //! # Algorithm
 //! Each node sends each peer a numbered heartbeat ([`Beat`]) every 100 ms. Any packet shows that its sender is alive.
-//! The timeout is D = max(floor, n h + srtt + 4 rttvar), where n consecutive losses are expected once a year at the
-//! measured loss rate: 5, 7, 9, 12, 16 at 1, 5, 10, 20, 30 %, and at most 20. Loss is measured only on arrival, from
-//! sequence gaps that span no suspicion or local stall. Silence therefore never raises the timeout, and cannot delay
-//! the detection of a crash. Deadlines are updated lazily: an expired check is rescheduled if the peer was heard
-//! meanwhile.
-//! 20. The loss is measured on arrival only, from gaps in the sequence; gaps that a suspicion or a stall of this
-//! process lies in do not count. So silence itself never raises the timeout, and a crashed peer cannot put off its
-//! detection. Deadlines move without effort: each peer has one entry in an ordered set, looked at when it is due, and
-//! put back if the peer was heard meanwhile.
+//! The timeout is `max(floor, n * heartbeat + srtt + 4 * rttvar)`, where `n` is the length of a loss burst that is
+//! expected only once a year at the measured loss rate. For example, `n` is 5, 7, 9, 12 and 16 at 1, 5, 10, 20 and 30 %
+//! loss. It is at most 20.
 //!
-//! # Both ends of a one-way cut
+//! Loss is measured only when a heartbeat arrives, from sequence gaps that span no suspicion or local stall. Silence
+//! therefore never raises the timeout, and cannot delay the detection of a crash. Deadlines are updated lazily: an
+//! expired check is rescheduled if the peer was heard meanwhile.
+//!
+//! # One-way network failures
 //! A heartbeat says how long ago its sender last heard the receiver. If A's packets do not reach B, B suspects A, and
 //! A learns from B's heartbeats that B does not hear it: [`Output::OneWay`].
 //!
@@ -60,10 +58,11 @@ pub const PEERS_LIMIT: usize = 1_024;
 pub const FLOORS_LIMIT: usize = 1_024;
 /// The longest assumed delay. Longer silences count as outages (docs/internals/membership.md#failure-detection).
 pub const DELAY_LIMIT: Duration = Duration::from_secs(10);
-/// Minimum heartbeat interval. Links exempt 20 datagrams per second and peer from congestion control, and ticks may be
-/// half an interval apart.
+/// Minimum heartbeat interval. Heartbeats may be as little as half an interval apart, so this keeps them within the 20
+/// datagrams per second and peer that links exempt from congestion control.
 pub const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
-/// Cap on a heartbeat's echo: the time since its sender last heard the receiver.
+/// The largest value of a heartbeat's echo, which is the time since its sender last heard the receiver. After a longer
+/// silence, the echo is omitted.
 pub const ECHO_LIMIT: Duration = Duration::from_secs(60);
 
 /// Intervals and timeouts of the detector.
@@ -73,8 +72,8 @@ pub struct DetectorTiming {
     pub heartbeat: Duration,
     /// The initial minimum timeout.
     pub floor: Duration,
-    /// How much a false suspicion raises the peer's minimum timeout. One costs little, yet fewer than ten adapt to 2 s
-    /// stalls.
+    /// How much each false suspicion raises the peer's minimum timeout. With the default, one step barely slows crash
+    /// detection, and fewer than ten steps suffice to tolerate 2 s stalls.
     pub step: Duration,
     /// The cap on a peer's minimum timeout.
     pub floor_limit: Duration,
@@ -132,9 +131,9 @@ pub struct Detector {
     next_beat: Option<Instant>,
     /// The total duration of local stalls.
     stalled: Duration,
-    /// The time up to which `stalled` is accounted.
+    /// The time up to which stalls have been added to `stalled`, so that none is counted twice.
     credited: Instant,
-    /// Waking time at the latest call: the driver's time without `stalled`. Never goes back.
+    /// The waking time at the latest call: the caller's time minus `stalled`. Never decreases.
     awake: Instant,
     /// Waking time at the end of the last stall.
     woken: Instant,
@@ -377,8 +376,8 @@ impl Detector {
         self.outputs.push_back(Output::Restore(node));
     }
 
-    /// Moves the peer's check earlier if its timeout shrank. [`Detector::judge`] postpones checks lazily, so packets
-    /// move no timers.
+    /// Moves the peer's timeout check earlier if its timeout shrank. Checks are only moved later by
+    /// [`Detector::judge`], when they expire, so that an ordinary packet needs no timer update.
     fn advance_check(&mut self, node: NodeId) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let deadline = peer.deadline();
@@ -404,7 +403,8 @@ impl Detector {
 
     fn take_echo(&mut self, awake: Instant, node: NodeId, heard_ms: Option<u32>) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        // Outbound loss is unknown, so assume the worst to avoid flapping.
+        // The loss rate towards the peer is unknown, so allow for the longest tolerated loss burst. This keeps the
+        // one-way report from flapping.
         let patience = peer.timeout.max(self.timing.heartbeat * ROW_MAX + peer.path);
         let hears = heard_ms.is_some_and(|age| Duration::from_millis(u64::from(age)) <= patience);
         let deaf = !hears && (peer.deaf || awake - peer.since.max(self.woken) > patience);

@@ -65,7 +65,7 @@ pub struct Swim {
     refuted: VecDeque<(NodeId, NodeId)>,
     health: u32,
     beacon: Beacon,
-    /// Remaining sends of the beacon even if no updates are queued.
+    /// How many more gossip messages to send to spread the beacon, even if no updates are queued.
     beacon_sends: u32,
     gossiping: bool,
     sync: Sync,
@@ -192,8 +192,9 @@ impl Swim {
         self.on_body(now, from, from_addr, gossip.body, question);
     }
 
-    /// Answers a member's ping with the `linked` boot of its node, if gossip knows only an earlier one. A clone can end before
-    /// gossip hears of it, and the original gets no link until it starts a higher boot.
+    /// Tells a pinging member that a later boot of its node, `linked`, has connected here, if gossip knows only an
+    /// earlier boot. This happens when a clone of the node exits before gossip learns of it. The original process
+    /// cannot link again until it switches to a higher boot number.
     pub fn notify_displaced(&mut self, from_addr: SocketAddr, gossip: &Gossip, linked: Boot) {
         let is_displaced =
             self.get(gossip.from).is_some_and(|known| known.addr == from_addr && known.boot < linked);

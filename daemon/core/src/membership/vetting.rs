@@ -1,8 +1,8 @@
 //! Keeps a copy of a state directory away from the cluster that it was copied from (docs/internals/copies.md).
 //!
-//! A disk image cannot be told from a disk that has moved to another host; only the cluster knows whether the original still
-//! runs or has written more. So a node that resumes its ID contacts an address only after an [`Inquiry`] there has found
-//! nothing against it.
+//! A copied disk looks the same as a disk that has moved to another host; only the cluster knows whether the original
+//! still runs or has written more. So a node that restarts with its stored ID first *vets* each address: it sends an
+//! [`Inquiry`], and connects only if the answer shows no sign that the node is a copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -12,13 +12,17 @@ use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::copies::Inquiry;
 
-/// The time between rounds of inquiries. Waits are counted in rounds, so a paused process does not use them up.
+/// The time between rounds of inquiries. Waiting periods are counted in rounds, so they do not elapse while the process
+/// is paused.
 const ROUND: Duration = Duration::from_millis(250);
-/// How long a node at a new address looks for its original before it contacts anyone.
+/// For how many rounds a node that starts at a new address only sends inquiries, to find out whether it is a copy of a
+/// running node.
 const PROBATION_ROUNDS: u32 = 8;
-/// How long a peer must keep hearing a duplicate. It reports a process for one second after its exit.
+/// For how many rounds a peer must keep reporting another process with this node's ID before the report is believed. A
+/// peer still reports a process for one second after that process has exited.
 const DUPLICATE_ROUNDS: u32 = 12;
-/// How long an answer holds if no link or gossip follows. Another process may have the address by then.
+/// For how many rounds an address stays vetted if no link or gossip follows. Another process may have the address after
+/// that.
 const PASSED_ROUNDS: u32 = 20;
 
 /// How the node's start differs from its previous run.
@@ -31,14 +35,15 @@ pub struct Situation {
     pub moved_from: Option<SocketAddr>,
     /// Whether the configuration lists none of the node's remembered addresses, as in a restore drill.
     pub is_reconfigured: bool,
-    /// The peers that must all answer first, because the node's files were restored in place.
+    /// The peers that must all answer an inquiry before the node may rejoin. Empty unless the node's files were
+    /// restored in place from a copy.
     pub witnesses: BTreeMap<NodeId, SocketAddr>,
 }
 
 /// How the node knows an address, from the weakest source to the strongest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// A former address of a member. An answer from there cannot stop this node.
+    /// A former address of a member. An answer from such an address never makes this node shut down.
     Remembered,
     /// The address is in the partition map.
     Mapped,
@@ -46,7 +51,7 @@ pub enum Source {
     Configured,
 }
 
-/// The meaning of an answer.
+/// What a peer's answer to an inquiry reveals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// The peer knows this node and has no objection.
@@ -59,15 +64,16 @@ pub enum Finding {
     SameId,
     /// The peer hears another process with this node's ID, at this address.
     Duplicate(SocketAddr),
-    /// The peer has seen this node write more, and last knew it at its current address.
+    /// The peer has seen writes by this node that the local disk lacks, and last knew this node at its current address.
     RolledBack,
-    /// The peer has seen this node write more, and last knew it at this other address.
+    /// The peer has seen writes by this node that the local disk lacks, and last knew this node at the given, different
+    /// address.
     ContinuedAt(SocketAddr),
     /// The peer runs on an outdated copy of a member's disk.
     OutdatedPeer,
 }
 
-/// Why the state directory is a copy.
+/// The evidence that the state directory is a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Evidence {
     /// The original node is still running.
@@ -81,11 +87,11 @@ pub enum Evidence {
 /// What the node must do about an answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Stop, until an operator says what the directory is.
+    /// The state directory is a copy. Stop until an operator decides how to use it.
     Copy(Evidence),
-    /// Give up the ID and rejoin.
+    /// The disk was rolled back. Give up the node ID and rejoin with a new one.
     RolledBack,
-    /// Report that the address belongs to another copy of the cluster. It is not contacted.
+    /// The peer belongs to another copy of the cluster. Log a warning, and do not contact its address.
     Diverged,
 }
 
@@ -94,16 +100,17 @@ enum State {
     Asking,
     /// The first and the latest round in which a duplicate was reported.
     Disputed(u32, u32),
-    /// The address passed vetting in this round.
+    /// The address passed vetting in the given round.
     Passed(u32),
-    /// A peer has made contact from there, or gossip has reported a member there.
+    /// A peer at this address has a link to this node, or gossip has reported a member at it.
     Trusted,
     Blocked,
 }
 
 #[derive(Debug)]
 struct Target {
-    /// Identifies the address in tokens, because a multi-homed peer may answer from another.
+    /// Identifies this target in inquiry tokens. An answer's source address is not enough, because a multi-homed peer
+    /// may answer from a different address.
     id: u32,
     source: Source,
     state: State,
@@ -125,7 +132,8 @@ pub struct Vetting {
 }
 
 impl Vetting {
-    /// `nonce` is random, so that answers to an earlier boot do not count.
+    /// Creates the vetting state. `nonce` must differ between boots, so that answers to an earlier boot's inquiries are
+    /// ignored.
     pub const fn new(me: NodeId, situation: Situation, nonce: u32, now: Instant) -> Self {
         Self {
             me,
@@ -140,7 +148,7 @@ impl Vetting {
         }
     }
 
-    /// Whether any address can be withheld.
+    /// Whether vetting applies to this start of the node. If not, every address may be contacted.
     pub const fn is_active(&self) -> bool {
         self.situation.resumes || self.situation.is_reconfigured
     }
@@ -169,7 +177,8 @@ impl Vetting {
         self.situation.witnesses.entry(node).and_modify(|at| *at = addr);
     }
 
-    /// A peer link has come up. From now on clients may depend on this node, so a copy elsewhere can no longer stop it.
+    /// Records that a peer link has come up. From now on clients may depend on this node, so it no longer shuts down on
+    /// evidence that it is a copy.
     pub fn handle_link_up(&mut self, addr: SocketAddr) {
         self.has_linked = true;
         self.trust(addr);
@@ -182,7 +191,7 @@ impl Vetting {
         self.next_round = now + if was_held || self.round < PROBATION_ROUNDS { ROUND } else { 2 * ROUND };
         for target in self.targets.values_mut() {
             let has_expired = match target.state {
-                // The reporter has gone silent, and must not hold this node for ever.
+                // The peer that reported a duplicate has gone silent. Drop its report, or this node would wait forever.
                 State::Disputed(_, latest) => self.round - latest > DUPLICATE_ROUNDS,
                 State::Passed(round) => self.round - round > PASSED_ROUNDS,
                 State::Asking | State::Trusted | State::Blocked => false,
@@ -208,7 +217,8 @@ impl Vetting {
         Some((*addr, token as u32))
     }
 
-    /// Takes the answer to the inquiry that went to `addr` in `round`. `member` is its sender, if the map lists that node.
+    /// Handles the answer to the inquiry that went to `addr` in `round`. `member` is the answering node, if the
+    /// partition map lists it.
     pub fn handle_answer(
         &mut self,
         addr: SocketAddr,
@@ -222,7 +232,8 @@ impl Vetting {
                 target.state =
                     if finding == Finding::Held { State::Asking } else { State::Passed(self.round) };
                 self.confirmed_by.extend((finding == Finding::Confirmed).then_some(target.source));
-                // A new node at a witness's address has replaced it.
+                // Stop waiting for the witness that answered. An answer from an unknown node counts for the witness
+                // whose address that node has taken over.
                 self.situation
                     .witnesses
                     .retain(|node, at| member.map_or(*at != addr, |member| *node != member));
@@ -232,7 +243,8 @@ impl Vetting {
                 self.has_failed = true;
                 return Some(Verdict::RolledBack);
             }
-            // This inquiry left long after the first report arrived, so no pause or queue explains the second.
+            // The duplicate is confirmed: this inquiry was sent long after the first report arrived, so the repeated
+            // report cannot be a delayed one.
             (Finding::Duplicate(at), State::Disputed(first, _))
                 if round.saturating_sub(first) >= DUPLICATE_ROUNDS =>
             {
@@ -243,7 +255,7 @@ impl Vetting {
                 target.state = State::Disputed(first, self.round);
                 return None;
             }
-            // Of two processes that start together, the one that has moved yields.
+            // If two processes with the same ID start together, the one whose address has changed counts as the copy.
             (Finding::SameId, _) => self.situation.moved_from.map(|_| Evidence::Running(addr)),
             (Finding::ContinuedAt(at), _) => Some(Evidence::Outdated(at)),
             (Finding::RolledBack | Finding::OutdatedPeer, _) => None,
@@ -274,7 +286,9 @@ impl Vetting {
         })
     }
 
-    /// Whether the node keeps to its configured addresses. Confirmations from both sides show that they are one cluster.
+    /// Whether the node may contact only its configured addresses. This restriction on a reconfigured node ends once
+    /// both a configured peer and a peer from the stored map have confirmed the node, which shows that they are one
+    /// cluster.
     pub fn is_apart(&self) -> bool {
         self.situation.is_reconfigured
             && !(self.confirmed_by.contains(&Source::Configured)
@@ -304,7 +318,9 @@ impl Vetting {
         target.source < Source::Configured && self.is_apart()
     }
 
-    /// A reconfigured node stops asking its former peers: if they start later, the first of them knows no reason to object.
+    /// The addresses that still get inquiries. Once a reconfigured node is no longer held, it stops asking its former
+    /// peers: if the original cluster starts later, its first node would not know of a duplicate and would wrongly
+    /// confirm this node.
     fn open_targets(&self) -> impl Iterator<Item = (&SocketAddr, &Target)> {
         let is_held = self.is_held();
         self.targets.iter().filter(move |(_, target)| target.is_open() && (is_held || !self.avoids(target)))

@@ -257,7 +257,7 @@ impl Control {
         self.settle(cx);
     }
 
-    /// Lists the quarantined replicas for an administrator, in the form of a status.
+    /// Replies to an administrator with a status that lists only this node's quarantined replicas.
     pub(super) fn handle_read_quarantine(&self, cx: &mut Context<'_>, link: LinkId, id: u64) {
         let reply = match cx.worker.read_quarantine(cx.now) {
             Err(error) => AdminReply::Refused(error.to_string()),

@@ -28,7 +28,7 @@ pub struct Metrics {
     pub standing: Standing,
     /// Why the node is not ready, or what an administrator must resolve. Empty if all is well.
     pub waits_for: String,
-    /// All counters, summed over the current replicas. Those of the part `memory` are gauges in bytes.
+    /// All counters, summed over the current replicas. The entries of the `memory` subsystem are gauges in bytes.
     pub counters: Vec<PartCounter>,
     /// The peers that are linked or being dialed.
     pub peers: Vec<PeerMetrics>,
@@ -85,7 +85,7 @@ pub struct ReplicaMetrics {
     pub ballot: Ballot,
     /// The number of decided entries in the replica's log.
     pub decided: LogIndex,
-    /// How many more entries another replica has decided. Unknown for a learner.
+    /// How many decided entries this replica is behind the most advanced replica. `None` for a learner.
     pub lag: Option<u64>,
     /// Replicas that respond, this one included.
     pub live: usize,
@@ -129,7 +129,7 @@ impl Source<'_> {
         self.transport.stats() + self.router.stats() + self.worker.stats() + self.control.cluster().stats()
     }
 
-    /// Puts the node's counters first in a status.
+    /// Inserts the node's counters at the front of the counter list of `status`.
     pub(super) fn add_counters(&self, status: &mut Status) {
         let named = |of: PartCounter| (format!("{}.{}", of.part, of.counter.name), of.counter.count);
         let Latencies { reads, writes, .. } = self.router.latencies();
@@ -263,7 +263,7 @@ impl Source<'_> {
         gauges
     }
 
-    /// Memory by use. The program itself and the allocator's free lists are not included.
+    /// Memory usage by category. The executable and the allocator's free lists are not included.
     fn memory(&self) -> [Counter; 9] {
         let groups = || self.worker.groups();
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
@@ -313,7 +313,7 @@ impl Source<'_> {
                 bytes_out: path.bytes_out,
             })
         });
-        // A peer behind a firewall may never have had a link.
+        // Also list dialed peers without a link, such as a peer behind a firewall.
         let is_missing = |member: &&Member| {
             self.transport.dialed().contains(&member.addr)
                 && self.transport.link_to(member.node).is_none()

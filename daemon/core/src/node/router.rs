@@ -39,7 +39,7 @@ pub(super) enum Requester {
 const LOCAL: LinkId = LinkId(u64::MAX >> 1);
 
 impl Requester {
-    /// A local group that calls another partition. The request's id is the group's.
+    /// A local group that calls another partition. The calling group's ID serves as the request ID.
     pub(super) const LOCAL: Self = Self::Client(LOCAL);
 
     pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
@@ -154,7 +154,7 @@ impl Router {
             | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };
-        // Clients do not retry changes to the cluster, so an administrator's are never dropped.
+        // Exempt an administrator's changes to the cluster from the work budget, because clients do not retry them.
         if change.is_some() && rights.admin {
             return true;
         }
@@ -227,7 +227,8 @@ impl Router {
         group: GroupId,
     ) -> Option<NodeId> {
         let (voters, peers) = (cx.worker.voters_of(group), cluster.liveness(cx.now, cx.transport));
-        // Two former replicas could name each other for ever, so a route must name a current voter.
+        // Use the cached route only if it names a current voter. Otherwise two former replicas could redirect to each
+        // other forever.
         let cached =
             self.routes.get(&group).copied().filter(|node| voters.contains(node) && peers.responds(*node));
         let unlinked = || voters.iter().copied().find(|node| *node != cluster.me() && peers.responds(*node));
@@ -292,7 +293,8 @@ impl Router {
         self.send_reply(now, transport, Requester::of(to), reply);
     }
 
-    /// The fast path of [`Self::handle_reply`], which does not move the reply. Returns false unless it is for a client.
+    /// The fast path of [`Self::handle_reply`], which avoids moving the reply. Does nothing and returns false unless
+    /// the reply goes directly to a client.
     pub(super) fn try_reply_in_place(
         &mut self,
         now: Instant,
@@ -318,7 +320,8 @@ impl Router {
                 }
             }
             Requester::Client(link) => transport.reply_to_client(link, &ServerMessage::Reply(reply)),
-            // A client can request gigabytes at once. Do not encode what the link would refuse.
+            // Drop a reply that the link has no room for before encoding it, since a client can request gigabytes at
+            // once.
             Requester::Peer(link, _)
                 if reply.outcome.payload() > transport.endpoint().capacity(link, Class::Client) =>
             {

@@ -41,10 +41,10 @@ struct NodeSim {
     now: Instant,
     nodes: Vec<Option<Node>>,
     events: Vec<Vec<Event>>,
-    /// The node whose datagrams outside of links are lost, in both directions.
+    /// If set, connectionless gossip to and from this node is dropped, while its links keep working.
     links_only: Option<usize>,
     network: Network<Vec<u8>>,
-    /// An administrator's links.
+    /// The link endpoint of the admin client.
     admin: Option<Endpoint>,
 }
 
@@ -100,7 +100,7 @@ impl NodeSim {
         at
     }
 
-    /// Adds a node that uses the first node as its seed.
+    /// Adds a node that uses the first two nodes as its seeds.
     fn join(&mut self, name: &str, predecessors: &[NodeId]) -> usize {
         let mut config = Config::new(name, addr(self.nodes.len()), Vec::new());
         config.seeds = vec![addr(0), addr(1)];
@@ -255,7 +255,7 @@ fn initial_member_that_misses_the_first_map_still_starts_its_replicas() {
 }
 
 #[test]
-fn map_spreads_from_a_single_member() {
+fn members_without_a_map_fetch_it_from_the_only_member_that_has_it() {
     let mut sim = NodeSim::founders(9, 9, 1);
     sim.pass(Duration::from_secs(2));
     let map = sim.node(0).map().cloned().expect("the cluster is founded");
@@ -286,7 +286,7 @@ fn map_does_not_start_an_empty_replica_of_a_split_off_partition() {
 }
 
 #[test]
-fn dead_coordinator_is_replaced_and_marked_in_the_node_table() {
+fn dead_coordinator_is_replaced_and_marked_down_in_the_node_table() {
     let mut sim = NodeSim::founders(5, 5, 8);
     sim.pass(Duration::from_secs(3));
     let old = sim.node(0).coordinator().unwrap().node;
@@ -394,7 +394,7 @@ fn two_clusters_with_each_others_seeds_do_not_merge() {
 }
 
 #[test]
-fn survivor_of_a_lost_majority_explains_the_steps_before_abandoning() {
+fn survivor_of_a_lost_majority_refuses_to_abandon_its_data_and_suggests_recovery() {
     let mut sim = NodeSim::founders(3, 3, 2);
     sim.pass(Duration::from_secs(3));
     let ask = |sim: &mut NodeSim| {
@@ -417,7 +417,7 @@ fn survivor_of_a_lost_majority_explains_the_steps_before_abandoning() {
     assert!(!why.contains("a running cluster"), "{why}");
 }
 
-/// Stops a node and returns the outlook that it reports for each group.
+/// Stops a node and returns the remaining fault tolerance that it reports for each group.
 fn stop(sim: &mut NodeSim, at: usize) -> Vec<Outlook> {
     let now = sim.now;
     sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
@@ -464,7 +464,7 @@ fn admit_ghost(sim: &mut NodeSim, at: usize, host: u8) {
     node.worker.propose_directory(&DirectoryCommand::Admit(info));
 }
 
-/// `from` passes on to `to` that `node` has left.
+/// Delivers gossip from node `from` to node `to`, saying that `node` has left.
 fn gossip_departure(sim: &mut NodeSim, from: usize, to: usize, node: NodeId) {
     let gossip = Gossip {
         cluster: sim.node(to).cluster(),
@@ -515,7 +515,8 @@ fn departed_node_is_not_dialed_even_without_a_directory_quorum() {
     assert_eq!(*sim.node(0).transport.dialed(), [addr(1)].into());
 }
 
-/// The waiting reason of the first of two initial members, when `set` changes the second one's configuration.
+/// Starts two initial members, with the second one's configuration changed by `set`. Returns the first one's
+/// `waits_for` status text.
 fn said_beside(set: impl FnOnce(&mut Config)) -> String {
     let mut sim = NodeSim::founders(1, 2, 2);
     let mut config = Config::new("n1", addr(1), (0..2).map(addr).collect());
@@ -576,7 +577,7 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
     sim.pass(Duration::from_secs(10));
     assert_eq!(sim.node(1).standing(), Standing::Standby);
     assert!(sim.node(1).map().is_some(), "the survivor supplies its map");
-    // Follow the remedy in the status message.
+    // Do what the status message advises: restart the survivor too, then abandon the old data on every node.
     sim.nodes[0] = None;
     sim.pass(Duration::from_secs(2));
     restart(&mut sim, 0, NodeId([20; 16]));

@@ -1,6 +1,7 @@
 //! The node's links: who is at the other end of each, and how each kind of message is sent.
 //!
-//! A send can fail because the link is full or gone. That is counted and never an error: every protocol above retries.
+//! A send can fail because the link is full or gone. Such failures are only counted, because every protocol that uses
+//! the links retries.
 
 #[cfg(test)]
 mod tests;
@@ -39,7 +40,8 @@ const DATAGRAM_ROOM: usize = DATAGRAM_MAX_BYTES - 16;
 const MESSAGE_ROOM: usize = 8 << 10;
 /// Small messages share allocations of this size. A message queued for a slow peer pins its chunk, so chunks are small.
 const CHUNK_BYTES: usize = 1 << 10;
-/// Election messages bypass the reliable queue when this many bytes are in flight on it.
+/// Election messages are also sent as unreliable datagrams, ahead of the reliable queue, once that queue has this many
+/// unacknowledged bytes.
 const BYPASS_BYTES: usize = 16 << 10;
 /// A peer counts as heard for this long after its last packet: ten heartbeats, so several may be lost.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
@@ -64,7 +66,7 @@ pub(super) enum Incoming {
     Membership(PeerEvent),
 }
 
-/// Evidence about a peer from outside the message stream of a link.
+/// A change of a peer's link, or a message that a peer sent outside any link.
 pub(super) enum PeerEvent {
     Up { link: LinkId, node: NodeId, addr: SocketAddr },
     Down { link: LinkId, node: NodeId, addr: SocketAddr },
@@ -136,8 +138,8 @@ impl Transport {
         }
     }
 
-    /// Handles an event of the links. They are classified by role and never by ID, because a client may claim the ID of
-    /// a peer.
+    /// Handles a link event. Links are classified as peer or client by their role and never by node ID, because a
+    /// client may claim the ID of a peer.
     fn on_link_event(&mut self, event: LinkEvent) -> Option<Incoming> {
         match event {
             LinkEvent::Deliver { link, message: bytes, .. }
@@ -170,7 +172,8 @@ impl Transport {
             LinkEvent::Down { link, .. } => {
                 self.clients.remove(&link);
                 let (node, addr) = self.peers.remove(&link)?;
-                // If the process is still alive, its groups time out and resend.
+                // Forget the groups that were blocked on this link. If the peer is still alive, they time out and
+                // resend.
                 self.blocked.remove(&node);
                 Some(Incoming::Membership(PeerEvent::Down { link, node, addr }))
             }
@@ -248,8 +251,9 @@ impl Transport {
 
     /// Sends a consensus message. A long one is encoded once for all receivers.
     ///
-    /// `Decided` is only a hint and goes unreliably. Election messages also go unreliably ahead of queued entries: on a slow
-    /// link the next candidate would otherwise start before the last one had its promises.
+    /// `Decided` is only a hint, and is sent unreliably. On a congested link, an unreliable copy of each election
+    /// message overtakes the queued entries. Otherwise a new candidate could start before the previous one had received
+    /// its promises.
     pub(super) fn send_consensus(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
         use BroadcastMessage::{Accept, Accepted, Decided, Nack, Prepare, Promise};
         if let PeerMessage::Broadcast { group, message: Accept { .. } | Accepted { .. }, .. } = message
@@ -281,7 +285,7 @@ impl Transport {
         self.release_held(now);
     }
 
-    /// Adds a short message to the batch of all groups for each receiver.
+    /// Adds a short message to each receiver's outgoing batch, which all groups share.
     fn send_batched(&mut self, now: Instant, to: &[NodeId], group: GroupId, message: &PeerMessage) {
         for node in to {
             for _ in 0..self.faults.copies(*node, || encode_whole(message)) {
@@ -409,7 +413,8 @@ impl Transport {
         self.endpoint.remote(self.endpoint.link_to(node)?)
     }
 
-    /// Whether a packet arrived from the peer recently. A link alone proves nothing: it outlives its process.
+    /// Whether a packet arrived from the peer recently. An open link is not enough, since it stays open for a while
+    /// after the peer crashes.
     pub(super) fn hears(&self, now: Instant, node: NodeId) -> bool {
         self.path_to(node).is_some_and(|path| now.saturating_since(path.last_heard) < HEARD_WITHIN)
     }
@@ -510,7 +515,8 @@ impl Transport {
     }
 }
 
-/// How many of these heartbeats fit into `room` bytes, and at least one. Their size grows with log positions and ballots.
+/// How many of these heartbeats fit into `room` bytes, but never fewer than one. Their encoded size varies with log
+/// positions and ballots.
 fn fitting(heartbeats: &[GroupHeartbeat], room: usize) -> usize {
     let sizes = heartbeats.iter().scan(0, |total, heartbeat| {
         *total += heartbeat.encoded_len();

@@ -25,7 +25,7 @@ pub struct Identity {
     pub life: Life,
 }
 
-/// Number of a record to persist.
+/// The sequence number of a record to persist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Lsn(pub u64);
 
@@ -47,8 +47,8 @@ pub enum Record {
 /// A command from the operator of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Wait for any repair that the exit depends on, transfer leadership, then emit [`Event::Stopped`]. A second `Stop` ends
-    /// the wait.
+    /// Wait for any repair that a group needs to keep its majority without this node, transfer leadership, then emit
+    /// [`Event::Stopped`]. A second `Stop` ends the wait.
     Stop,
     /// Ask the coordinator to drain this node, then emit [`Event::Leaves`]. The node serves until it is stopped.
     Leave,
@@ -65,7 +65,7 @@ pub enum Rejected {
 /// A notification for the driver. Correctness does not depend on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// The node serves requests. The first time, it is also safe to stop another node.
+    /// The node serves requests. The first `Ready` after startup also means that it is safe to stop another node.
     Ready,
     /// The node is no longer ready, or is unready for a new reason.
     NotReady(Unready),
@@ -89,7 +89,7 @@ pub enum Event {
         /// Whether the link is now up.
         up: bool,
     },
-    /// A group's trusted leader changed.
+    /// The local replica now regards a different node, or none, as its group's leader.
     Leader {
         /// The group.
         group: GroupId,
@@ -117,7 +117,7 @@ pub enum Event {
     },
     /// A durable node has sent a message about a group; only with `Config::observe`.
     Sent(PeerMessage),
-    /// A durable node cannot continue. It has stopped voting, and the driver should end it.
+    /// A durable node cannot continue. It has stopped voting, and the driver should exit the process.
     Exit(Exit),
     /// The outcome of [`Command::Leave`]: the node is drained, or the reason why it cannot be.
     Leaves(Result<(), String>),
@@ -128,7 +128,7 @@ pub enum Event {
     },
 }
 
-/// What is left of a group when one of its replicas stops.
+/// A group's remaining fault tolerance after one of its replicas stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outlook {
     /// The group keeps its majority and can lose another replica.
@@ -182,7 +182,7 @@ impl fmt::Display for Unready {
     }
 }
 
-/// The owner of the next deadline.
+/// The part of the node whose timer is due next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wakeup {
     /// Retransmissions, acknowledgements and handshakes.

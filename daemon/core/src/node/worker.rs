@@ -126,7 +126,7 @@ impl Worker {
         }
     }
 
-    /// Submits a request to the local replica. The caller forwards it unless it is taken.
+    /// Submits a request to the local replica. If the result is `NotLeader`, the caller must forward the request.
     pub(super) fn handle_request(
         &mut self,
         now: Instant,
@@ -175,7 +175,9 @@ impl Worker {
         }
     }
 
-    /// Whether the feature level allows a call or query. Only the leader checks, and may infer the level from its log.
+    /// Whether the cluster's feature level allows this call or query. Only the leader checks. A store whose clock has
+    /// started has already applied such calls, which proves `LEVEL_DATA` even if this node has not learned of that
+    /// level yet.
     fn level_allows(&self, request: &Request) -> bool {
         let id = request.group;
         if self.mode.level >= LEVEL_BACKUP {
@@ -221,7 +223,7 @@ impl Worker {
             self.stats.disk_backpressure += 1;
             return;
         }
-        // A sender in another view is corrected when it sends a heartbeat.
+        // A message from another view is only counted. The view mismatch is resolved on the sender's next heartbeat.
         if group.on_broadcast(now, from, view, message, &mut self.outputs) == Heard::Taken {
             self.snapshots.note_client_traffic(now);
         } else {
@@ -257,7 +259,7 @@ impl Worker {
         self.dirty.insert(id);
     }
 
-    /// The link to `peer` has room again for these groups, which resend what it refused.
+    /// Lets the `blocked` groups resend their refused messages, now that the link to `peer` has room again.
     pub(super) fn handle_writable(&mut self, now: Instant, peer: NodeId, blocked: BTreeSet<GroupId>) {
         for id in blocked {
             if let Some(group) = self.groups.get_mut(&id) {
@@ -316,7 +318,8 @@ impl Worker {
         self.groups.get_mut(&GroupId::DIRECTORY)?.propose_directory(command)
     }
 
-    /// Gives up all leaderships for good. Each attempt asks another replica, since one may be unable to lead.
+    /// Transfers the leadership of all groups before a shutdown. Each attempt picks a different successor, in case the
+    /// previous one is unable to lead.
     pub(super) fn hand_over(&mut self, now: Instant, attempt: usize) {
         for (id, group) in self.groups.iter_mut() {
             group.hand_over(now, attempt, &mut self.outputs);
@@ -347,8 +350,8 @@ impl Worker {
         !self.outputs.is_empty()
     }
 
-    /// Offers the replies at the head of the queue to `send` until it declines one. They come by the hundred, and moving
-    /// each through [`Self::poll_output`] is measurably slower.
+    /// Passes the replies at the head of the output queue to `send` until it returns false. There are often hundreds,
+    /// and moving each through [`Self::poll_output`] is measurably slower.
     pub(super) fn drain_replies(&mut self, mut send: impl FnMut(ReplyTo, &Reply) -> bool) {
         let is_sent =
             |output: &&Out| matches!(output, Out::Reply { reply_to: to, reply } if send(*to, reply));
@@ -358,8 +361,8 @@ impl Worker {
         }
     }
 
-    /// Takes the replicas' next output. Returns `None` for one that is withheld, so use [`Self::has_output`] to check
-    /// for more.
+    /// Takes the replicas' next output. Also returns `None` if that output is withheld, so use [`Self::has_output`] to
+    /// check for more.
     pub(super) fn poll_output(&mut self, now: Instant) -> Option<Out> {
         match self.outputs.front()? {
             Out::Split { group } => self.on_split(now, *group),

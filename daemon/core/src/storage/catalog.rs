@@ -1,7 +1,8 @@
 //! Tracks which stored data is still needed: the node's metadata, and the base of each live stream. A *stream* is one
 //! replica's records in the log, and its *base* is the state from which they are replayed.
 //!
-//! A running node and its recovery build the catalog from the same records, so they agree on what is garbage.
+//! A running node and crash recovery build the catalog from the same records, so they agree on which data can be
+//! deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,7 +67,8 @@ impl Catalog {
         Self { mutations, ..Self::default() }
     }
 
-    /// Updates the catalog with a record from `batch` or a later batch.
+    /// Updates the catalog with a record. `batch` is a lower bound on the number of the log batch that contains the
+    /// record.
     pub(super) fn apply(&mut self, batch: u64, record: Record) {
         match record {
             Record::Begin { stream, base, origin, view, snapshot } => {

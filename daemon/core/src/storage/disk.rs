@@ -1,4 +1,4 @@
-//! The file system as storage uses it.
+//! The file system interface that the storage layer uses.
 
 use std::io;
 
@@ -39,7 +39,8 @@ pub trait Disk {
     }
     /// The bytes available on the file system.
     fn free_bytes(&mut self) -> io::Result<u64>;
-    /// Calls `task` once for each shard of a count that the disk chooses, possibly in parallel. The task only reads.
+    /// Calls `task` once per shard, possibly in parallel. The implementation chooses the number of shards. `task` must
+    /// not write to the disk.
     fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync));
 }
 
@@ -48,7 +49,7 @@ pub trait Disk {
 pub struct Times {
     /// When the inode was created.
     pub born: u64,
-    /// When the contents were last changed. Copying tools can preserve this one.
+    /// When the contents were last changed. Unlike `born`, this time can be preserved by copying tools.
     pub modified: u64,
 }
 

@@ -1,6 +1,7 @@
 //! The frame around a manifest and around each part of a checkpoint: magic, length, body, CRC-32 of all three.
 //!
-//! Every version keeps this frame, so a flipped bit in the version number is not mistaken for a newer release.
+//! Every format version uses this frame, so the CRC can be checked first. A flipped bit in the version number is
+//! therefore reported as damage, and not mistaken for a newer release.
 
 use byteorder::{BigEndian, ByteOrder as _};
 use bytes::{BufMut as _, Bytes};
@@ -42,7 +43,7 @@ pub(super) fn read<T: Decode>(
     if frame[..KIND_BYTES] != magic[..KIND_BYTES] || end > MESSAGE_LIMIT {
         return Err(Error::damaged(path, format_args!("invalid header at byte {offset}")));
     }
-    // A damaged length must not cause an allocation.
+    // Check the length against the file size first, so that a damaged length cannot cause a large allocation.
     if disk.size(path).map_err(Error::reading(path))? < *offset + (end + CRC_BYTES) as u64 {
         return Err(Error::damaged(path, "it is truncated"));
     }

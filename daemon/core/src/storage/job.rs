@@ -12,10 +12,11 @@ use super::{checkpoint, envelope, manifest, stamp};
 use crate::config::Config;
 use crate::mutation::{Mutations, mutated};
 
-/// Background writes are synced in steps of this size, so that a sync of the log never queues behind more.
+/// Background writes are synced in steps of this size, so that a sync of the log never waits for more background data
+/// than this.
 pub(super) const SYNC_STEP: u64 = 512 << 10;
 
-/// A node has at most one job in progress per lane. Each lane needs its own thread.
+/// A queue for disk jobs. A node has at most one job in progress per lane, and each lane needs its own thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Writes to the log and the manifest, which clients wait for.
@@ -106,7 +107,7 @@ impl Job {
         matches!(self.work, Work::Prefill { .. })
     }
 
-    /// Does the work.
+    /// Runs the job on `disk`, blocking until it is complete.
     pub fn run(self, disk: &mut dyn Disk) -> Completion {
         let (lane, result) = (self.lane(), self.run_in(disk, DATA));
         let free_bytes =

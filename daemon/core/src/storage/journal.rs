@@ -43,7 +43,8 @@ use space::Space;
 const STALL: Duration = Duration::from_secs(2);
 /// If disk work holds up writes for this long, the process exits so that the cluster can start a repair.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// A longer gap between ticks means that the process was paused, which is not the disk's fault.
+/// The most time that one tick adds to a measured disk wait. A longer gap between ticks means that the process was
+/// paused, and must not count as a disk stall.
 const TICK_MAX: Duration = Duration::from_secs(1);
 /// How often free space is checked, and failed background work is retried.
 const SURVEY_PERIOD: Duration = Duration::from_secs(1);
@@ -55,7 +56,8 @@ type Groups = GroupMap<Group>;
 /// Why a durable node's process must exit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// A write to the log failed, and not for lack of space. A disk that has lost a write is not trusted with another.
+    /// A write to the log failed for a reason other than lack of space. It is not retried, because the disk may have
+    /// lost data.
     Failed(Error),
     /// Disk work that writes depend on did not finish within this time.
     Stalled(Duration),
@@ -64,7 +66,7 @@ pub enum Exit {
     /// The cluster knows a later boot of this node. Open the state directory again, so that peers can check whether it
     /// is current.
     Superseded,
-    /// The state directory is a copy. It does not open again until an operator says what it is for.
+    /// The state directory is a copy. It cannot be opened again until an operator claims, forks or discards it.
     Copy(Evidence),
 }
 
@@ -202,7 +204,7 @@ impl Journal {
         (journal, replicas)
     }
 
-    /// A replica was created, perhaps by a split of `parent`.
+    /// Starts logging a new replica. `parent` is the group that it was split from, if any.
     pub(crate) fn handle_created(&mut self, group: &mut Group, parent: Option<GroupId>) {
         self.cancel_checkpoint(group);
         self.recorder.create(group, parent);
@@ -223,7 +225,8 @@ impl Journal {
         self.recorder.record(parent, true);
     }
 
-    /// A replica was removed. One that a forced recovery has `overruled` may hold the only copy of acknowledged writes.
+    /// Logs the removal of a replica. If a forced recovery has `overruled` the replica, its state is saved in
+    /// quarantine, since it may hold the only copy of acknowledged writes.
     pub(crate) fn handle_removed(&mut self, now: Instant, group: &mut Group, overruled: bool) {
         self.cancel_checkpoint(group);
         let has_data =
@@ -289,7 +292,8 @@ impl Journal {
         }
         if now >= self.next_survey {
             self.next_survey = now + SURVEY_PERIOD;
-            // During an export, the manifest still names the lineage from before the recovery.
+            // Purge the quarantine once the cluster is repaired, but not during an export: the manifest then still
+            // names the lineage from before the recovery, whose quarantined data must be kept.
             let is_redundant = self.quarantined > 0 && !self.checkpointer.has_exports() && is_repaired();
             self.survey = Some(Work::Survey { purge: is_redundant.then_some(self.wal.manifest().lineage) });
             self.space.allow_retry();
@@ -360,7 +364,8 @@ impl Journal {
         self.recorder.bytes() == 0 && self.wal.is_idle()
     }
 
-    /// Whether the next job starts a transaction, which later changes could still join.
+    /// Whether the next job would seal the open transaction and start writing it. Until then, further changes can join
+    /// the transaction.
     pub(crate) const fn can_seal(&self) -> bool {
         self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed
     }
@@ -389,7 +394,8 @@ impl Journal {
         }
     }
 
-    /// The average time per log sync. Stalls are excluded, because other replicas should take over during one.
+    /// The average time per log sync, capped at the stall threshold because other replicas should take over during a
+    /// stall.
     pub(crate) fn sync_time(&self) -> Duration {
         self.sync_time.min(STALL)
     }
@@ -479,8 +485,8 @@ impl Journal {
             return Vec::new();
         }
         let Effects { mut votes, floor, obsolete } = std::mem::take(&mut self.syncing);
-        // Only votes advance the sync position. Peers log each other's positions, so counting those writes would loop
-        // forever.
+        // Only transactions with votes advance the sync position. Peers log each other's positions, so if those writes
+        // counted too, each would trigger another forever.
         if !votes.is_empty() {
             self.synced.batches = self.wal.next_batch();
         }

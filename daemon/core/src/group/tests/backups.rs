@@ -11,7 +11,7 @@ fn step(alone: &mut Alone, backup: u64, step: Step) -> Outcome {
     alone.ask(RequestBody::Command(encode_whole(&BackupRequest { step, backup, slots: OLD, source: None })))
 }
 
-/// A leader whose backup keeps the old value of one key.
+/// Creates a leader with an open backup, then overwrites a key so that the backup must retain the old value.
 fn with_saved_value() -> Alone {
     let mut alone = Alone::new(0, 16_383);
     let session = alone.open();

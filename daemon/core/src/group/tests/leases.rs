@@ -57,7 +57,8 @@ fn leader_with_a_lease_serves_reads_without_contacting_followers() {
 #[test]
 fn timeout_with_a_stale_timestamp_serves_no_lease_read() {
     let mut three = leased();
-    // The process reads its clock, stalls for a second, and then reads its socket.
+    // Simulate a process that reads its clock, stalls for a second, receives a GET, and then runs its timers with the
+    // time from before the stall.
     let (before, now) = (three.now, three.now + Duration::from_secs(1));
     let mut sink = ask(&mut three);
     let leader = &mut three.groups[0];
@@ -70,7 +71,7 @@ fn timeout_with_a_stale_timestamp_serves_no_lease_read() {
 fn leader_regains_its_lease_after_a_failed_leader_transfer() {
     let mut three = leased();
     let now = three.now;
-    // The transfer request is lost.
+    // Discard the outputs, so that the transfer request never reaches the target.
     assert!(three.groups[0].hand_over_to(now, id(1), &mut Sink::new()));
     three.pass(Duration::from_secs(1));
     assert!(is_answered(&read(&mut three)));

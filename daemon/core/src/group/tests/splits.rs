@@ -31,7 +31,7 @@ pub(super) struct Three {
 }
 
 impl Three {
-    /// A group that was just split off, of which only the first replica has the state.
+    /// Creates a group that was just split off from its parent. Only the first replica has the group's state.
     fn begun() -> Self {
         Self::with_leases(Duration::ZERO)
     }
@@ -115,7 +115,7 @@ impl Three {
 }
 
 #[test]
-fn a_group_that_was_split_off_reports_once_a_majority_has_its_state() {
+fn new_group_of_a_split_reports_its_slots_only_once_a_majority_has_its_state() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(3));
     // The leader has the only copy of the state, so the split must not be reported as complete.
@@ -145,7 +145,7 @@ fn leader_announces_a_frozen_snapshot_to_all_voters() {
 }
 
 #[test]
-fn second_split_waits_until_the_map_has_the_first() {
+fn second_split_waits_until_the_partition_map_records_the_first_split() {
     let mut alone = Alone::new(0, 8191);
     let now = alone.now;
     let change = |view| Change {
@@ -156,7 +156,7 @@ fn second_split_waits_until_the_map_has_the_first() {
         division: Some(Division { at: Slot(100), new: GroupId(2) }),
     };
     let view = |alone: &Alone| alone.group.view();
-    // A group that is not in the map yet does not split either.
+    // A group ignores a split request until it appears in the partition map.
     alone.group.on_change(now, change(ViewId(0)), &mut alone.sink);
     alone.pass(Duration::from_secs(1));
     assert_eq!(view(&alone), ViewId(0));
@@ -199,7 +199,7 @@ pub(super) fn map(slots: SlotRange) -> PartitionMap {
 }
 
 #[test]
-fn group_missing_from_a_recovered_map_reports_again() {
+fn group_reports_again_when_it_is_missing_from_a_recovered_directorys_map() {
     let mut alone = Alone::new(8192, 16_383);
     let slots = SlotRange { first: Slot(8192), last: Slot(16_383) };
     let reports = |alone: &Alone| alone.sink.iter().filter(|out| matches!(out, Out::Report(_))).count();
@@ -217,10 +217,10 @@ fn group_missing_from_a_recovered_map_reports_again() {
 }
 
 #[test]
-fn leader_recovered_during_a_snapshot_transfer_accepts_writes() {
+fn leader_accepts_writes_after_forced_recovery_during_a_snapshot_transfer() {
     let mut three = Three::begun();
     three.pass(Duration::from_secs(3));
-    // The two others die.
+    // Continue with the leader alone, as if both followers had crashed.
     let mut one = three.groups.remove(0);
     let next = recover::alone_after(one.began(), id(0), &mut Rng::from_u64(3));
     assert!(one.next_puller().is_some(), "a snapshot transfer is in progress");

@@ -1,7 +1,8 @@
 //! The receiver of a snapshot: decides which parts to request from which source.
 //!
-//! Each source has a window that shrinks when its replies slow down, so nearby idle sources send the most and no queue
-//! delays other messages. An overdue part is also requested from another source, and the first reply wins.
+//! Each source has a window (a limit on outstanding requests) that shrinks when its replies slow down. Nearby, idle
+//! sources therefore send the most, and pieces do not queue up in front of other messages. An overdue part is also
+//! requested from another source, and the first reply wins.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,20 +18,22 @@ use super::super::{Out, Sink};
 use super::frozen_id;
 use crate::store::Remains;
 
-/// Maximum parts that are requested or not yet restored: 8 MiB, the size of a socket's receive buffer.
+/// Maximum number of parts that are requested, or received but not yet restored. Together they take up to 8 MiB, the
+/// size of a socket's receive buffer.
 pub(super) const IN_FLIGHT_MAX: usize = 64;
 /// Maximum outstanding requests per source.
 const WINDOW_MAX: usize = 32;
-/// The offering source is usually the busy leader, so it gets one request for this many to each other source.
+/// Every other source gets this many times as many requests as the source that offered the snapshot, which is usually
+/// the busy leader.
 const LEADER_WEIGHT: usize = 4;
-/// A source's window shrinks if a reply takes this much longer than its fastest. With 1 ms, throughput fell by a third
-/// and client latency did not improve.
+/// The tolerance added when a source's response time is compared with its fastest one to resize its window. A tolerance
+/// of 1 ms cut throughput by a third and did not improve client latency.
 const SLACK: Duration = Duration::from_millis(3);
 /// Initial delay before a request to the offering source is repeated; it doubles each time. Links are reliable, so this
 /// only covers a crash or a discarded request.
 const RETRY: Duration = Duration::from_secs(3);
-/// Near the end of a transfer, parts outstanding for this long are also requested from idle sources. Also the period of
-/// that check.
+/// Near the end of a transfer, parts outstanding for this long are also requested from idle sources. This is also the
+/// interval between checks for overdue parts.
 const LATE: Duration = Duration::from_millis(100);
 /// How long a source is skipped after it was silent or lacked the snapshot.
 const REST: Duration = Duration::from_secs(1);
@@ -81,7 +84,7 @@ pub(super) struct Fetch {
     waiting: VecDeque<Part>,
     asked: BTreeMap<u64, Asked>,
     next_mark: u64,
-    /// Received pieces to restore, each with whether more of its part follows.
+    /// Received pieces waiting to be restored. The flag is true if more pieces of the same part follow.
     arrived: VecDeque<(Part, Bytes, bool)>,
     /// When the last piece arrived.
     heard: Instant,
@@ -133,7 +136,7 @@ impl Fetch {
         self.asked.values().filter(owed).count()
     }
 
-    /// The number of parts that are requested or not yet restored.
+    /// The number of parts that are requested, or received but not yet restored.
     pub(super) fn in_flight(&self) -> usize {
         self.asked.len() + self.arrived.len()
     }
@@ -166,7 +169,8 @@ impl Fetch {
             .map(|(_, peer)| peer.node)
     }
 
-    /// Requests overdue parts from another source if possible, and periodically from the offering one.
+    /// Requests each overdue part from an additional source, or from the offering source once the part's retry delay
+    /// has passed.
     fn ask_again(&mut self, now: Instant, sink: &mut Sink) {
         let idle = self.waiting.is_empty();
         let late = |asked: &Asked| idle && asked.of.iter().all(|(_, at)| now.saturating_since(*at) >= LATE);
@@ -290,7 +294,7 @@ impl Fetch {
         self.arrived.is_empty() && now.saturating_since(self.heard) >= GIVE_UP
     }
 
-    /// The next retry or failure deadline.
+    /// When to check next for overdue requests and for a timeout of the whole fetch.
     pub(super) const fn poll_timeout(&self) -> Instant {
         self.look
     }

@@ -28,14 +28,16 @@ pub(super) struct Pull {
 #[derive(Clone, Copy, Debug)]
 struct Frozen {
     snapshot: SnapshotId,
-    /// The time of the last request, if frozen to help the leader. If `None`, replication decides when to release it.
+    /// When a piece was last requested, if this follower froze the snapshot at the leader's request. `None` if the
+    /// local broadcast asked for the snapshot, and so decides when to release it.
     helps: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
 pub(in crate::group) struct Serving {
     frozen: Option<Frozen>,
-    /// The snapshot that the leader has asked this replica to freeze on reaching its index.
+    /// A snapshot that the leader has asked this replica to freeze once it has applied the log up to the snapshot's
+    /// index.
     coming: Option<SnapshotId>,
     pulls: VecDeque<Pull>,
     /// Bytes that each current receiver already has.
@@ -67,7 +69,8 @@ impl Serving {
         }
     }
 
-    /// Releases a snapshot that was frozen only to help the leader, before freezing another or leaving the view.
+    /// Releases any snapshot that was frozen at the leader's request. Called before freezing another snapshot or
+    /// leaving the view.
     pub(in crate::group) fn stop_helping(&mut self, machine: &mut Machine) {
         self.coming = None;
         if let Some(Frozen { snapshot, helps: Some(_) }) = self.frozen {
@@ -75,7 +78,7 @@ impl Serving {
         }
     }
 
-    /// The snapshot that is frozen to help the leader.
+    /// The snapshot that this replica froze at the leader's request, if any.
     pub(in crate::group) fn helps(&self) -> Option<SnapshotId> {
         self.frozen.filter(|frozen| frozen.helps.is_some()).map(|frozen| frozen.snapshot)
     }

@@ -30,7 +30,7 @@ fn apply(machine: &mut Machine, at: u64, command: &Command) {
     store.apply(LogIndex(at), &RequestBody::command(command));
 }
 
-/// Applies writes of 100 B at the positions from `first` on.
+/// Applies `count` writes of 100-byte values, starting at log index `first`.
 fn write(machine: &mut Machine, first: u64, count: u64) {
     let session = SessionId { group: GROUP, index: LogIndex(0) };
     for at in first..first + count {
@@ -207,7 +207,7 @@ fn fetch_fails_without_the_offering_source() {
 }
 
 #[test]
-fn follower_freezes_a_shared_snapshot_unless_it_is_past_its_index() {
+fn follower_freezes_a_shared_snapshot_unless_it_has_already_applied_later_writes() {
     let leader = machine(100);
     let wanted = snapshot(&leader, 101);
     let now = Instant::from_nanos(1);

@@ -7,8 +7,8 @@
 const WINDOW: u32 = WORDS as u32 * 64;
 /// The window size in 64-bit words.
 const WORDS: usize = 8;
-/// The prior: a number of heartbeats and their loss in ppm, replaced one by one by real samples. It avoids both
-/// overreacting to an early loss and false suspicions before loss is measured.
+/// The initial estimate, as a number of assumed heartbeats and their loss rate in ppm. Each real heartbeat replaces an
+/// assumed one. This dampens the effect of an early loss, and prevents false suspicions before loss is measured.
 const PRESUMED: (u32, u32) = (32, 100_000);
 /// Heartbeats in the short window, about 6 s, which detects the onset of loss quickly.
 const RECENT: u32 = 64;
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn maximum_sequence_gap_fits_loss_window() {
+    fn largest_counted_sequence_gaps_raise_the_loss_tolerance_to_its_maximum() {
         let mut loss = Loss::default();
         assert_eq!(loss.row(), 9, "the initial estimate is 10 % loss");
         (0..10).for_each(|sequence| _ = loss.arrive(sequence, false));

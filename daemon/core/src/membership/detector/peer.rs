@@ -29,7 +29,8 @@ pub(super) struct Peer {
     pub(super) excused: bool,
     /// When the peer's newest heartbeat arrived.
     pub(super) beat_at: Instant,
-    /// The start of the current unsuspected period. The peer's echo is ignored until it has had time to hear this node.
+    /// When the peer was last added, restarted or cleared of suspicion. Its reports that it does not hear this node are
+    /// ignored for a grace period after this time.
     pub(super) since: Instant,
     /// Whether the peer reports that it does not hear this node.
     pub(super) deaf: bool,

@@ -1,4 +1,4 @@
-//! Detectors over a matrix of links, in virtual time.
+//! Tests of failure detectors on a simulated network, in virtual time.
 
 mod accuracy;
 mod completeness;

@@ -10,7 +10,8 @@ use haystack_wire::message::membership::Meta;
 pub const MEMBERS_MAX: usize = 1023;
 /// Maximum number of dead members kept for reconnection attempts. The oldest are evicted.
 pub const DEAD_MAX: usize = 1024;
-/// Maximum number of tombstones, enough for four full clusters per day. The oldest are evicted.
+/// Maximum number of tombstones, enough to replace every node of a maximum-size cluster four times a day. The oldest
+/// are evicted.
 pub const TOMBSTONES_MAX: usize = 4096;
 /// Maximum number of queued updates: one per member, plus room for suspicions. The most often sent are evicted.
 pub const QUEUE_MAX: usize = 2048;
@@ -28,12 +29,12 @@ pub const DOUBLES_MAX: usize = 64;
 pub const REPORTED_MAX: usize = 64;
 /// The highest accepted incarnation or boot. It allows one refutation per microsecond for nine years, without overflow.
 pub const INCARNATION_MAX: u64 = 1 << 48;
-/// The largest increase of an incarnation or boot accepted from a third party, so that it cannot exhaust a member's
-/// range.
+/// The largest increase of a member's incarnation or boot number that is accepted from a third party, so that a forged
+/// update cannot use up the member's numbers.
 pub const LEAP_MAX: u64 = 1 << 16;
-/// Maximum number of record datagrams in reply to one digest page.
+/// Maximum number of datagrams of member records sent in reply to one anti-entropy message.
 pub const PAGES_MAX: usize = 8;
-/// Maximum number of record datagrams per gossip period, across all receivers: 160 kB/s.
+/// Maximum number of datagrams of member records per gossip period, across all receivers. This amounts to 160 kB/s.
 pub const PAGES_PER_PERIOD: u32 = 32;
 
 /// Protocol parameters. The defaults follow SWIM (Das et al. 2002) and Lifeguard (Dadgar et al. 2017).
@@ -113,7 +114,8 @@ impl Timing {
         self.confirmations.min(nodes.saturating_sub(2))
     }
 
-    /// The suspicion timeout after `confirmed` confirmations. It is the minimum if the cluster is too small for any.
+    /// The suspicion timeout after `confirmed` confirmations. A cluster that is too small for confirmations uses the
+    /// minimum timeout.
     pub(super) fn suspicion_for(&self, nodes: usize, confirmed: usize) -> Duration {
         let least = self.suspicion_min(nodes);
         let needed = self.confirmations_among(nodes);
@@ -125,7 +127,7 @@ impl Timing {
         most - (most - least).mul_f64(share)
     }
 
-    /// How often an update is sent among `nodes` nodes.
+    /// How many times each update is sent in a cluster of `nodes` nodes.
     pub(super) fn sends_among(&self, nodes: usize) -> u32 {
         let digits = ((nodes + 1) as f64).log10().ceil().max(1.0);
         self.piggyback * digits as u32
@@ -149,7 +151,7 @@ pub struct Config {
     pub meta: Meta,
     /// The node's cluster.
     pub cluster: ClusterId,
-    /// Addresses to join at, now and whenever a part of the cluster is out of reach.
+    /// Addresses to contact for joining, at startup and whenever a part of the cluster is unreachable.
     pub seeds: Vec<SocketAddr>,
     /// The IDs of earlier processes in this state directory, newest first.
     pub succeeds: Vec<NodeId>,

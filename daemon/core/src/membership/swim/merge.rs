@@ -44,7 +44,8 @@ impl Swim {
             self.counters.drop_forged += 1;
             return;
         }
-        // A node that receives nothing declares all peers dead, so a suspect's Dead report counts only as a suspicion.
+        // A node that receives no packets wrongly declares all its peers dead. So ignore accusations from dead members,
+        // and treat a `Dead` update from a suspected member only as a suspicion.
         let standing = self.table.get(from).map(|record| record.member.state);
         let accuses = matches!(state, MemberState::Suspect | MemberState::Dead);
         if accuses && standing.is_some_and(|standing| standing >= MemberState::Dead) {
@@ -71,7 +72,7 @@ impl Swim {
         }
     }
 
-    /// A boot of this node, above the running one, that the cluster knows.
+    /// The highest boot number that the cluster has reported for this node, if it exceeds the current one.
     pub const fn later_boot(&self) -> Option<Boot> {
         self.later_boot
     }
@@ -93,7 +94,8 @@ impl Swim {
         if whom.boot > self.me.boot {
             self.later_boot = self.later_boot.max(Some(whom.boot));
             let addr = elsewhere.unwrap_or(self.me.addr);
-            // At the same address, it was this durable node before its disk was rolled back.
+            // For a durable node, a higher boot number at its own address is not a conflict: the node itself used that
+            // number before its disk was rolled back.
             if elsewhere.is_some() || !whom.node.is_durable() {
                 self.report(Conflict::Identity { node: whom.node, addr });
             }
@@ -206,7 +208,7 @@ impl Swim {
         self.outputs.push_back(Output::Alive(member));
     }
 
-    /// Ends a suspicion without a verdict.
+    /// Removes the member's suspicion and its timer, without changing the member's state.
     fn clear_suspicion(&mut self, node: NodeId) {
         let suspicion = self.table.get_mut(node).and_then(|record| record.suspicion.take());
         if let Some(suspicion) = suspicion {
@@ -317,7 +319,7 @@ impl Swim {
             member.state = MemberState::Dead;
         });
         self.counters.died += 1;
-        // Forget its name conflict, so that it is reported again if the member returns.
+        // Forget the member's name conflicts, so that they are reported again if it returns.
         self.reported.retain(|conflict| {
             !matches!(conflict, Conflict::Name { first, second, .. } if *first == node || *second == node)
         });
@@ -348,8 +350,9 @@ impl Swim {
         self.clear_suspicion(node);
         self.drop_flights(known.map(|(.., flights)| flights).unwrap_or_default());
         self.table.add_tombstone(node, tombstone);
-        // Spread even an unknown member's departure: this node may be the coordinator, or the only receiver. The
-        // directory announces proven exits of unknown members.
+        // Gossip and report a departure even if the member is unknown here, since this node may be the coordinator or
+        // the only receiver of the message. Proven exits of unknown members are skipped, because the directory
+        // announces them.
         if met || !proven {
             self.spread(now, Update::Left { whom });
         }

@@ -18,7 +18,7 @@ pub enum Output {
         node: Option<NodeId>,
         /// The message, of at most `GOSSIP_LIMIT` bytes.
         gossip: Gossip,
-        /// Whether it should go over the perfect link, if there is one.
+        /// Whether to send the message over the perfect link to the receiver, if one exists.
         reliable: bool,
     },
     /// A member joined or recovered.
@@ -29,9 +29,11 @@ pub enum Output {
     Suspect(NodeId),
     /// A member did not refute in time, or has a successor. It may come back.
     Dead(NodeId),
-    /// A member left, even if previously unknown, or a live one is proven to have exited. This is permanent.
+    /// A member announced its departure (even if it was unknown here), or a live member is proven to have exited. The
+    /// departure is permanent.
     Left(NodeId),
-    /// `old`, which no longer answers, has a successor in its state directory. Follows its `Dead`.
+    /// `old` no longer answers, and another process has taken over its state directory. Emitted after the `Dead` event
+    /// for `old`.
     Succeeded {
         /// The process that ended.
         old: NodeId,

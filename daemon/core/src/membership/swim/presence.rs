@@ -1,7 +1,9 @@
-//! Makes the cluster known at addresses where a second one could start, and detects one that has started.
+//! Announces the cluster at addresses where a second cluster could be bootstrapped by mistake, and detects such a
+//! cluster.
 //!
-//! A founder that lost its state directory may know no other member. So every seed address without a live member gets a
-//! gossip message with the cluster id and the sender's record several times within the founder's bootstrap delay.
+//! An initial member that lost its state directory may know no other member, and could bootstrap again. So every
+//! *vacant* seed address (one without a live member) is sent the cluster ID and the sender's record several times
+//! within the bootstrap delay.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -24,7 +26,8 @@ pub(super) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
 const ANNOUNCE_FANOUT: usize = 8;
 /// In clusters larger than this, members skip rounds so that the traffic to a vacant address stays constant.
 const ANNOUNCERS_MAX: usize = 16;
-/// How long a silent foreign cluster stays reported. Covers two of the join requests that a seed gets every 10 s.
+/// How long a silent foreign cluster stays reported. Spans two of the join requests that the foreign cluster sends to a
+/// seed every 10 s.
 const FOREIGN_TTL: Duration = Duration::from_secs(25);
 /// Maximum number of foreign clusters that are tracked.
 const FOREIGN_MAX: usize = 4;

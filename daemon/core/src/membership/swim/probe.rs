@@ -12,7 +12,8 @@ use super::config::RELAYS_MAX;
 use super::table::Record;
 use super::timers::Timer;
 
-/// Low sequence bits that number a probe's attempts, so that each Ack gives an exact round-trip sample.
+/// How many low bits of a ping's sequence number identify the attempt within its probe, so that each Ack gives an exact
+/// round-trip sample.
 const TRY_BITS: u32 = 2;
 /// Maximum number of direct pings per probe.
 const TRIES_MAX: u32 = 1 << TRY_BITS;
@@ -49,7 +50,7 @@ pub(super) enum Purpose {
         /// The helpers that replied with Nack.
         nacks: Vec<NodeId>,
     },
-    /// An indirect probe for the member at `addr`.
+    /// An indirect probe on behalf of the member at `addr`.
     Relay { addr: SocketAddr, sequence: u64 },
 }
 
@@ -77,7 +78,7 @@ impl Swim {
         if self.leaving.is_some() {
             return;
         }
-        // Predecessors get at most every second probe, so that other members are still checked.
+        // Spend at most every second probe on this process's predecessors, so that other members are still checked.
         let predecessor = self.live_predecessor().filter(|_| self.counters.probes.is_multiple_of(2));
         let target = predecessor.or_else(|| self.table.next_target(&mut self.rng));
         let Some(target) = target else { return };
@@ -229,8 +230,8 @@ impl Swim {
         Some(flight)
     }
 
-    /// A fresh link packet from `node` completes the probes started before `at`. A predecessor's probe restarts
-    /// instead, since the packet may predate its exit.
+    /// Treats a new link packet from `node` as the answer to its probes that started before `at`. A probe that checks
+    /// whether a predecessor has exited restarts instead, since the packet may have been sent before the exit.
     pub fn heard(&mut self, at: Instant, node: NodeId) {
         let flights = self.table.get(node).map(|record| record.flights.clone()).unwrap_or_default();
         for id in flights {
@@ -286,7 +287,7 @@ impl Swim {
         };
         let state = known.member.state;
         let updates = Self::accusation(known).into_iter().collect();
-        // A ping with this node's ID shows that the cluster knows it.
+        // A ping addressed to this node's ID shows that the cluster knows this node.
         self.sync.note_known(now);
         let mut ack = self.compose(GossipBody::Ack { sequence, of: None }, updates);
         self.load(&mut ack, state);

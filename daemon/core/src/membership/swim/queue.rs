@@ -9,7 +9,7 @@ use haystack_wire::message::membership::Update;
 
 use super::config::QUEUE_MAX;
 
-/// An update's member and, for a suspicion, its accuser. Only the newest update per subject is kept.
+/// The member that an update is about and, for a suspicion, the accuser. Only the newest update per subject is kept.
 type Subject = (NodeId, Option<NodeId>);
 /// Sort key: send count, then newest first.
 type Turn = (u32, Reverse<u64>);
@@ -28,7 +28,7 @@ pub(super) struct Queue {
     count: u64,
 }
 
-/// Maximum number of entries scanned per message, which bounds the cost of those that do not fit.
+/// Maximum number of entries scanned per message, which bounds the time spent skipping updates that do not fit.
 const LOOKS_MAX: usize = 64;
 
 impl Queue {
@@ -82,8 +82,8 @@ impl Queue {
         }
     }
 
-    /// Takes up to `count` updates within `room` bytes. Each is dropped after `sends` transmissions; with `None`, this
-    /// one is not counted.
+    /// Appends up to `count` updates, of at most `room` bytes in total, to `out`. An update leaves the queue after
+    /// `sends` transmissions. If `sends` is `None`, this transmission is not counted.
     pub(super) fn take(&mut self, mut room: usize, count: usize, sends: Option<u32>, out: &mut Vec<Update>) {
         let mut taken = Vec::new();
         for (turn, item) in self.turns.iter().take(LOOKS_MAX) {

@@ -1,4 +1,4 @@
-//! Verifies a process's claim to have succeeded others in its state directory.
+//! Verifies a process's claim to have replaced the earlier processes (its predecessors) in its state directory.
 //!
 //! A process starts only after locking the directory, so its true predecessors have exited. An Ack to a ping sent after
 //! the claim proves that the directory is a copy. The claim is then never trusted again, even if the original goes
@@ -12,7 +12,8 @@ use super::probe::Purpose;
 use super::{Conflict, Output, Swim};
 
 impl Swim {
-    /// Probes the claimed predecessors of `by`. One that responds neither directly nor to most helpers has exited.
+    /// Probes the claimed predecessors of `by`. A predecessor counts as exited if it answers no ping and a majority of
+    /// the indirect probes reports failure.
     pub fn succeeded(&mut self, now: Instant, by: NodeId, predecessors: &[NodeId]) {
         for old in predecessors.iter().copied().filter(|old| *old != by) {
             if old == self.me.node {
@@ -59,8 +60,8 @@ impl Swim {
         self.refuted.iter().copied()
     }
 
-    /// A predecessor of this process that is still listed as alive. It is probed first: an Ack means that this process
-    /// runs on a copy and must drop its claim.
+    /// A predecessor of this process that is still listed as alive. It is probed before other members, because an Ack
+    /// means that this process runs on a copied state directory and must drop its claim.
     pub(super) fn live_predecessor(&self) -> Option<NodeId> {
         let idle = |node: &&NodeId| {
             self.table.get(**node).is_some_and(|record| record.live() && record.flights.is_empty())
@@ -93,8 +94,8 @@ impl Swim {
         );
     }
 
-    /// Concludes an unanswered predecessor probe. Most helpers must have sent Nack, since their silence could mean that
-    /// this node is isolated.
+    /// Concludes an unanswered probe of a predecessor. The predecessor is declared dead only if most helpers sent a
+    /// Nack, since silent helpers could mean that this node is isolated.
     pub(super) fn predecessor_silent(&mut self, now: Instant, id: u64) {
         let Some(flight) = self.drop_flight(id) else { return };
         let Purpose::Succession { by, helpers, nacks } = flight.purpose else { return };

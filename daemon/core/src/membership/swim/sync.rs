@@ -21,14 +21,15 @@ use super::timers::Timer;
 const SEEDS_AT_ONCE: usize = 3;
 /// Join attempts before backing off, enough for nodes that start together.
 const EAGER_TRIES: u32 = 20;
-/// Anti-entropy retries without a change before waiting for the regular interval. Covers lost replies.
+/// Number of early anti-entropy exchanges that may leave the table unchanged before the regular interval resumes. The
+/// repeats make up for lost replies.
 const RESYNCS: u32 = 4;
-/// Maximum number of dead members scanned for one whose address is not reused.
+/// Maximum number of dead members scanned to find one whose address no live member has taken over.
 const DEAD_LOOKS: usize = 32;
 /// How long after joining a node assumes that received records need no further gossip.
 const SETTLING: core::time::Duration = core::time::Duration::from_secs(5);
 
-/// How long after joining anti-entropy runs every second.
+/// The period after joining during which anti-entropy runs at least once per second.
 const FAST_SYNC_WINDOW: core::time::Duration = core::time::Duration::from_secs(30);
 
 /// Join and anti-entropy state.
@@ -43,7 +44,7 @@ pub(super) struct Sync {
     joining: bool,
     tries: u32,
     next_seed: usize,
-    /// The dead member of the last reconnection attempt.
+    /// The time of death and ID of the member that the last reconnection attempt targeted.
     asked: (Instant, NodeId),
     asks: u64,
     resyncing: bool,
@@ -75,7 +76,7 @@ impl Default for Sync {
 }
 
 impl Sync {
-    /// Marks this node as joined, since a known member knows it.
+    /// Marks this node as joined, after another member has shown that it knows this node.
     pub(super) fn note_known(&mut self, now: Instant) {
         self.joined.get_or_insert(now);
     }
@@ -103,7 +104,7 @@ impl Swim {
     }
 
     pub(super) fn join(&mut self, now: Instant) {
-        // Without seeds the timer stops, so that the first seed is asked at once.
+        // Stop the timer while there are no seeds, so that adding a seed triggers a join attempt at once.
         if self.sync.joined.is_some() || self.leaving.is_some() || self.sync.seeds.is_empty() {
             self.sync.joining = false;
             return;
@@ -145,7 +146,8 @@ impl Swim {
         self.send(seed, None, gossip, false);
     }
 
-    /// Answers a process that has no cluster with this cluster's ID, without adding it as a member.
+    /// Sends this cluster's ID in reply to a join request from a process without a cluster. The process is not added as
+    /// a member.
     pub(super) fn on_outsider(&mut self, from_addr: SocketAddr, gossip: &Gossip) {
         if matches!(gossip.body, GossipBody::Join { .. }) && gossip.from != self.me.node {
             self.answer_join(from_addr, gossip.from, gossip.encoded_len());
@@ -186,15 +188,16 @@ impl Swim {
         self.answer_join(from_addr, from, question);
     }
 
-    /// Notifies a process that it was removed. The reply is no larger than its message, to prevent amplification.
+    /// Notifies a process that it was removed. The reply is no larger than the message that triggered it, to prevent
+    /// amplification.
     pub(super) fn remind(&mut self, node: NodeId, addr: SocketAddr) {
         let Some(tombstone) = self.table.tombstone(node) else { return };
         let whom = Accused { node, boot: tombstone.boot, incarnation: tombstone.incarnation };
         self.send_stranger(addr, node, GossipBody::Delta, vec![Update::Left { whom }]);
     }
 
-    /// Whether an unknown sender may be asked to identify itself. Its message must be larger than that request and not
-    /// a reply, which prevents amplification and endless exchanges.
+    /// Whether the unknown sender of `gossip` may be asked to identify itself. To prevent amplification and endless
+    /// exchanges, `gossip` must be larger than the identity request and must not be a reply.
     pub(super) fn may_be_invited(gossip: &Gossip) -> bool {
         let introduces = |update: &Update| matches!(update, Update::Member(own) if own.node == gossip.from);
         match &gossip.body {
@@ -212,7 +215,8 @@ impl Swim {
         }
     }
 
-    /// Asks an unknown sender to identify itself. The request is no larger than its message, to prevent amplification.
+    /// Asks an unknown sender to identify itself. The request is no larger than the sender's message, to prevent
+    /// amplification.
     pub(super) fn invite(&mut self, node: NodeId, addr: SocketAddr) {
         let unknown = self.table.get(node).is_none() && self.table.tombstone(node).is_none();
         if unknown && self.leaving.is_none() && self.table.live() < MEMBERS_MAX {
@@ -329,7 +333,8 @@ impl Swim {
             return;
         }
         let own = self.table.hashes();
-        // Emptiest buckets first: they lack the most, and many fit in one page.
+        // Send the smallest buckets first: they are probably missing the most members, and many of them fit in one
+        // page.
         let mut differing: Vec<_> = (0..BUCKETS)
             .filter(|part| own[*part] != hashes[*part])
             .map(|part| (self.entries_of(part), part))
@@ -473,7 +478,7 @@ impl Swim {
 
     pub(super) fn on_pull(&mut self, now: Instant, from: NodeId, nodes: &[NodeId]) {
         if nodes.is_empty() {
-            // The requester does not know this node.
+            // An empty pull asks this node to identify itself, because the requester does not know it.
             self.tell(from, GossipBody::Delta, vec![Update::Member(self.me.clone())], true);
             return;
         }

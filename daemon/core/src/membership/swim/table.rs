@@ -17,7 +17,8 @@ use super::config::{DEAD_MAX, TOMBSTONES_MAX};
 pub(super) struct Suspicion {
     pub(super) started: Instant,
     pub(super) deadline: Instant,
-    /// When to notify the suspect again, or the suspicion's deadline.
+    /// When the suspicion's timer fires: at the next notification of the suspect or at the deadline, whichever is
+    /// first.
     pub(super) next: Instant,
     /// The accusers, in order of arrival.
     pub(super) accusers: Vec<NodeId>,
@@ -113,7 +114,7 @@ impl Table {
         table
     }
 
-    /// Toggles a live member in its bucket's XOR hash.
+    /// Adds a live member to its bucket's XOR hash, or removes it if it is already included.
     pub(super) fn toggle(&mut self, whom: Accused) {
         self.hashes[part_of(whom.node)] ^= hash_of(whom);
     }
@@ -122,7 +123,8 @@ impl Table {
         self.records.get(&node)
     }
 
-    /// Only for fields that no index depends on: path, flights and suspicion.
+    /// Mutable access to a record. Callers may change only fields that no index depends on, such as `path`, `flights`
+    /// and `suspicion`.
     pub(super) fn get_mut(&mut self, node: NodeId) -> Option<&mut Record> {
         self.records.get_mut(&node)
     }

@@ -55,8 +55,8 @@ impl Timers {
         self.0.pop_first().map(|(_, timer)| timer)
     }
 
-    /// Postpones failure timers after a local stall, since replies may still be unread. Returns the new suspicion
-    /// times.
+    /// Postpones the probe and suspicion timers after a local stall, since replies may still be unread. Returns the new
+    /// due time of each suspicion timer.
     pub(super) fn postpone(&mut self, by: core::time::Duration) -> Vec<(NodeId, Instant)> {
         let (judging, rest): (BTreeSet<_>, _) = self.0.iter().copied().partition(|(_, timer)| timer.judges());
         self.0 = rest;

@@ -29,7 +29,7 @@ pub(super) enum Caller {
         link: LinkId,
         id: u64,
     },
-    /// A node that forwarded the request. It is not forwarded again.
+    /// A node that forwarded the request. Such a request is not forwarded again.
     Peer {
         link: LinkId,
         mark: u64,
@@ -42,7 +42,7 @@ pub(super) enum Caller {
 struct Proposed {
     caller: Caller,
     deadline: Instant,
-    /// The proposed command. If another is applied at its log position, this one was not decided.
+    /// The proposed command. If a different command is applied at its log index, the proposal was lost.
     command: Bytes,
     done: String,
 }
@@ -75,14 +75,15 @@ impl AdminRequests {
         }
     }
 
-    /// The coordinator has replied to a forwarded request.
+    /// Passes the coordinator's reply to a forwarded request on to the caller.
     pub(super) fn handle_reply(&mut self, cx: &mut Context<'_>, mark: u64, reply: AdminReply) {
         if let Some((caller, _)) = self.forwarded.remove(&mark) {
             self.reply(cx, caller, reply);
         }
     }
 
-    /// The local replica of the directory has applied a command.
+    /// Replies to the request proposed at `index`, if any, after the local replica of the directory has applied that
+    /// entry.
     pub(super) fn handle_applied(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,7 +1,7 @@
 //! What this node knows about its cluster: whether it belongs to one, the members, the coordinator and the partition map.
 //!
-//! The three sources inform each other. Bootstrap names the cluster, gossip then finds the members and the latest epoch, and
-//! the map says which members are gone and which peers to link to.
+//! This knowledge has three sources. Bootstrap provides the cluster ID, gossip then finds the members and the latest
+//! epoch, and the map says which members are gone and which peers to link to.
 
 mod addresses;
 mod bootstrap;
@@ -54,8 +54,8 @@ use names::Names;
 use profiles::Profiles;
 use releases::Outdated;
 
-/// Period of keepalives to peers that the failure detector does not watch. Three fit into the time after which a peer
-/// counts as silent.
+/// Interval between keepalives to peers that the failure detector does not watch. A peer counts as silent only after
+/// three such intervals.
 const KEEPALIVE_PERIOD: Duration = Duration::from_millis(300);
 /// Clusters up to this size are fully meshed. In larger ones, nodes link to the directory's replicas and to the nodes that
 /// they share a group with.
@@ -136,7 +136,8 @@ impl Cluster {
         if let Some(journal) = cx.worker.journal_mut()
             && journal.metadata().map.as_ref().is_some_and(|map| Some(map.cluster) != self.id())
         {
-            // The node stopped while it was abandoning that cluster.
+            // The stored map belongs to another cluster: the node stopped partway through abandoning it. Finish the
+            // cleanup.
             cx.worker.forget_cluster();
         }
         self.begin_vetting(cx);
@@ -168,7 +169,7 @@ impl Cluster {
             for (_, node) in cx.transport.peers() {
                 self.bootstrap.on_heard(cx.now, node, cx.transport.hears(cx.now, node));
             }
-            // Other periodic work shares this timer, so that an idle node wakes no more often.
+            // Other periodic work shares the keepalive timer, to avoid extra wakeups on an idle node.
             self.check_addresses(cx);
             let peers = self.membership.liveness(cx.now, cx.transport);
             cx.worker.handle_tick(cx.now, &|node| peers.responds(node));
@@ -221,7 +222,7 @@ impl Cluster {
         self.unintroduced.remove(&link);
         self.membership.handle_link_down(link);
         if cx.transport.peers().any(|(_, other)| other == node) {
-            // The closed link led to an earlier boot of this peer, which is still connected.
+            // The closed link led to an earlier boot of this peer. Its current boot is still connected.
             return;
         }
         self.profiles.handle_link_down(cx, node);
@@ -272,7 +273,7 @@ impl Cluster {
         self.settle(cx);
     }
 
-    /// Carries out the outputs of bootstrap, gossip and the failure detector until all three are quiet.
+    /// Carries out the outputs of bootstrap, gossip and the failure detector until none remain.
     pub(super) fn settle(&mut self, cx: &mut Context<'_>) {
         loop {
             if let Some(output) = self.bootstrap.poll_output() {
@@ -433,7 +434,7 @@ impl Cluster {
                 self.events.publish(now, ClusterEvent::Alive { info: node_info(&member) });
                 self.update_links(cx);
             }
-            // A suspicion is published only once it is confirmed.
+            // Gossip's suspicions are not published. An event follows only if the member is declared dead.
             swim::Output::Suspect(_) => {}
             swim::Output::Dead(node) => {
                 self.events.publish(now, ClusterEvent::Dead { node });
@@ -446,8 +447,8 @@ impl Cluster {
                 self.update_links(cx);
             }
             swim::Output::Succeeded { old, by } => {
-                // The old process's silence proves its end only if this node is not isolated. Otherwise it is probed
-                // again later.
+                // The old process's silence proves that it has exited only if this node is not isolated. An isolated
+                // node probes the process again later.
                 if self.map().is_some_and(|map| {
                     self.liveness(now, cx.transport).majority_responds(&map.directory.replicas)
                 }) {
@@ -479,7 +480,7 @@ impl Cluster {
         }
     }
 
-    /// Probes, one last time, each dead member whose successor is linked.
+    /// Probes each dead member whose successor has a link to this node, to confirm that the dead member has exited.
     fn probe_predecessors(&mut self, now: Instant) {
         self.membership.probe_predecessors(now, |old| self.bootstrap.successor_of(old));
     }

@@ -98,13 +98,14 @@ impl CoordinatorRole {
         }
         let mapped = cluster.map().and_then(|map| map.partition(report.group));
         if mapped.is_none_or(|part| (part.view, Some(part.slots())) != (report.view, report.slots)) {
-            // Review at once: clients of split slots wait for the new map, and other plans wait for this one to finish.
+            // The report differs from the map, so review at once: after a split, clients wait for the new map, and
+            // further plans may be waiting for this group's plan to finish.
             self.wake(cx.now);
         }
         self.coordinator.on_report(cx.now, report);
     }
 
-    /// The local replica of the directory has applied a command.
+    /// Publishes plan events and schedules a review, after the local replica of the directory has applied a command.
     pub(super) fn handle_applied(&mut self, now: Instant, cluster: &mut Cluster, effect: Effect) {
         if effect.map || !effect.news.is_empty() {
             self.wake(now);
@@ -124,7 +125,7 @@ impl CoordinatorRole {
         }
     }
 
-    /// Returns `None` if this node is not the coordinator.
+    /// Decides how to handle an admin request. Returns `None` if this node is not the coordinator.
     pub(super) fn handle_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -203,8 +204,8 @@ fn member_statuses(
     directory: &DirectoryMachine,
 ) -> BTreeMap<NodeId, MemberStatus> {
     let (membership, versions) = (cluster.membership(), cluster.config().links.versions);
-    // An unapplied entry may raise the feature level before a new node's admission applies, so assume the highest level
-    // until all are applied.
+    // An unapplied entry may raise the feature level before a new node's admission is applied. So while any entry is
+    // unapplied, require the highest level that this node supports.
     let is_settled =
         cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| own.broadcast().unapplied_bytes() == 0);
     let level = if is_settled { directory.mode().level } else { cluster.config().feature_level };

@@ -48,7 +48,8 @@ impl Leave {
         None
     }
 
-    /// Counts refusals. Success shows in the map, and transient failures are retried without limit.
+    /// Counts refusals of the drain request. Other replies are ignored: success is detected from the map, and transient
+    /// failures are retried without limit.
     pub(super) fn handle_reply(&mut self, reply: AdminReply) {
         if let AdminReply::Refused(reason) | AdminReply::Unknown(reason) = reply {
             self.refusals += 1;

@@ -1,6 +1,7 @@
 //! Delays a shutdown that would cost a group its majority while a repair can still prevent that.
 //!
-//! Stopping nodes announce themselves, so they never wait for a repair onto each other, and a whole cluster stops quickly.
+//! Nodes announce their shutdown, so none waits for replicas to be moved to a node that is also stopping. Stopping a
+//! whole cluster is therefore quick.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) enum PeerState {
     Running,
     /// The peer is stopping too, but its own quorum guard still delays it.
     Waiting,
-    /// The peer's quorum guard has released it, and it is about to exit.
+    /// The peer's quorum guard has allowed its shutdown, and the peer is about to exit.
     Exiting,
 }
 

@@ -20,7 +20,8 @@ use crate::node::types::Unready;
 /// How long a group with a reachable majority may lack a leader before the node is unready. Elections take under a second.
 const ELECTION_GRACE: Duration = Duration::from_secs(5);
 
-/// How often readiness is re-evaluated to follow peer health. It has no timer of its own, and runs when another fires.
+/// How often readiness is re-evaluated to follow peer health. The refresh sets no timer, and runs when any other
+/// control timer fires.
 const REFRESH_PERIOD: Duration = Duration::from_millis(200);
 
 /// The readiness of one node.
@@ -28,8 +29,8 @@ const REFRESH_PERIOD: Duration = Duration::from_millis(200);
 pub(super) struct Readiness {
     state: Result<(), Unready>,
     was_ready: bool,
-    /// When to evaluate readiness after a change. An evaluation may visit every partition, so all changes of one loop
-    /// iteration share one.
+    /// When to evaluate readiness after a change. An evaluation may visit every partition, so it runs once for all
+    /// changes of a loop iteration.
     deadline: Option<Instant>,
     next_refresh: Instant,
     observed: (Epoch, Standing),
@@ -113,7 +114,9 @@ impl Readiness {
         if self.was_ready {
             return Ok(());
         }
-        // After a power cut, a majority must become ready without the rest. Stopping a durable node loses nothing.
+        // In an all-durable cluster, a restarted node is ready as soon as it has caught up, so that a majority can
+        // resume service after a power cut without the other nodes. This is safe because stopping a durable node loses
+        // no data.
         if cx.worker.has_resumed() && map.nodes.iter().all(|record| record.info.node.is_durable()) {
             let is_current = cx.worker.vacancies().next().is_none()
                 && cx.worker.groups().filter(|own| own.votes()).all(Group::is_current);
@@ -127,7 +130,8 @@ impl Readiness {
             if !voters.contains(&cluster.me()) {
                 return is_complete;
             }
-            // A missing replica does not block readiness if the group can still lose another, as with four of five.
+            // A missing replica does not block readiness if the group can still lose another, for example with four of
+            // five replicas live.
             let survives_a_loss = 2 * live.saturating_sub(1) > voters.len();
             (is_complete || survives_a_loss)
                 && cx.worker.group(id).is_some_and(|own| {

@@ -18,8 +18,8 @@ use crate::node::types::{Event, Outlook, Rejected};
 
 /// The longest wait for other replicas to take over leadership.
 const HAND_OVER_MAX: Duration = Duration::from_secs(2);
-/// How often the quorum guard is checked. Also the minimum time that another replica gets to take over leadership: a
-/// few busy loop iterations.
+/// How often the quorum guard is checked. This is also the minimum time that another replica gets to take over
+/// leadership, which covers a few loop iterations of a busy node.
 const CHECK_PERIOD: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]

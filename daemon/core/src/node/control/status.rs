@@ -1,4 +1,4 @@
-//! The status of the whole cluster from any node, which asks every reachable peer about its replicas.
+//! Collects the status of the whole cluster. Any node can do so, by asking every reachable peer about its replicas.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -27,11 +27,12 @@ use crate::node::transport::Transport;
 use crate::node::worker::Worker;
 use crate::store::Store;
 
-/// How long peers have to report: several round trips, while a person waits.
+/// How long peers have to report: long enough for several round trips, and short enough for an interactive command.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(400);
-/// The maximum number of clients that share one round of peer reports. Further clients get a status without them.
+/// The maximum number of clients that share one round of peer reports. Further clients get a status without peer
+/// reports.
 const CLIENTS_MAX: usize = 64;
-/// Most unreachable peers whose silence a status reports, so that other counters still fit.
+/// The maximum number of unreachable peers whose time of silence a status reports, so that other counters still fit.
 const SILENCES_MAX: usize = 128;
 
 type Reports = BTreeMap<NodeId, Vec<ReplicaReport>>;
@@ -144,7 +145,7 @@ impl StatusCollector {
         status.counters.extend(silences.take(SILENCES_MAX));
         let misaddressed = cluster.misaddressed(cx.now).take(SILENCES_MAX);
         status.counters.extend(misaddressed.map(|node| (misaddressed_counter(node), 1)));
-        // A long list is truncated, so nodes in trouble come first.
+        // The list of counters may be truncated, so put unhealthy nodes first.
         let condition = |node: &NodeId| Some((*node, cluster.profiles().condition_of(cx.worker, *node)?));
         let (healthy, troubled): (Vec<_>, Vec<_>) =
             reports.keys().filter_map(condition).partition(|(_, condition)| condition.is_healthy());
@@ -171,7 +172,8 @@ pub(super) fn replica_reports(worker: &Worker, peers: Liveness<'_>) -> Vec<Repli
         live: group.live() as u32,
         len: group.broadcast().len(),
         decided: group.broadcast().decided(),
-        // A replica that has installed a snapshot casts no vote until that is on disk, so it has not caught up.
+        // A replica that has installed a snapshot cannot vote until the snapshot is on disk, so report it as not caught
+        // up.
         applied: if group.broadcast().is_backed() { group.broadcast().applied() } else { LogIndex::ZERO },
         keys: group.store().map_or(0, Store::len),
         bytes: group.stored_bytes(),
@@ -207,7 +209,7 @@ pub(super) fn assemble(
     }
 }
 
-/// The memory usage of every node that reported. Full nodes come first, as a long list is truncated.
+/// The memory usage of every node that reported. The fullest nodes come first, in case the list is truncated.
 fn memory_counters(worker: &Worker, reports: &Reports) -> Vec<(String, u64)> {
     let usages = reports.iter().filter_map(|(node, replicas)| {
         let used = replicas.iter().map(|replica| replica.bytes).fold(0, u64::saturating_add);
@@ -218,7 +220,7 @@ fn memory_counters(worker: &Worker, reports: &Reports) -> Vec<(String, u64)> {
     usages.into_iter().flat_map(|(node, usage)| usage.to_counters(node)).collect()
 }
 
-/// All known nodes by name, followed by the addresses of initial members that have not been seen.
+/// All known nodes sorted by name, followed by the addresses of initial members that have not been seen.
 fn node_statuses(
     now: Instant,
     transport: &Transport,
@@ -227,7 +229,8 @@ fn node_statuses(
 ) -> Vec<NodeStatus> {
     let (me, bootstrap) = (cluster.me(), cluster.bootstrap());
     let mut known: BTreeMap<NodeId, NodeInfo> = BTreeMap::new();
-    // Once there is a map, an initial member that has left is no longer missing.
+    // List the configured initial members only until there is a map. After that, an absent one may have left on
+    // purpose.
     let mut founders: &[SocketAddr] = &[];
     if cluster.map().is_none() {
         founders = &cluster.config().founders;
@@ -326,7 +329,8 @@ fn group_status(
     };
     let status = |node: &NodeId| ReplicaStatus { node: *node, report: report(node) };
     let mut all: Vec<ReplicaStatus> = replicas.iter().map(status).collect();
-    // Only a node's own claim to lead counts, even in a view that the map lacks. The latest view and ballot win.
+    // The leader is the node that reports itself as leader, even in a view that the map does not have yet. If several
+    // do, the latest view and ballot win.
     let claim = |node: &NodeId| -> Option<(HistoryId, ViewId, Ballot)> {
         let report = report(node)?;
         let ballot = report.leader.filter(|ballot| ballot.node == *node && !report.stuck)?;
@@ -334,8 +338,8 @@ fn group_status(
     };
     let leader = reports.keys().filter_map(claim).max().map(|(_, _, ballot)| ballot);
     if leader.is_none() {
-        // A leaderless view is never reported to the coordinator, yet its voters may hold the only surviving data. A voter
-        // with an empty log holds nothing, not even the end of the previous view.
+        // Also list the voters of views newer than the map's. A leaderless view is never reported to the coordinator,
+        // yet its voters may hold the only surviving data. Skip voters with an empty log, which hold no data at all.
         let is_ahead = |node: &&NodeId| {
             let voter = report(node).filter(|report| report.live > 0 && report.len > LogIndex::ZERO);
             voter.is_some_and(|report| (report.history, report.view) > (history, view))

@@ -1,13 +1,14 @@
 //! Bounds the work that clients cause in one loop iteration.
 //!
-//! The driver bounds an iteration by datagrams, but a few datagrams could trigger seconds of work and starve the peers. Each
-//! datagram brings its own credit, so one client cannot use up another's. Excess messages are dropped, and the client retries.
+//! The driver limits the number of datagrams per iteration, but a few datagrams could trigger seconds of work and
+//! starve the peers. Each received datagram extends the budget by its own size and one query, so one client cannot use
+//! up another's share. Excess messages are dropped, and the client retries.
 
-/// Batch bytes that may be decoded beyond those that just arrived: a few milliseconds of work. A client could otherwise send
-/// megabytes of batches without their last bytes, and then complete them all at once.
+/// How many more batch bytes a loop iteration may decode than it has received: a few milliseconds of work. Without this
+/// limit, a client could send megabytes of batches without their last bytes, and then complete them all at once.
 pub(in crate::node) const AHEAD_BYTES: usize = 128 << 10;
-/// The map and admin queries allowed per loop iteration, beyond one per datagram. A status request is three bytes long
-/// and takes about 100 µs.
+/// The map and admin queries allowed per loop iteration, beyond one per datagram. Queries need their own limit because
+/// a status request is only three bytes long, yet takes about 100 µs.
 pub(in crate::node) const QUERIES: usize = 256;
 
 /// The budget used so far.

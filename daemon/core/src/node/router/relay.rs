@@ -1,14 +1,16 @@
-//! Requests on their second hop. A node that cannot reach the leader forwards to a replica that may, so every node keeps
-//! serving in a partially connected network.
+//! Tracks requests that are forwarded a second time. A node that cannot reach the leader forwards requests through
+//! another replica, so every node keeps serving in a partially connected network.
 
 use std::collections::BTreeMap;
 
 use haystack_wire::link::LinkId;
 use haystack_wire::message::ForwardToken;
 
-/// Marks the token of a second hop. Link ids stay far below it.
+/// The bit that marks the token of a second hop. First-hop tokens are link IDs, which never grow large enough to set
+/// it.
 const LAST_HOP: u64 = 1 << 63;
-/// Most second hops in flight: enough for a few hundred clients. The oldest is evicted, and its client retries.
+/// The maximum number of second hops in flight, enough for a few hundred clients. Beyond it, the oldest is evicted and
+/// its client retries.
 const OPEN_MAX: usize = 4096;
 
 /// Whether a request with this token may be forwarded once more.

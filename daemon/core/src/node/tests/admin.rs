@@ -123,7 +123,7 @@ fn settings_are_read_from_the_coordinator_and_not_a_stale_map() {
 }
 
 #[test]
-fn concurrent_duplicate_admin_request_is_reported_as_unchanged() {
+fn concurrent_drain_requests_are_refused_if_duplicate_or_too_few_nodes_would_remain() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let drain = |number| order(Order::Drain { node: NodeId([number; 16]) });
@@ -183,7 +183,7 @@ fn dry_run_lists_plans_and_changes_nothing() {
 }
 
 #[test]
-fn a_drain_is_planned_followed_and_recorded_when_groups_report() {
+fn drain_moves_replicas_off_the_node_and_reports_its_plans_and_events() {
     let mut sim = NodeSim::founders(4, 4, 4);
     sim.pass(Duration::from_secs(3));
     let node = NodeId([1; 16]);

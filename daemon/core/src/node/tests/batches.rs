@@ -49,7 +49,7 @@ fn batch_is_served_up_to_the_first_malformed_request() {
 }
 
 #[test]
-fn a_batch_holds_nothing_but_requests() {
+fn admin_message_inside_a_batch_is_dropped_as_malformed() {
     let status = encode_whole(&ClientMessage::Admin { id: 7, request: AdminRequest::Status });
     let (ids, stats) = answered(1, &status);
     assert_eq!((ids, stats.drop_malformed), (vec![0], 1));
@@ -62,7 +62,8 @@ fn oversized_batch_is_dropped_whole() {
     assert_eq!((ids, stats.requests, stats.drop_malformed), (vec![], 0, 1));
 }
 
-/// The counters after two loop iterations, in each of which 500 datagrams of size `datagram` deliver `message`.
+/// Runs two loop iterations and returns the node's counters. In each iteration, `message` is delivered 500 times, each
+/// time after a datagram of `datagram` bytes.
 fn flooded(datagram: usize, message: &Bytes) -> Stats {
     let mut sim = NodeSim::founders(1, 1, 1);
     for _ in 0..2 {

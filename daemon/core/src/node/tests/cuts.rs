@@ -24,7 +24,7 @@ impl NodeSim {
         replicas.iter().map(|node| self.place_of(*node)).filter(|at| *at != self.leader()).collect()
     }
 
-    /// Whether a request through a node without a replica succeeds, with retries.
+    /// Sends a request repeatedly through node `at`, which has no replica, and returns whether the group applied it.
     fn serves(&mut self, at: usize) -> bool {
         for _ in 0..20 {
             let now = self.now;
@@ -46,7 +46,8 @@ fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
         sim.pass(Duration::from_secs(2));
         let (directory, told): (Vec<usize>, Vec<usize>) =
             (0..9).partition(|at| sim.node(*at).hosts(GroupId::DIRECTORY));
-        // Reconnect, so that this link is the last in order.
+        // Reconnect two of the nodes without a directory replica, so that their link comes last in each node's list of
+        // peers.
         let (now, other) = (sim.now, sim.node(told[2]).id());
         let node = sim.nodes[told[1]].as_mut().unwrap();
         let link = node.transport.endpoint_mut().link_to(other).unwrap();

@@ -9,7 +9,7 @@ fn node_that_withdrew_its_bootstrap_grant_does_not_vote_and_reports_why() {
         sim.pass(TURN);
         assert!(sim.now < Instant::ZERO + Duration::from_secs(3));
     }
-    // The node sends its grant, but is isolated before it learns of the commit.
+    // The node sends its bootstrap grant, but is isolated before it learns that the bootstrap was committed.
     sim.pass(TURN);
     sim.cut_off(2, true);
     sim.pass(Duration::from_secs(3));
@@ -75,7 +75,8 @@ fn departure_is_remembered_until_the_nodes_admission_is_applied() {
     let now = sim.now;
     sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
     sim.pass(Duration::from_secs(5));
-    // After the leave message comes an unrelated map, and then the admission.
+    // Simulate the node's leave message arriving first, then an unrelated map, and only then the map that admits the
+    // node.
     let founder = sim.nodes[0].as_mut().unwrap();
     founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &before));
     founder.with_cluster(now, |cluster, cx| cluster.apply_node_states(cx, Some(&before), &after));
@@ -117,11 +118,11 @@ fn a_daemon_that_moved_introduces_itself_with_its_new_address() {
 }
 
 #[test]
-fn nodes_stopping_together_do_not_wait_for_leader_transfers() {
+fn two_nodes_stopping_together_promptly_transfer_leadership_to_the_remaining_nodes() {
     let mut sim = NodeSim::founders(5, 5, 16);
     sim.pass(Duration::from_secs(3));
     let now = sim.now;
-    // The second request skips the wait for a repair.
+    // Send `Stop` twice to each node, because the second request skips the wait for a repair.
     for at in [1, 1, 2, 2] {
         sim.nodes[at].as_mut().unwrap().handle_command(now, Command::Stop).unwrap();
     }

@@ -1,4 +1,4 @@
-//! Replicas that differ from the others, or meet a command of a newer release.
+//! Tests of replicas whose state differs from the others', or whose log contains a command from a newer release.
 
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::client::Command;
@@ -49,7 +49,7 @@ fn a_replica_that_differs_from_the_majority_is_reported_and_rebuilt() {
 }
 
 #[test]
-fn without_a_majority_for_one_state_nothing_is_discarded() {
+fn differing_replicas_are_reported_but_kept_if_no_state_has_a_majority() {
     let (mut sim, leader) = cluster();
     replica(&mut sim, leader).append_unchecked(&encode_whole(&Command::OpenSession));
     [0, 1, 1].into_iter().for_each(|at| diverge(&mut sim, at));
@@ -60,7 +60,7 @@ fn without_a_majority_for_one_state_nothing_is_discarded() {
 }
 
 #[test]
-fn an_unknown_command_halts_the_replica_before_it() {
+fn replica_halts_at_an_unknown_command_and_applies_no_later_entries() {
     let (mut sim, leader) = cluster();
     let index = replica(&mut sim, leader).broadcast().len();
     replica(&mut sim, leader).append_unchecked(&[0xee]);

@@ -16,7 +16,7 @@ fn told(sim: &NodeSim, at: usize) -> Option<Result<(), String>> {
     })
 }
 
-/// Makes node `at` leave, and waits for the outcome.
+/// Runs until node `at` reports the outcome of its `Leave` command.
 fn outcome(sim: &mut NodeSim, at: usize) -> Result<(), String> {
     for _ in 0..600 {
         sim.pass(Duration::from_millis(100));
@@ -47,7 +47,7 @@ fn leaving_node_or_coordinator_reports_when_it_is_drained() {
 }
 
 #[test]
-fn leave_is_retried_until_there_is_a_coordinator() {
+fn leave_is_retried_until_the_coordinator_is_reachable() {
     let mut sim = grown(2, 4);
     let coordinator = sim.node(0).coordinator().unwrap().node;
     let office = sim.live().position(|node| node.id() == coordinator).unwrap();

@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// Gossip may take seconds to report an initial member.
+/// Gossip may take seconds to report an initial member, so a working link must be enough to keep the member up.
 #[test]
 fn linked_peer_unknown_to_gossip_is_not_suspected() {
     let mut sim = NodeSim::new(3);

@@ -36,7 +36,8 @@ impl Fixture {
         self.sim.add(Config { seeds: vec![addr(0)], memory_limit, ..config }, predecessors)
     }
 
-    /// Whether the leader appends the write.
+    /// Submits a PUT of `value` bytes, or a DELETE if `value` is `None`. Returns whether the leader appended it to its
+    /// log.
     fn write(&mut self, key: &str, value: Option<usize>) -> bool {
         let group = self.sim.node(0).map().unwrap().group_of(slot_of(key.as_bytes())).unwrap();
         let now = self.sim.now;
@@ -65,7 +66,8 @@ impl Fixture {
         submit(Command::Write { session: *session, seq: *seq, ack_below: *seq, write }).is_some()
     }
 
-    /// Offers 400 kB of new keys in every turn for 2.5 seconds, and returns those that were accepted.
+    /// Submits 400 kB of new keys and values in every loop iteration for 2.5 seconds, and returns the keys that were
+    /// accepted.
     fn flood(&mut self, prefix: &str) -> Vec<String> {
         let mut accepted = Vec::new();
         for _ in 0..250 {
@@ -105,7 +107,7 @@ fn one_partition_may_use_the_whole_limit_and_deletes_free_it_for_others() {
 }
 
 #[test]
-fn many_leaders_respect_a_small_follower_that_also_holds_other_partitions() {
+fn leaders_of_many_partitions_together_stay_within_one_followers_memory_limit() {
     let mut limits = [u64::MAX; 7];
     limits[6] = MIB;
     let mut cluster = Fixture::new(&limits, 21);
@@ -115,7 +117,7 @@ fn many_leaders_respect_a_small_follower_that_also_holds_other_partitions() {
 }
 
 #[test]
-fn writes_in_flight_do_not_make_a_node_full() {
+fn burst_of_overwrites_is_throttled_but_not_refused_as_full() {
     let mut cluster = Fixture::new(&[MIB; 3], 1);
     let accepted = (0..2000).filter(|_| cluster.write("same", Some(VALUE))).count();
     assert!((1..1000).contains(&accepted), "{accepted}");
@@ -123,7 +125,7 @@ fn writes_in_flight_do_not_make_a_node_full() {
 }
 
 #[test]
-fn a_full_cluster_splits_and_repairs() {
+fn cluster_at_its_memory_limit_can_still_split_and_repair_partitions() {
     let mut cluster = Fixture::new(&[MIB; 3], 4);
     cluster.flood("k");
     cluster.sim.order(Order::Split { group: GroupId(1) });
@@ -137,7 +139,7 @@ fn a_full_cluster_splits_and_repairs() {
 }
 
 #[test]
-fn repair_passes_over_a_node_that_is_too_small() {
+fn repair_skips_a_node_whose_memory_limit_is_too_small_for_the_replica() {
     let mut cluster = Fixture::new(&[2 * MIB; 3], 1);
     cluster.flood("k");
     let old = cluster.sim.nodes[2].take().unwrap().id();

@@ -76,7 +76,7 @@ fn recovery_without_any_replica_starts_empty_and_warns() {
     places.iter().for_each(|at| sim.nodes[*at] = None);
     sim.pass(Duration::from_secs(3));
     let at = (0..7).find(|at| sim.nodes[*at].is_some()).unwrap();
-    // The directory may have lost its majority with the same nodes.
+    // Recover the directory first, since the crashed nodes may have been a majority of its replicas too.
     sim.recover(at, 0);
     let reply = sim.recover(at, 1);
     assert!(matches!(&reply, AdminReply::Done(told) if told.contains("EMPTY")), "{reply:?}");

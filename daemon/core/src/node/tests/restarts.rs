@@ -31,7 +31,7 @@ impl NodeSim {
         self.add(config, &[NodeId([at as u8 + 1; 16])])
     }
 
-    /// The fewest live voters with state that any group has.
+    /// Counts each group's live voters that have its state, and returns the lowest count.
     fn redundancy(&self) -> usize {
         let partitions = self.live().find_map(Node::map).unwrap().partitions.len() as u32;
         let voters = || self.live().flat_map(Node::groups).filter(|group| group.broadcast().can_lead());
@@ -118,7 +118,7 @@ fn two_of_five_nodes_that_stop_together_leave_every_majority_intact() {
 }
 
 #[test]
-fn the_wait_for_a_repair_is_bounded_and_a_second_request_ends_it() {
+fn shutdown_stops_waiting_for_a_repair_after_a_timeout_or_a_second_stop_request() {
     for insists in [false, true] {
         let mut sim = ready_cluster(4);
         let mut settings = sim.node(0).map().unwrap().settings;
@@ -164,7 +164,7 @@ fn leaders_rebalance_after_a_restart_and_after_a_network_cut() {
 }
 
 #[test]
-fn a_manual_leader_transfer_lasts() {
+fn manual_leader_transfer_is_not_undone_by_leader_balancing() {
     let mut sim = ready_cluster(3);
     let node = sim.node(0).id();
     let follows = |group: &&Group| !group.leads() && group.id() != GroupId::DIRECTORY;

@@ -22,7 +22,7 @@ fn mismatched_initial_members_do_not_bootstrap_and_both_report_why() {
 }
 
 #[test]
-fn unanswered_join_lists_the_possible_causes() {
+fn status_lists_the_possible_causes_when_no_seed_answers_a_join_request() {
     let mut sim = NodeSim::new(0);
     let at = sim.join("n9", &[]);
     sim.pass(Duration::from_secs(5));
@@ -47,7 +47,7 @@ fn node_that_reaches_only_another_cluster_reports_it_without_suggesting_abandon(
 }
 
 #[test]
-fn pending_bootstrap_grant_warns_only_after_a_delay() {
+fn node_awaiting_bootstrap_confirmation_suggests_abandoning_only_after_a_delay() {
     let mut sim = NodeSim::new(3);
     while !sim.node(2).waits_for().contains("accepted the proposal") {
         sim.pass(TURN);

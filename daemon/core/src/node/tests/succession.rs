@@ -4,7 +4,8 @@ use super::*;
 
 const COPY: &str = "copy of the state directory of";
 
-/// Three founders and a process that began in a copy of the last one's state directory.
+/// Starts three initial members, then a process on a copy of the third one's state directory. Returns the simulation,
+/// the original's ID and the copy's index.
 fn copied() -> (NodeSim, NodeId, usize) {
     let mut sim = NodeSim::founders(3, 3, 4);
     sim.pass(Duration::from_secs(3));

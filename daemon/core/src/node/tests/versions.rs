@@ -17,7 +17,7 @@ fn newer_release_joins_and_its_unknown_messages_are_dropped_and_counted() {
     assert_eq!(sim.state_of(sim.node(later).id()), Some(NodeState::Up));
     assert!(sim.node(later).groups().count() >= 2, "it has replicas");
 
-    // Messages of kinds that only a later release has, in every class.
+    // Send a message of an unknown kind, as a later release might, in every message class.
     let before: Vec<u64> = (0..3).map(|at| sim.node(at).stats().drop_malformed).collect();
     let (now, ids) = (sim.now, [0, 1, 2].map(|at| sim.node(at).id()));
     let node = sim.nodes[later].as_mut().unwrap();

@@ -90,7 +90,7 @@ fn replicas_of_a_dead_coordinator_are_replaced() {
         let at =
             (0..5).find(|at| sim.nodes[*at].as_ref().is_some_and(|node| node.id() == coordinator)).unwrap();
         sim.nodes[at] = None;
-        // After another minute the dead nodes are no longer expected back, so the directory shrinks.
+        // Wait more than a minute, so that the dead nodes are no longer expected back and the directory drops them.
         sim.pass(Duration::from_secs(100));
         sim.until_whole(3);
         let replicas = &sim.live().next().unwrap().map().unwrap().directory.replicas;
@@ -126,12 +126,14 @@ fn replicas_of_a_split_partition_get_the_new_map_at_once() {
     while !holds(&sim) {
         sim.pass(TURN);
     }
-    // Election, acknowledgements, report, decision and map take nine one-way trips.
+    // The new group's election, its report, the directory's decision and the delivery of the map take nine one-way
+    // trips in total.
     sim.pass(10 * TURN);
     assert!(sim.live().filter(|node| node.hosts(GroupId(1))).all(knows));
 }
 
-/// Restarts a node after all of its seeds have been replaced by two other nodes.
+/// Drains and stops the three initial members, then restarts a node whose seeds were among them. If `drained` is set,
+/// that node is drained before its restart.
 fn restarted(drained: bool) -> NodeSim {
     let mut sim = grown(3, 2);
     for at in 0..3 {
@@ -164,14 +166,14 @@ fn restarted(drained: bool) -> NodeSim {
 fn restarted_node_is_admitted_although_all_its_seeds_are_gone() {
     for drained in [true, false] {
         let mut sim = restarted(drained);
-        // Most nodes that could confirm its predecessor's death are gone too.
+        // Admission takes a while, since most nodes that could confirm the predecessor's exit are gone too.
         sim.pass(Duration::from_secs(30));
         assert_eq!(sim.node(5).standing(), Standing::Member, "{drained}: {}", sim.node(5).waits_for());
     }
 }
 
 impl NodeSim {
-    /// Has a group's leader carry out a command.
+    /// Submits a command to a group's leader, and waits for it to be applied.
     fn propose(&mut self, group: GroupId, command: &Command) {
         let now = self.now;
         let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
@@ -221,7 +223,8 @@ fn next_plan_starts_without_waiting_for_a_timer() {
     while sim.held(4) > 0 {
         sim.pass(TURN);
     }
-    // Five rounds of a few messages each, with no wait for a periodic timer.
+    // The drain needs five rounds of plans with a few messages each. Waiting for a periodic timer between rounds would
+    // exceed this limit.
     assert!(sim.now - start < Duration::from_millis(1_500), "{:?}", sim.now - start);
 }
 
@@ -269,7 +272,7 @@ fn replica_retired_by_the_map_never_votes_in_its_view_again() {
 }
 
 #[test]
-fn recovery_finds_a_split_off_partition() {
+fn forced_recovery_includes_a_split_off_partition_that_the_map_lacks() {
     let mut sim = NodeSim::founders(3, 3, 1);
     sim.pass(Duration::from_secs(3));
     sim.order(Order::Split { group: GroupId(1) });
@@ -281,7 +284,7 @@ fn recovery_finds_a_split_off_partition() {
     assert!(sim.node(keeps).map().unwrap().partition(new).is_none());
     (0..3).filter(|other| *other != keeps).for_each(|other| sim.nodes[other] = None);
     sim.pass(Duration::from_secs(15));
-    // What `haystackctl recover` does: all groups of the map, the newest first.
+    // Recover the directory and then every partition in the map, as `haystackctl recover` does.
     let groups: Vec<GroupId> =
         sim.node(keeps).map().unwrap().partitions.iter().map(|part| part.group).collect();
     let now = sim.now;
@@ -318,7 +321,7 @@ fn group_is_recoverable_after_its_next_view_loses_its_majority() {
         );
         sim.pass(TURN);
     }
-    // One of three replicas dies.
+    // One of the next view's two voters crashes, which leaves that view without a majority.
     let dies = (0..7).find(|at| sim.node(*at).id() == stays).unwrap();
     sim.nodes[dies] = None;
     sim.pass(Duration::from_secs(120));

@@ -83,7 +83,7 @@ fn send(from: &mut Transport, message: BroadcastMessage) {
 }
 
 #[test]
-fn hints_are_unreliable_and_election_messages_overtake_queued_entries() {
+fn decided_messages_are_sent_unreliably_and_election_messages_overtake_queued_entries() {
     let (mut local, mut peer, link) = linked();
     let mut received = |local: &mut Transport, message| {
         send(local, message);
@@ -129,7 +129,7 @@ fn blocked() -> (Transport, LinkId) {
 }
 
 #[test]
-fn a_client_with_the_id_of_a_peer_does_not_unblock_its_groups() {
+fn client_that_claims_a_peers_id_does_not_unblock_groups_waiting_for_that_peer() {
     let (mut local, _) = blocked();
     let (link, remote) = (LinkId(u64::MAX), LinkEnd { node: PEER, boot: Boot(0) });
     local.on_link_event(LinkEvent::Up { link, remote, role: Role::Client(Rights::ALL), addr: addr(9) });
@@ -138,7 +138,7 @@ fn a_client_with_the_id_of_a_peer_does_not_unblock_its_groups() {
 }
 
 #[test]
-fn blocked_groups_are_forgotten_with_their_link() {
+fn list_of_blocked_groups_is_cleared_when_the_link_goes_down() {
     let (mut local, link) = blocked();
     local.endpoint.gone(link);
     while local.poll_incoming().is_some() {}

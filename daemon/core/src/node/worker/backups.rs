@@ -9,7 +9,8 @@ use super::Worker;
 use crate::store::Store;
 
 impl Worker {
-    /// Ends the largest backups until the others fit the budget. Writes are never refused for a backup.
+    /// Accounts for `bytes` of backup growth, and aborts the largest backups until the rest fit the memory budget.
+    /// Client writes are never refused to keep a backup alive.
     #[cold]
     pub(super) fn handle_backup_growth(&mut self, bytes: u64) {
         let budget = self.config.backup_budget();

@@ -6,7 +6,7 @@ use haystack_wire::ids::GroupId;
 
 use crate::group::Group;
 
-/// A set that is filled and emptied in every loop iteration, and keeps its memory.
+/// A set of group IDs that is filled and emptied in every loop iteration, and reuses its allocation.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     /// The dirty groups, in descending order of ID.

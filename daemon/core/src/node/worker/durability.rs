@@ -32,23 +32,25 @@ const FULL_SYNC_MAX: usize = 128 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Durability {
-    /// Leases are not stored, so a restarted node promises nothing until the longest one has expired.
+    /// A restarted node promises no ballot before this time. Granted leases are not stored, so it waits out the longest
+    /// possible lease.
     still_until: Instant,
     /// Whether the node started with replicas.
     resumed: bool,
     /// Whether the node may be a copy, and serves nothing until that is ruled out.
     is_held: bool,
-    /// Groups whose forced recovery is not on disk yet. It must not be announced before, since other replicas then
-    /// discard their data.
+    /// Groups whose forced recovery is not on disk yet. A recovery must not be announced until it is on disk, because
+    /// the announcement makes other replicas discard their data.
     recovering: BTreeSet<GroupId>,
     announcements: Vec<Out>,
-    /// When a tick last found that this node's disk did not lack space.
+    /// The time of the last tick at which this node's disk had enough free space.
     had_space_at: Instant,
     /// Linked peers whose disks are not healthy.
     impaired: BTreeMap<NodeId, DiskState>,
 }
 
-/// Whether a follower must drop this message for lack of room. The leader sends it again.
+/// Whether a follower must drop this message because its disk is full or too far behind. The leader resends the
+/// message.
 pub(super) fn must_drop(journal: &Journal, group: &Group, message: &BroadcastMessage) -> bool {
     matches!(message, BroadcastMessage::Accept { entries, .. } | BroadcastMessage::Sync { entries, .. } if !entries.is_empty())
         && is_backlogged(journal, group)
@@ -115,8 +117,8 @@ impl Worker {
             self.quarantine.handle_read(now, read);
         }
         let Some(journal) = &mut self.journal else { return };
-        // If a replica's state was replaced in this loop iteration, its earlier votes and its checkpoint are no longer
-        // valid.
+        // Record pending changes first. If a replica's state was replaced in this loop iteration, the completed job
+        // must not confirm its earlier votes or checkpoint.
         for id in self.dirty.iter() {
             self.groups.get_mut(id).into_iter().for_each(|group| journal.record(group));
         }
@@ -310,7 +312,8 @@ impl Worker {
 
     fn hand_over_to_healthy(&mut self, now: Instant) {
         let is_low = self.disk_of(self.me) == DiskState::Low;
-        // A new leader needs promises from a majority, and a nearly full disk may have no room to log one.
+        // Keep leadership if an election could fail: a new leader needs promises from a majority, and a nearly full
+        // disk may have no room to log a promise.
         let is_risky = |group: &Group| {
             let Shortage { is_blocked, lacks_quorum } = group.broadcast().shortage();
             lacks_quorum || (is_blocked || is_low) && self.is_short(group)
@@ -341,8 +344,8 @@ fn meets_every_majority(group: &Group, is_affected: impl Fn(NodeId) -> bool) -> 
     2 * group.replicas().iter().filter(|node| is_affected(**node)).count() >= group.replicas().len()
 }
 
-/// Whether `me` is a member, and every group has all its replicas on nodes that are up. The map takes seconds to show a
-/// failure, and never does if the directory has failed too.
+/// Whether `me` is a member, and every group has all its replicas on nodes that are up. Each node must also respond,
+/// because the map takes seconds to show a failure, and never shows it if the directory has failed too.
 fn is_replicated(map: &PartitionMap, me: NodeId, responds: Responds<'_>) -> bool {
     let is_up = |node: &NodeId| {
         map.record(*node).is_some_and(|record| record.state == NodeState::Up) && responds(*node)

@@ -1,4 +1,4 @@
-//! Numbers the history that a restore or a forced recovery begins.
+//! Chooses the ID of the new history that a restore or a forced recovery starts.
 
 use haystack_wire::Instant;
 use haystack_wire::history::{LEVEL_TIMED, RANDOM_BITS, position_at};
@@ -20,8 +20,8 @@ impl Worker {
         self.wall_clock.map(|(read, unix_ms)| unix_ms + now.saturating_since(read).as_millis() as u64)
     }
 
-    /// The view in which this node continues alone after `old`. Its history ID is based on the wall clock if the
-    /// feature level allows it.
+    /// The view that follows `old` in a new history, with this node as the only voter. The history ID is based on the
+    /// wall clock if the feature level allows that.
     pub(super) fn view_after_loss(&mut self, now: Instant, old: ViewStart) -> ViewStart {
         // The directory issues no key versions, so its history ID need not be based on the clock.
         let is_timed = self.mode.level >= LEVEL_TIMED && old.group != GroupId::DIRECTORY;

@@ -1,7 +1,8 @@
 //! Schedules digest comparisons, and gets discarded replicas rebuilt.
 //!
-//! A voter that discards its replica, because it diverged or its checkpoint is damaged, has forgotten its promises. Its seat
-//! is *vacant* until the leader starts a new view, which it joins empty.
+//! A voter that discards its replica, because it diverged or its checkpoint is damaged, has forgotten its promises and
+//! may not vote in that view again. It counts as *vacant* until the leader starts a new view, which the voter joins
+//! with an empty replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,8 @@ use super::Worker;
 use crate::group::{Out, Trouble};
 
 const AUDIT_PERIOD: Duration = Duration::from_secs(5);
-/// An idle group's digests are compared only once in this many rounds, which still checks replicas that have restarted.
+/// An idle group's digests are compared only once in this many audit rounds. Idle groups are not skipped entirely,
+/// since a replica may have restarted with a different state.
 const IDLE_ROUNDS: u64 = 12;
 
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use haystack_wire::group_map::GroupMap;
 use crate::group::Group;
 pub(super) use limiter::MemoryLimiter;
 
-/// A limit is enforced in this many steps: a node reports a change of one step at once, and each leader may have one
-/// step in flight however little is free.
+/// The memory limit divided by this number is one *step*, the granularity of enforcement. A node reports its usage as
+/// soon as that changes by a step, and a leader's window for writes in flight is never smaller than a step.
 const STEPS: u64 = 256;
 
 type Groups = GroupMap<Group>;

@@ -1,4 +1,4 @@
-//! Looks ahead in a peer's batch, so that the cache misses of all its groups overlap.
+//! Prefetches the memory of all groups in a peer's batch before handling it, so that their cache misses overlap.
 
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;

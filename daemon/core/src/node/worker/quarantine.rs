@@ -1,4 +1,5 @@
-//! Quarantined replicas as sources for a forced recovery or a fork. They are in memory only while one needs them.
+//! Uses quarantined replicas as the data source for a forced recovery or a fork. They are kept in memory only during
+//! such an operation.
 
 use std::time::Duration;
 
@@ -87,7 +88,7 @@ impl Worker {
     /// being read.
     ///
     /// # Errors
-    /// If they cannot be read. The next call tries again.
+    /// If the files cannot be read. The next call tries again.
     pub(in crate::node) fn read_quarantine(
         &mut self,
         now: Instant,
@@ -136,7 +137,7 @@ impl Worker {
         Ok(Some(absent.into_iter().filter_map(report).collect()))
     }
 
-    /// Starts a fork's partition from the local copy, unless that has been done.
+    /// Starts a partition of a forked cluster from this node's copied replica, unless it has already been started.
     pub(in crate::node) fn load_forked(&mut self, now: Instant, map: &PartitionMap, partition: &Partition) {
         if let Some(old) = self.mapped_view(partition.group).filter(|_| !self.knows(partition.group)) {
             self.recover_quarantined(now, map, partition, old);

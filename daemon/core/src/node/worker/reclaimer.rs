@@ -15,7 +15,7 @@ const STEP: Duration = Duration::from_millis(1);
 const KEYS_PER_STEP: usize = 32;
 /// Maximum accumulated budget, in keys.
 const BUDGET_MAX: usize = 256;
-/// A log entry costs as much as this many keys.
+/// The minimum budget, in keys, that one log entry consumes, however few keys it frees.
 const ENTRY_COST: usize = 8;
 
 #[derive(Debug, Default)]

@@ -29,7 +29,8 @@ impl Worker {
         }
     }
 
-    /// Sets what the directory proposes if no map is decided. A recovered directory starts from the map that it recovered.
+    /// Sets the map and mode that the directory proposes if it has none yet. Ignored by a recovered directory, which
+    /// starts from the recovered map.
     pub(in crate::node) fn set_first_map(&mut self, first: Option<(PartitionMap, ClusterMode)>) {
         if let Some(directory) =
             self.groups.get_mut(&GroupId::DIRECTORY).filter(|own| own.history() == HistoryId(0))
@@ -38,14 +39,16 @@ impl Worker {
         }
     }
 
-    /// Whether this node has a replica of the group, or must not start one in its first view.
+    /// Whether this node has a replica of the group, a tombstone for it or a record of its view. If so, it must not
+    /// start an empty replica in the group's first view.
     pub(super) fn knows(&self, id: GroupId) -> bool {
         self.groups.contains_key(&id)
             || self.remote_views.contains_key(&id)
             || self.tombstones.contains_key(&id)
     }
 
-    /// Forgets an abandoned cluster, whose epochs and views are higher than those of the next one.
+    /// Forgets an abandoned cluster, whose high epochs and view numbers would make those of the next cluster look
+    /// outdated.
     pub(in crate::node) fn forget_cluster(&mut self) {
         self.map = None;
         self.tombstones.clear();
@@ -54,8 +57,8 @@ impl Worker {
         self.journal.iter_mut().for_each(|journal| journal.forget_cluster());
     }
 
-    /// Takes a newer map. The first `initial_partitions` groups start empty from it, even if it is not the first map.
-    /// Groups with higher numbers come from splits and start with state.
+    /// Adopts a newer map. Missing local replicas of the first `initial_partitions` groups are created empty if those
+    /// groups are still in their first view. Groups with higher IDs come from splits and start with state.
     pub(in crate::node) fn handle_map(
         &mut self,
         now: Instant,
@@ -66,12 +69,14 @@ impl Worker {
             let id = part.group;
             let is_initial =
                 (part.history, part.view) == (HistoryId(0), ViewId(0)) && id.0 <= initial_partitions;
-            // A recovery can bring back an old map, but a retired voter has forgotten its promises.
+            // Never recreate a known group: a forced recovery can bring back an old map that lists this node, but a
+            // retired voter has forgotten its promises.
             if is_initial && !self.knows(id) && part.replicas.contains(&self.me) {
                 self.start_replica(now, first_view(id, part.replicas.clone(), Some(part.slots())));
             }
         }
-        // A node can restart between recovering the directory from its map and proposing that map.
+        // If this node restarted after recovering the directory but before proposing the recovered map, set that map
+        // again.
         if let Some(directory) = self.groups.get_mut(&GroupId::DIRECTORY)
             && directory.history() > map.history
             && directory.replicas() == [self.me]
@@ -154,7 +159,8 @@ impl Worker {
             self.remote_views.insert(start.group, start);
             return;
         }
-        // A local replica that has yet to split will create the new group, with its state.
+        // Do not start an empty replica of a new group if its parent is here. The parent will create it, with its
+        // state, when it applies the split.
         let is_parent = |group: &Group| start.slots.is_some_and(|slots| group.serves(slots.first));
         if start.view > ViewId(0) || !self.groups.values().any(is_parent) {
             self.start_replica(now, start);
@@ -184,7 +190,8 @@ impl Worker {
         while let Some((start, state)) = self.groups.get_mut(&parent).and_then(Group::take_child) {
             let is_known =
                 self.groups.contains_key(&start.group) || self.remote_views.contains_key(&start.group);
-            // A replica that joined the parent group after the split replays it, but is no member of the new group.
+            // A replica that joined the parent group after the split replays the split too, but is not a member of the
+            // new group.
             if is_known || !start.replicas.contains(&self.me) || self.is_stale(&start) {
                 continue;
             }
@@ -207,7 +214,7 @@ impl Worker {
         if let Some(journal) = &mut self.journal {
             journal.handle_removed(now, &mut old, overruled);
         }
-        // A replica that has diverged retires within its own view.
+        // If `next` is the replica's own view, the replica was discarded because it diverged.
         let is_vacated = next.as_ref() == Some(&old.began());
         if old.votes() {
             self.tombstones.insert(id, (old.history(), old.view()));
@@ -222,7 +229,7 @@ impl Worker {
             self.remote_views.insert(id, next.clone());
         }
         self.store_retired(id);
-        // The view belongs to another history, which this node joins without state.
+        // If `next` lists this node as a voter, as in a new history, join that view with an empty replica.
         if let Some(next) = next.filter(|next| {
             next.replicas.contains(&self.me)
                 && self.tombstones.get(&id).is_none_or(|voted| *voted < (next.history, next.view))
@@ -260,7 +267,8 @@ impl Worker {
         }
     }
 
-    /// Whether a later view is known, or this node has already voted in this one and has lost its promises.
+    /// Whether this node must not join `start`: it knows a later view, or it voted in `start` with a replica that it
+    /// has since removed.
     fn is_stale(&self, start: &ViewStart) -> bool {
         let rank = |start: &ViewStart| (start.history, start.view);
         let newest = self

@@ -16,7 +16,8 @@ impl Worker {
     /// Recovers a group whose current history is `history`, and describes the result.
     ///
     /// # Errors
-    /// If the group needs no recovery, or another node has more of it. Nothing has changed then.
+    /// If the group needs no recovery, or another node has a replica and this node has none. Nothing is changed on
+    /// error.
     pub(in crate::node) fn recover(
         &mut self,
         now: Instant,
@@ -30,7 +31,8 @@ impl Worker {
             let all: Vec<String> = map.partitions.iter().map(|part| part.group.to_string()).collect();
             return Err(format!("there is no partition {id}; the partitions are {}", all.join(", ")));
         };
-        // A restore's new history can be lost with its only replica before the map records it. It held no data.
+        // Accept an outdated `history` during a restore: the restore's new history can be lost with its only replica
+        // before the map records it. That history held no data yet.
         let is_renewed = self
             .mode
             .restore
@@ -82,7 +84,7 @@ impl Worker {
         map.partition(id).filter(|partition| self.quarantine.best(partition).is_some())
     }
 
-    /// Checks that a view has lost its majority, and that this node is the place to recover it.
+    /// Checks that a view has lost its majority and, if this node has no replica, that no reachable voter has one.
     fn check_lost(&self, map: &PartitionMap, view: &ViewStart, responds: Responds<'_>) -> Result<(), String> {
         let live: Vec<NodeId> = view
             .replicas
@@ -127,7 +129,8 @@ impl Worker {
                 self.recover_from_state(now, child, state);
             }
         }
-        // The administrator sees only the groups in the map, so children that it lacks are recovered with their parent.
+        // The administrator sees only the groups in the map, so split-off groups that the map lacks are recovered with
+        // their parent.
         let Some(range) = map.partition(id).map(Partition::slots) else { return };
         let is_inside = |slots: SlotRange| range.first <= slots.first && slots.last <= range.last;
         let unmapped = self.groups().filter(|own| own.votes() && map.partition(own.id()).is_none());

@@ -15,7 +15,8 @@ impl Worker {
         self.mode = mode;
     }
 
-    /// The refusal for a client, if a restore by another client is in progress, or this client's restore is not.
+    /// Why this client's requests must be refused, if they must. During a restore, only the restoring client is served.
+    /// A restoring client is refused unless its own restore is in progress.
     pub(in crate::node) fn restore_refusal(&self, client: NodeId) -> Option<Refusal> {
         match self.mode.restore {
             Some(restore) if restore.client == client => None,

@@ -10,7 +10,8 @@ use haystack_wire::time::earliest;
 use crate::group::{Group, Sink};
 use crate::store::Remains;
 
-/// Target size of a piece: 0.1 ms to encode and send, 1 ms at 1 Gbit/s, 1 s at 1 Mbit/s.
+/// Target size of a snapshot piece. One piece takes 0.1 ms of processor time to encode and send, and occupies the
+/// network for 1 ms at 1 Gbit/s or 1 s at 1 Mbit/s.
 const PIECE_BYTES: u64 = 128 << 10;
 /// The minimum size of a snapshot piece, used when the rate limit is very low.
 const PIECE_BYTES_MIN: u64 = 4 << 10;
@@ -139,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_holds_for_any_piece_size() {
+    fn rate_limiter_keeps_to_the_configured_rate_for_any_piece_size() {
         for piece in [4_096, 262_144, 3_000_000] {
             let (mut rate, mut given, mut now) =
                 (RateLimiter::default(), 0, Instant::from_nanos(5_000_000_000));

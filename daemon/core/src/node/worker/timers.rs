@@ -18,8 +18,8 @@ pub(super) struct GroupTimers {
 }
 
 impl GroupTimers {
-    /// Sets or cancels a group's deadline, but never postpones it: every message would do so, and one spurious wake-up
-    /// is cheaper.
+    /// Sets or cancels a group's deadline, but never moves it later. Almost every message would postpone the deadline,
+    /// and one spurious wake-up is cheaper than all those updates.
     pub(super) fn set(&mut self, group: GroupId, at: Option<Instant>) {
         let at = at.map(|at| Instant::from_nanos(at.as_nanos().next_multiple_of(GRID_NANOS)));
         let deadline = self.by_group.get_or_default(group);
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn groups_wake_together_once_and_never_early() {
+    fn earliest_deadline_of_each_group_is_rounded_up_to_the_grid_and_fires_once() {
         let at = Instant::from_nanos;
         let mut timers = GroupTimers::default();
         timers.set(GroupId(1), Some(at(3 * GRID_NANOS)));

@@ -1,4 +1,4 @@
-//! Writes checkpoints, one at a time and a piece per loop iteration.
+//! Writes checkpoints. Only one is in progress at a time, and at most one piece of it is written per loop iteration.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
@@ -26,7 +26,8 @@ use crate::store::{Remains, Store};
 const PAUSE: Duration = Duration::from_millis(1);
 /// An urgent checkpoint is written without pauses, in pieces that are this many times larger.
 const URGENT_FACTOR: usize = 8;
-/// Each attempt adds a base to the log, so retries wait for this fraction of the time that checkpoints have been failing.
+/// The delay before a retry is the time for which checkpoints have been failing, divided by this number. Retries back
+/// off because each attempt adds records to the log.
 const BACKOFF_DIVISOR: u32 = 16;
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
@@ -153,7 +154,7 @@ impl Checkpointer {
         ))
     }
 
-    /// The last write has succeeded. Returns whether it completed a checkpoint.
+    /// Handles a successful checkpoint write. Returns whether it completed the checkpoint.
     pub(super) fn handle_written(
         &mut self,
         now: Instant,
@@ -294,8 +295,8 @@ impl Checkpointer {
         Some(running(source, layout::checkpoint(DATA, base), group.began(), snapshot))
     }
 
-    /// The next changed replica whose checkpoint would free old segments. Unchanged replicas that it passes get a new
-    /// base that reuses their checkpoint file.
+    /// The next changed replica whose checkpoint would free old segments. Unchanged replicas found during the search
+    /// get a new base that reuses their checkpoint file.
     fn next_changed(&self, groups: &mut Groups, recorder: &mut Recorder) -> Option<GroupId> {
         let mut from = GroupId::DIRECTORY;
         loop {

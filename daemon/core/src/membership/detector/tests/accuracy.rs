@@ -148,7 +148,7 @@ fn local_pause_causes_no_suspicion() {
 }
 
 #[test]
-fn local_pause_with_total_loss_causes_no_suspicion() {
+fn paused_node_that_misses_all_packets_suspects_no_peer() {
     let mut sim = detectors(1, 3);
     sim.run(ms(60_000));
     sim.pause(0, ms(2_000));

@@ -29,8 +29,9 @@ fn crashed_node_is_permanently_suspected_by_all_peers() {
 }
 
 #[test]
-fn detection_time_is_bounded_after_worst_case_measurements() {
-    // The timeout stays bounded even after total loss, twenty false suspicions and maximum delays.
+fn crash_is_detected_within_the_timeout_limit_after_extreme_packet_loss() {
+    // Ten minutes of 90 % loss drive up both the loss estimate and the minimum timeout. The timeout must stay within
+    // its limit.
     let limit = DetectorTiming::default().floor_limit;
     for seed in 0..5 {
         let mut sim = detectors(seed, 2);

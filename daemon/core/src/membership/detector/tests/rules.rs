@@ -69,7 +69,7 @@ fn any_packet_except_stale_heartbeat_proves_liveness() {
 }
 
 #[test]
-fn timeout_includes_round_trip_and_shrinks_immediately() {
+fn timeout_includes_round_trip_time_and_shrinks_as_soon_as_the_estimate_drops() {
     let mut detector = detector(1);
     (1..=32).for_each(|sequence| detector.handle(at(10), id(1), Beat { sequence, heard_ms: None }));
     detector.path(id(1), ms(80), ms(30));

@@ -54,7 +54,7 @@ fn address_lookup_matches_live_and_dead_members() {
 }
 
 #[test]
-fn a_crash_is_confirmed_under_loss() {
+fn all_survivors_declare_a_crashed_node_dead_despite_packet_loss() {
     for loss in [0.1, 0.3] {
         for seed in 0..20 {
             let mut sim = lossy(seed, loss, 5);
@@ -67,7 +67,7 @@ fn a_crash_is_confirmed_under_loss() {
     }
 }
 
-/// With three nodes, a suspicion lasts 24 s unless the two survivors confirm each other's.
+/// With three nodes, a suspicion lasts 24 s unless each survivor receives the other's accusation as a confirmation.
 #[test]
 fn survivors_confirm_each_others_suspicion_under_loss() {
     for seed in 0..300 {
@@ -128,7 +128,7 @@ fn live_suspect_refutes_and_all_members_see_it_alive() {
 }
 
 #[test]
-fn death_reports_from_node_with_inbound_cut_are_ignored() {
+fn death_reports_from_a_node_that_receives_no_packets_are_ignored() {
     for seed in 0..4 {
         let mut sim = SwimSim::formed(10 + seed, 5);
         let deaf = sim.id(4);
@@ -143,7 +143,7 @@ fn death_reports_from_node_with_inbound_cut_are_ignored() {
 }
 
 #[test]
-fn node_with_outbound_cut_is_declared_dead_and_rejoins() {
+fn node_that_cannot_send_is_declared_dead_and_rejoins_when_the_network_heals() {
     let mut sim = SwimSim::formed(15, 5);
     sim.network.connect(5, |from, _| from != 4);
     assert!(

@@ -1,4 +1,5 @@
-//! SWIM nodes on a simulated network. Cuts name nodes by index, whatever their current address.
+//! SWIM nodes on a simulated network. Network faults identify nodes by index, so they persist when a node changes its
+//! address.
 
 use core::net::SocketAddr;
 use core::time::Duration;
@@ -41,7 +42,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// An unbound address maps to the node that `join` would start there.
+    /// The index of the node at `addr`. An unbound address maps to the node that `join` would start there.
     fn node_at(&self, addr: SocketAddr) -> usize {
         let SocketAddr::V4(v4) = addr else { return usize::MAX };
         self.bound.get(&addr).copied().unwrap_or(v4.ip().to_bits() as usize & 0xff_ffff)
@@ -102,7 +103,7 @@ pub(super) trait Harness {
     fn move_to(&mut self, index: usize, addr: SocketAddr);
     fn act(&mut self, index: usize, what: impl FnOnce(&mut Swim, Instant));
     fn reset(&mut self);
-    /// Delivers a message with any source address.
+    /// Delivers a message with an arbitrary, possibly forged, source address.
     fn inject(&mut self, from: SocketAddr, to: SocketAddr, gossip: Gossip);
     /// Like `run_until`, but checks the condition only every 20 ms, as it may visit all pairs of nodes.
     fn until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Option<Duration>;

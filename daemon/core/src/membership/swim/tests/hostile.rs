@@ -170,7 +170,7 @@ fn replayed_probe_request_is_answered_at_recorded_address() {
     let request = GossipBody::PingReq { sequence: 1, target, addr: addr(2) };
     let swim = &mut sim.nodes[0].swim;
     swim.handle(sim.now, addr(66), from(requester, request, vec![]));
-    // The target stays silent, so the requester also gets a Nack.
+    // The target never answers, so the indirect probe ends with a Nack to the requester.
     let (mut told, mut now) = (0, sim.now);
     for _ in 0..200 {
         while let Some(output) = swim.poll_output() {
@@ -230,7 +230,7 @@ fn member_answers_identity_request_with_its_record() {
 }
 
 #[test]
-fn node_without_cluster_only_learns_cluster_id() {
+fn joiner_without_a_cluster_gets_the_cluster_id_but_is_not_added_as_a_member() {
     let mut sim = SwimSim::formed(6, 3);
     let member = stranger(&mut sim, 50);
     let body = GossipBody::Join { succeeds: vec![], founders_hash: 0, padding: 500 };

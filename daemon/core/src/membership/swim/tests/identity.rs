@@ -71,7 +71,7 @@ fn disproved_succession_claim_stays_rejected_when_original_pauses() {
     sim.crash(copy);
     let mut config = sim.config(40);
     config.succeeds = vec![new, old];
-    // A later process in the copied directory is distrusted too.
+    // The same claim must also be rejected when a later process in the copied directory makes it.
     sim.start(config);
     sim.run(seconds(40));
     assert!(!succeeded(&sim, old));
@@ -92,11 +92,11 @@ fn node_on_copied_directory_drops_its_succession_claim() {
 }
 
 #[test]
-fn copy_cannot_evict_original_through_peer_cut_off_from_it() {
+fn copy_cannot_evict_the_original_through_a_peer_that_cannot_reach_the_original() {
     for seed in 20..30 {
         let mut sim = SwimSim::formed(seed, 5);
         let old = sim.id(4);
-        // The copy becomes node 5.
+        // Neither node 0 nor the copy, which will start as node 5, can reach the original.
         sim.network.cut_both(0, 4);
         sim.network.cut_both(5, 4);
         let mut config = sim.config(40);
@@ -110,7 +110,7 @@ fn copy_cannot_evict_original_through_peer_cut_off_from_it() {
 }
 
 #[test]
-fn silent_helpers_do_not_confirm_predecessor_exit() {
+fn succession_claim_is_not_accepted_if_indirect_probe_requests_go_unanswered() {
     let mut sim = SwimSim::formed(14, 5);
     let old = sim.id(4);
     // Node 0 and the claimant are cut off from the other members, and have not noticed yet.
@@ -135,7 +135,7 @@ fn graceful_leave_reaches_all_members_and_is_permanent() {
     assert!(took.expect("the leave did not spread") <= seconds(5));
     sim.run(2 * SECOND);
     let before = sim.nodes[7].sent;
-    // Neither its old record nor its own messages revive the node.
+    // Replay the departed node's old Alive record. No member may add the node back.
     for node in 0..7 {
         let (from, to) = (sim.nodes[(node + 1) % 7].addr, sim.nodes[node].addr);
         let swim = &sim.nodes[(node + 1) % 7].swim;
@@ -226,7 +226,7 @@ fn duplicate_name_is_reported() {
 }
 
 #[test]
-fn same_id_with_other_address_or_boot_is_reported() {
+fn node_reports_a_conflict_when_its_id_appears_with_another_address_or_boot() {
     let mut sim = SwimSim::formed(7, 4);
     let copy = |me: &Member, boot, host| Member { boot: Boot(boot), addr: addr(host), ..me.clone() };
     for (at, boot) in [(1, 0), (2, 1)] {

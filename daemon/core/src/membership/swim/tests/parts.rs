@@ -90,7 +90,8 @@ fn receiving_join_request_does_not_mark_node_as_joined() {
 fn joining_node_becomes_known_although_its_seed_fails() {
     for seed in 13..16 {
         let mut sim = SwimSim::formed(seed, 4);
-        // The only contacted seed exits before it can gossip the join.
+        // Cut the joining node's only seed off from the other members, so that it cannot gossip the join before it
+        // crashes.
         sim.network.connect(4, |from, _| from != 0);
         let mut config = sim.config(4);
         config.seeds = vec![addr(0)];
@@ -104,7 +105,7 @@ fn joining_node_becomes_known_although_its_seed_fails() {
 }
 
 #[test]
-fn seed_stops_joining_once_members_know_it() {
+fn seed_node_stops_its_frequent_join_requests_once_another_member_knows_it() {
     let mut sim = SwimSim::empty(12);
     for (host, seed) in [(0, 9), (1, 0)] {
         let mut config = sim.config(host);

@@ -1,7 +1,8 @@
 //! Finds the nodes whose advertised address does not lead to them.
 //!
-//! Such a node looks healthy, since it dials its peers itself, but clients and other such nodes cannot reach it. Only peers
-//! can tell: behind NAT, a correct address is neither local nor always the source of the node's datagrams.
+//! Such a node looks healthy, since it dials its peers itself, but clients and other such nodes cannot reach it. Only
+//! peers can detect the problem: behind NAT, even a correct advertised address is not a local address, and may differ
+//! from the source address of the node's datagrams.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -175,8 +175,8 @@ impl Cluster {
         }
     }
 
-    /// Sends this node's bootstrap introduction. Its message class is ordered, so an older one never overtakes a newer
-    /// one.
+    /// Sends this node's bootstrap introduction. It uses an ordered message class, so an older introduction never
+    /// arrives after a newer one.
     pub(super) fn introduce(&mut self, cx: &mut Context<'_>, link: LinkId) {
         let message = PeerMessage::Directory(self.bootstrap.introduction());
         if self.send_inventory(cx, link) && cx.transport.try_send(cx.now, link, Class::Broadcast, &message) {
@@ -227,7 +227,8 @@ impl Cluster {
         cx.worker.forget_cluster();
     }
 
-    /// The configured addresses and the last known members, since all configured hosts may have been replaced.
+    /// The addresses to join through: the configured ones, plus the last known members in case all configured hosts
+    /// have been replaced.
     pub(super) fn seeds(&self) -> Vec<SocketAddr> {
         let all = self.config.founders.iter().chain(&self.config.seeds).chain(self.bootstrap.members());
         let mut distinct: BTreeSet<SocketAddr> =
@@ -243,8 +244,9 @@ impl Cluster {
         }
     }
 
-    /// Records the linked processes that `successor` has replaced. Before gossip runs, only its introduction shows that
-    /// they have ended. A successor at another address runs in a copy of the state directory and proves nothing.
+    /// Records the linked processes that `successor` has replaced. Before gossip runs, the successor's introduction is
+    /// the only evidence that they have exited. A successor at a different address is ignored, since it may run on a
+    /// copy of the state directory.
     fn note_superseded(&mut self, cx: &Context<'_>, successor: NodeId, predecessors: &[NodeId]) {
         let addr = |node| cx.transport.path_to(node).map(|path| path.addr);
         for node in predecessors.iter().copied().filter(|node| *node != successor) {
@@ -270,7 +272,7 @@ fn send(cx: &mut Context<'_>, to: NodeId, message: DirectoryMessage) {
     cx.transport.send_control(cx.now, &[to], &PeerMessage::Directory(message));
 }
 
-/// The configuration mismatch that dropped datagrams point to.
+/// A hint about the likely configuration mismatch, based on the reasons for which datagrams were dropped.
 fn mismatch_hint(transport: &Transport) -> Option<&'static str> {
     let dropped = |reason: DropReason| transport.endpoint().stats().dropped[reason.index()] > 0;
     if dropped(DropReason::Network) {

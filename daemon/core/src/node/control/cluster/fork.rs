@@ -1,4 +1,5 @@
-//! Bootstraps a cluster from copied disks: exchanges inventories, proposes the first map, and loads this node's share.
+//! Bootstraps a new cluster from copied disks (a *fork*): exchanges each node's list of copied replicas (its
+//! *inventory*), proposes the first map, and loads the partitions assigned to this node.
 
 use haystack_wire::frame::Class;
 use haystack_wire::ids::NodeId;
@@ -15,8 +16,8 @@ use crate::directory::placement::bootstrap_map;
 use crate::node::control::Context;
 
 impl Cluster {
-    /// Sends the list of this node's copied replicas. It is delivered before the introduction, so a peer that has only
-    /// introduced itself has no copies. Returns false if the link is full.
+    /// Sends the list of this node's copied replicas, if any. The list precedes the introduction, so an introduction
+    /// without a list means that its sender has no copies. Returns false if the link is full.
     pub(super) fn send_inventory(&self, cx: &mut Context<'_>, link: LinkId) -> bool {
         self.inventories.get(&self.me()).is_none_or(|own| {
             cx.transport.try_send(
@@ -28,7 +29,8 @@ impl Cluster {
         })
     }
 
-    /// Warns if a fork's first map was chosen from too few of the original replicas.
+    /// Warns if a fork lacks copies of a majority of some partition's original replicas, and so may miss acknowledged
+    /// writes.
     pub(super) fn report_missing_copies(&self, map: &PartitionMap) {
         let count =
             fork::unloaded(map).filter(|partition| !fork::has_majority(partition, &self.inventories)).count();

@@ -71,7 +71,8 @@ impl Cluster {
     ) {
         let state_in = |map: &PartitionMap, node| map.record(node).map(|record| record.state);
         let records = previous.iter().flat_map(|map| &map.nodes).chain(&map.nodes);
-        // A node that drops out of the table is gone, unless a recovered directory never knew it.
+        // A node that disappears from the table is gone, except after a forced recovery: the recovered directory may
+        // never have known the node.
         let was_recovered = previous.is_some_and(|previous| previous.history != map.history);
         for node in records.map(|record| record.info.node).collect::<BTreeSet<_>>() {
             let state = state_in(map, node);
@@ -153,7 +154,8 @@ impl Cluster {
     pub(super) fn check_map(&mut self, cx: &mut Context<'_>) {
         let awaits_first = self.map.is_none() && self.id().is_some();
         self.next_map_check = cx.now + if awaits_first { FIRST_CHECK_PERIOD } else { CHECK_PERIOD };
-        // If all other replicas of its view have ended, only gossip can tell a replica of the directory that it is obsolete.
+        // Ask the coordinator for the directory's current view if gossip shows that the local replica is behind. The
+        // other replicas of the old view may all have exited, and so cannot announce the new one.
         let latest = (self.beacon.history, self.beacon.view);
         if cx.worker.group(GroupId::DIRECTORY).is_some_and(|own| (own.history(), own.view()) < latest) {
             cx.worker.send_view(
@@ -182,8 +184,8 @@ impl Cluster {
     }
 }
 
-/// Whether the node takes maps of this history from peers: it has no replica of the directory, or one that a recovery has
-/// overruled.
+/// Whether the node fetches maps of `history` from peers. It does if it has no replica of the directory, or if its
+/// replica is in an older history that a forced recovery has replaced.
 fn pulls_maps(cx: &Context<'_>, history: HistoryId) -> bool {
     cx.worker.group(GroupId::DIRECTORY).is_none_or(|own| own.history() < history)
 }

@@ -1,4 +1,5 @@
-//! Connects gossip and the failure detector to the links, and combines the three into one view of who is alive.
+//! Connects gossip and the failure detector to the links, and combines information from all three to determine which
+//! peers are alive.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -226,7 +227,8 @@ pub(in crate::node) struct Liveness<'a> {
 }
 
 impl Liveness<'_> {
-    /// Whether a process responds: by its link and the failure detector if it is linked, and otherwise by gossip.
+    /// Whether a process responds. The link and the failure detector decide this for a linked process, and gossip for
+    /// any other.
     pub(in crate::node) fn responds(self, node: NodeId) -> bool {
         let is_alive =
             || self.membership.member(node).is_some_and(|member| member.state == MemberState::Alive);
@@ -255,7 +257,7 @@ impl Liveness<'_> {
         2 * nodes.iter().filter(|node| self.responds(**node)).count() > nodes.len()
     }
 
-    /// A random reachable peer. A fixed choice could be a dead end on every retry.
+    /// Picks a reachable peer at random. With a fixed choice, every retry could go to the same peer that cannot help.
     pub(in crate::node) fn pick(self, nodes: &[NodeId], rng: &mut Rng) -> Option<NodeId> {
         let mut peers =
             nodes.iter().copied().filter(|node| *node != self.membership.me && self.reaches(*node));

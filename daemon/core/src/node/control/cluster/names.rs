@@ -1,4 +1,5 @@
-//! The names of current and recent processes, for messages. Gossip and the map forget a process before its end is logged.
+//! The names of current and recent processes, for log and error messages. They are kept here because gossip and the map
+//! forget a process before its exit is logged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! What linked peers tell each other about themselves: feature levels, the cluster's mode, disks, and sync marks.
+//! Profiles, in which linked peers tell each other their supported feature level, the cluster's mode, their disk's
+//! state and how far they have synced their log.
 
 use std::collections::BTreeMap;
 
@@ -123,8 +124,8 @@ impl Profiles {
         self.marks.get(&node).copied()
     }
 
-    /// The highest feature level that a node is known to support. Every release with durable nodes supports at least
-    /// the second level.
+    /// The highest feature level that a node is known to support. A durable node supports at least `LEVEL_RESTORE`,
+    /// even if its profile has not arrived.
     pub(in crate::node) fn supported_by(&self, node: NodeId) -> u32 {
         match self.peers.get(&node).and_then(|peer| peer.received) {
             _ if node == self.me => self.supported,
@@ -134,7 +135,8 @@ impl Profiles {
         }
     }
 
-    /// The condition of this node, or of a linked peer. A peer of the first release sends no profile.
+    /// The condition of this node, or of a linked peer. A peer without a profile, such as one that runs version 0.1.0,
+    /// is assumed healthy.
     pub(in crate::node) fn condition_of(&self, worker: &Worker, node: NodeId) -> Option<Condition> {
         if node == self.me {
             return Some(self.own_condition(worker));

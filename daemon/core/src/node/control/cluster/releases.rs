@@ -11,7 +11,7 @@ use slog::warn;
 use super::Cluster;
 use crate::node::control::Context;
 
-/// A peer counts as old until its profile arrives, so it gets this long to send one.
+/// The delay before the first warning about a peer. Every peer looks outdated until its profile arrives.
 const GRACE: Duration = Duration::from_secs(3);
 /// How often the warning is repeated.
 const REPEAT_PERIOD: Duration = Duration::from_secs(300);

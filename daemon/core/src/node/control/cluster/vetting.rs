@@ -31,11 +31,12 @@ impl Cluster {
         let founders = self.bootstrap.founding_list().map_or(&[][..], |list| &list.founders);
         let known = founders.iter().chain(records().map(|record| &record.info)).map(|info| info.addr);
         let known: BTreeSet<SocketAddr> = known.chain(self.bootstrap.members().iter().copied()).collect();
-        // The comparison needs other nodes' addresses, which a cluster's only initial member has never configured.
+        // A changed configuration can be detected only if it names other nodes. The sole initial member of a cluster
+        // may never have had any configured.
         let is_comparable = self.configured().any(|addr| addr != own_addr)
             || !self.config.founders.is_empty() && founders.len() > 1
-            // Unresolved host names count too: until they resolve, a node that sends no inquiries has no other
-            // protection.
+            // Without a stored map the node sends no inquiries, so this check is its only protection. Unresolved host
+            // names then count as other nodes too.
             || map.is_none() && (self.config.founder_names.len() > 1 || !self.config.unresolved_seeds.is_empty());
         let is_restored = cx.worker.journal().is_some_and(Journal::is_restored);
         let witnesses = records().filter(|record| {
@@ -93,7 +94,7 @@ impl Cluster {
                 return;
             }
         }
-        // A node's own datagrams may return to a later boot of it.
+        // Ignore gossip while vetting holds the node, as well as delayed datagrams from an earlier boot of this node.
         if self.vetting.is_held() || sender.node == self.me() && sender.boot < self.local.boot {
             return;
         }
@@ -155,7 +156,7 @@ impl Cluster {
         }
     }
 
-    /// The map as clients may see it. The addresses in a copied map must not lead them to the original cluster.
+    /// The map to send to clients, without addresses that could lead them from a copy of the cluster to the original.
     pub(in crate::node) fn map_for_clients(&self) -> Option<PartitionMap> {
         let mut map = self.map().filter(|_| !self.vetting.is_held())?.clone();
         for NodeInfo { node, addr, .. } in map.nodes.iter_mut().map(|record| &mut record.info) {
@@ -167,7 +168,7 @@ impl Cluster {
         Some(map)
     }
 
-    /// Whether an address is likely to belong to another copy of the cluster, so that no client may learn it.
+    /// Whether an address must be hidden from clients because it probably belongs to another copy of the cluster.
     pub(in crate::node) fn is_concealed(&self, addr: SocketAddr) -> bool {
         self.vetting.is_blocked(addr) || self.vetting.is_apart() && self.vetting.withholds(addr)
     }
@@ -230,7 +231,7 @@ impl Cluster {
 
     fn answer_inquiry(&mut self, cx: &mut Context<'_>, from: SocketAddr, inquirer: LinkEnd, token: u64) {
         if inquirer == self.local {
-            // This node has received its own inquiry, so that seed is one of its own addresses.
+            // This node has received its own inquiry, so the target address is one of its own and needs no vetting.
             return self.vetting.resolve(token).into_iter().for_each(|(addr, _)| self.vetting.trust(addr));
         }
         let reference = Reference {

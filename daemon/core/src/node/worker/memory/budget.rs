@@ -8,13 +8,13 @@ use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
 
-/// This node's estimate of the memory of one node that shares a partition with it, or of itself.
+/// The estimated memory usage of one node: this node, or a peer that shares a partition with it.
 #[derive(Clone, Copy, Debug)]
 struct Account {
     usage: MemoryUsage,
     /// Bytes that writes in flight from this node may add.
     reserved: u64,
-    /// No growing write is admitted while this many bytes are reserved.
+    /// The limit on `reserved`. Once it is reached, writes that add data are not admitted.
     window: u64,
 }
 
@@ -83,7 +83,7 @@ impl Budget {
         self.mode = Mode::Stale;
     }
 
-    /// Stored or reserved bytes have changed, and grown by at most `bytes`.
+    /// Accounts for a change of the stored or reserved bytes that added at most `bytes`.
     pub(super) const fn spend(&mut self, bytes: u64) {
         self.mode = match self.mode {
             Mode::Ample { credit } if credit >= bytes => Mode::Ample { credit: credit - bytes },
@@ -91,7 +91,7 @@ impl Budget {
         };
     }
 
-    /// A write to `group` was admitted that may add `bytes`.
+    /// Reserves memory for an admitted write to `group` that may add up to `bytes`.
     pub(super) fn reserve(&mut self, group: &Group, bytes: u64) {
         if self.mode != Mode::Tight {
             return self.spend(bytes);
@@ -128,7 +128,8 @@ impl Budget {
         if node == self.me { Some(self.limit) } else { self.peers.get(&node).map(|peer| peer.report.limit) }
     }
 
-    /// Estimates a peer's usage without its replica of `except`, which an interrupted copy may have left there.
+    /// Estimates a peer's memory usage, excluding any replica of the group `except` that an interrupted transfer left
+    /// on that peer.
     pub(super) fn usage_without(
         &self,
         groups: &Groups,
@@ -153,9 +154,9 @@ impl Budget {
                 *reserved += group.reserved_bytes();
             }
         }
-        // Each of these nodes may admit writes against the same free memory, and sees the others' writes about two
-        // round trips late. Together they use at most a quarter of it per round trip, which converges despite that
-        // delay.
+        // Each node in `shared` may admit writes against the same free memory, and sees the others' writes about two
+        // round trips late. Limiting them to a quarter of the free memory per round trip in total keeps usage from
+        // overshooting the limit despite that delay.
         let shares = 4 * shared.len() as u64;
         let mut credit = u64::MAX;
         self.accounts.clear();
@@ -184,7 +185,8 @@ impl Peer {
     }
 }
 
-/// Whether `node` stores this group too, so that the local replica's size can stand for the size of its replica.
+/// Whether `node` stores this group too, so that the local replica's size serves as an estimate for the replica on
+/// `node`.
 fn is_shared(group: &Group, node: NodeId) -> bool {
     group.votes() && group.holders().any(|holder| holder == node)
 }

@@ -15,13 +15,14 @@ use super::budget::Budget;
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
 
-/// Shortest time between two warnings about refused writes, and between two about postponed copies.
+/// The minimum time between two warnings of the same kind (refused writes, or postponed replica transfers).
 const WARNING_PERIOD: Duration = Duration::from_secs(60);
-/// Usage must fall this fraction of the limit below a threshold before the recovery is logged.
+/// A drop in memory pressure is logged only once usage is below the threshold by the limit divided by this number.
 const HYSTERESIS: u64 = 50;
 const REMEDY: &str = "delete keys, add nodes, or raise memory_limit";
 
-/// Enforces memory limits for the partitions that this node leads, and lets other leaders enforce this node's.
+/// Enforces memory limits for the partitions that this node leads, and reports this node's usage so that other leaders
+/// can enforce its limit.
 #[derive(Debug)]
 pub(in crate::node) struct MemoryLimiter {
     limit: u64,
@@ -65,12 +66,12 @@ impl MemoryLimiter {
         self.budget.headroom(groups, group)
     }
 
-    /// A write was admitted that may add `bytes`.
+    /// Reserves memory for an admitted write that may add up to `bytes`.
     pub(in crate::node) fn handle_admitted(&mut self, group: &Group, bytes: u64) {
         self.budget.reserve(group, bytes);
     }
 
-    /// A write was refused as `Full`.
+    /// Logs a rate-limited warning after a write was refused as `Full`.
     pub(in crate::node) fn handle_refused(
         &mut self,
         now: Instant,
@@ -86,7 +87,7 @@ impl MemoryLimiter {
         }
     }
 
-    /// A replica was flushed, and its size has changed by `bytes`.
+    /// Accounts for a flush that changed a replica's size by `bytes`.
     pub(in crate::node) const fn handle_flushed(&mut self, bytes: u64) {
         self.drift = self.drift.saturating_add(bytes);
         self.budget.spend(bytes);
@@ -102,7 +103,8 @@ impl MemoryLimiter {
         self.budget.invalidate();
     }
 
-    /// Whether the nodes that `change` adds have room for the partition. A copy that has begun always continues.
+    /// Whether the nodes that `change` adds have enough memory for the partition. Nodes that are already receiving it
+    /// are not checked again.
     pub(in crate::node) fn admits_change(
         &mut self,
         now: Instant,
@@ -145,7 +147,7 @@ impl MemoryLimiter {
         let is_down = |node| matches!(state(node), Some(NodeState::Down | NodeState::Gone));
         self.budget.update_peers(|node| peers.contains_key(&node), is_down);
         self.log_pressure(self.usage(groups));
-        // On a full node even a small delete decides whether the next write fits.
+        // A full node reports every change, since even a small delete can decide whether the next write fits.
         let tolerance = if self.logged == Pressure::Full { 0 } else { self.limit / STEPS };
         let mut previous = std::mem::take(&mut self.sent);
         for (node, link) in peers {
