@@ -14,7 +14,8 @@ const TAG: u8 = 0;
 /// Bytes that a batch adds to its messages.
 pub(crate) const OVERHEAD: usize = size_of_val(&TAG);
 
-/// Maximum batch size in bytes, above any datagram size. Retaining one message pins the whole batch.
+/// The maximum batch size in bytes, which exceeds the size of any datagram. It is bounded because retaining one message
+/// keeps the whole batch in memory.
 pub const LIMIT: usize = 16 << 10;
 
 /// Whether `bytes` starts with the batch tag.
@@ -39,7 +40,7 @@ pub fn read<T: Decode>(
     mut take: impl FnMut(&mut T) -> Result<(), DecodeError>,
 ) -> Result<(), DecodeError> {
     let mut reader = Reader::shared(bytes);
-    // An oversized batch keeps its tag, which then fails to decode as a message.
+    // Do not consume the tag of an oversized batch, so that decoding fails on the tag and rejects the batch.
     let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
     loop {
         // Pass the message by reference: moving it costs as much as decoding it.
@@ -55,10 +56,10 @@ pub fn read<T: Decode>(
     }
 }
 
-/// Like [`read`], for a receiver that looks ahead: appends the messages to `all`.
+/// Like [`read`], but appends the messages to `all`, so that the receiver can inspect them all before processing any.
 ///
 /// # Errors
-/// At the first that cannot be decoded. Those before it are appended.
+/// Stops at the first message that fails to decode. The messages before it remain in `all`.
 pub fn read_into<T: Decode>(bytes: &Bytes, all: &mut Vec<T>) -> Result<(), DecodeError> {
     if !is_batch(bytes) || bytes.len() > LIMIT {
         return decode_whole(bytes, "message").map(|message| all.push(message));
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_is_decoded_ahead_up_to_the_first_error() {
+    fn read_into_appends_the_messages_before_the_first_decode_error() {
         let ahead = |bytes: &[u8]| {
             let mut all = Vec::<ClientMessage>::new();
             (read_into(&Bytes::copy_from_slice(bytes), &mut all).is_ok(), all)

@@ -1,5 +1,6 @@
-//! CPU cache prefetching. A request touches a link, a group and a tree leaf that are rarely cached. Prefetching costs
-//! about one miss per structure instead of one per field.
+//! CPU cache prefetching. A request touches a link, a group and a tree leaf that are rarely cached. Prefetching loads a
+//! structure's cache lines in parallel, so the request waits for about one cache miss per structure instead of one per
+//! field.
 
 use std::collections::VecDeque;
 
@@ -14,7 +15,7 @@ pub fn prefetch<T: ?Sized>(value: &T) {
     prefetch_bytes(core::ptr::from_ref(value).cast(), size_of_val(value));
 }
 
-/// Prefetches a queue's first element, or its place if the queue is empty.
+/// Prefetches a queue's first element or, if the queue is empty, the memory where that element would be stored.
 #[inline]
 pub fn prefetch_front<T>(queue: &VecDeque<T>) {
     prefetch_bytes(queue.as_slices().0.as_ptr().cast(), size_of::<T>());

@@ -31,7 +31,8 @@ pub trait Encode {
     /// Appends the value's bytes to `out`.
     fn encode<B: BufMut>(&self, out: &mut B);
 
-    /// How many bytes [`Encode::encode`] appends. Types that are sent often override this by arithmetic.
+    /// How many bytes [`Encode::encode`] appends. The default encodes into a temporary buffer, so frequently sent types
+    /// override it to compute the length directly.
     fn encoded_len(&self) -> usize {
         let mut out = Vec::new();
         self.encode(&mut out);
@@ -206,7 +207,7 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A varint of at most `limit`, as a size in memory.
+    /// Reads a varint of at most `limit` as a `usize`.
     ///
     /// # Errors
     /// If the input is too short or the number is over `limit`.
@@ -215,7 +216,7 @@ impl<'a> Reader<'a> {
         usize::try_from(value).ok().filter(|size| *size <= limit).ok_or(DecodeError::TooLong(field))
     }
 
-    /// Length-prefixed bytes of at most `limit`.
+    /// Reads a length-prefixed byte string of at most `limit` bytes.
     ///
     /// # Errors
     /// If the input is too short or the length is over `limit`.
@@ -291,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_readers_do_not_copy() {
+    fn shared_reader_returns_slices_of_its_input_without_copying() {
         let whole = Bytes::from_static(b"\x03hay");
         let taken = Reader::shared(&whole).bytes(3, "b").unwrap();
         assert_eq!(taken.as_ptr(), whole[1..].as_ptr());

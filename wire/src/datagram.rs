@@ -9,7 +9,7 @@
 //! - Short: bytes 2-9 are the destination connection id, chosen by the receiver.
 //! - Long: bytes 2-5 are [`MAGIC`], byte 6 is the kind, bytes 7-14 the destination connection id, 15-22 the source
 //!   connection id. A HELLO of any version has kind 1 and at least [`HELLO_MIN_BYTES`].
-//! - VERNEG (kind 6) and RESET (kind 5) have version 0 and are complete here:
+//! - VERNEG (kind 6) and RESET (kind 5) have version 0. This table gives their entire layout:
 //!
 //! | VERNEG | | RESET | |
 //! |---|---|---|---|
@@ -39,8 +39,8 @@
 //! | | | 92- | parameters |
 //! | | | end | CRC-32 or tag |
 //!
-//! Flags: `80` long, `40` fixed, `20` sealed, `10` key phase, `08` immediate-ack (short only), the rest sent 0 and
-//! ignored, but covered by CRC and tag like every other bit.
+//! Flags: `80` long, `40` fixed, `20` sealed, `10` key phase, `08` immediate-ack (short only). The other bits are sent
+//! as 0 and ignored on receipt, but the CRC or tag covers them too.
 //!
 //! The CRC and tag also cover data that is not transmitted: see [`crate::seal`]. A parameter is a u16 type, a u16
 //! length and a value. Types with bit `8000` are critical: a receiver that does not know one drops the datagram. Types
@@ -195,7 +195,8 @@ pub enum DropReason {
     /// The packet number is out of range.
     #[error("packet number out of range")]
     PacketNumber,
-    /// CRC or tag do not match: damaged, forged, of another association, or the wrong key.
+    /// The CRC or tag does not match: the datagram is corrupt, forged, from another association, or sealed with the
+    /// wrong key.
     #[error("authentication failed")]
     Authentic,
     /// The datagram is authentic, but cannot be decoded.
@@ -262,7 +263,7 @@ pub enum Peeked {
         version: u8,
         /// The raw [`LongKind`]. A HELLO of an unsupported version is answered with VERNEG.
         kind: u8,
-        /// The receiver's connection id, as the sender has it; 0 if it has none.
+        /// The receiver's connection ID, or 0 if the sender does not know it yet.
         dst_cid: ConnectionId,
         /// The sender's connection id.
         src_cid: ConnectionId,
@@ -374,7 +375,7 @@ pub struct LongHeader {
 }
 
 impl LongHeader {
-    /// The sender's link end.
+    /// The sender's node ID and boot number.
     pub const fn sender(&self) -> LinkEnd {
         LinkEnd { node: self.node, boot: self.boot }
     }

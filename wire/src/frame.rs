@@ -86,8 +86,9 @@ impl Class {
 
 /// The low 32 bits of a message sequence number, as sent on the wire.
 ///
-/// The receiver can reconstruct the rest: the packet window (16,384 packets of at most 64 KiB) bounds how old a frame
-/// can be and the credit bounds how new, both far below 2^31. A varint would need eight bytes after 2^30 messages.
+/// The receiver can reconstruct the high bits, because the number is always far less than 2^31 away from the expected
+/// one. The packet window (16,384 packets of at most 64 KiB) bounds how far behind it can be, and flow-control credit
+/// bounds how far ahead. A varint would need eight bytes after 2^30 messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct SequenceBits(pub u32);
 
@@ -97,7 +98,7 @@ impl SequenceBits {
         Self(sequence as u32)
     }
 
-    /// The sequence nearest to `expected` that has these bits.
+    /// Reconstructs the full sequence number: the one nearest to `expected` that has these low bits.
     pub const fn nearest(self, expected: u64) -> u64 {
         let ahead = self.0.wrapping_sub(expected as u32);
         let behind = (expected as u32).wrapping_sub(self.0);
@@ -217,7 +218,7 @@ pub enum Frame<'a> {
         /// The bytes; never empty unless [`Part::Whole`].
         payload: &'a [u8],
     },
-    /// A frame of a later version.
+    /// A frame whose kind this version does not know.
     Unknown {
         /// The frame type, `0x40` or higher.
         kind: u8,
@@ -364,7 +365,7 @@ fn put_payload<B: BufMut>(out: &mut B, payload: &[u8], extent: Extent) {
 /// Removes the length prefix of the final MSG or DGRAM frame, which begins at `start` and has `payload` bytes. The
 /// sender learns only afterwards which frame is last.
 pub fn strip_last_length(out: &mut Vec<u8>, start: usize, payload: usize) {
-    // In both frames the lowest bit of the kind says that there is a length.
+    // In both MSG and DGRAM frames, the lowest bit of the kind is set if there is a length prefix.
     if out[start] & 1 == 0 {
         return;
     }
@@ -385,7 +386,7 @@ const fn part_fits(part: Part, payload_len: usize) -> bool {
     }
 }
 
-/// The frames of an opened datagram. After the first error there are no more.
+/// Iterates over the frames of an authenticated datagram. The iterator ends after the first error.
 pub const fn decode_frames(frames: &[u8]) -> Frames<'_> {
     Frames { reader: Reader::new(frames) }
 }

@@ -1,4 +1,4 @@
-//! A map by group for the request path, where a tree's lookup costs several cache misses.
+//! A map keyed by group ID. It is used on the request path, where a `BTreeMap` lookup would cost several cache misses.
 
 use core::ops::Index;
 
@@ -11,7 +11,7 @@ pub struct GroupMap<T> {
     /// The group IDs in ascending order.
     ids: Vec<GroupId>,
     values: Vec<T>,
-    /// The first id, if the others follow it without a gap.
+    /// The lowest ID if all IDs are consecutive, so that a lookup can index `values` directly.
     dense_from: Option<GroupId>,
 }
 

@@ -94,7 +94,8 @@ impl Context {
             .map_err(|error| self.failure(&error, false))
     }
 
-    /// Begins to connect a client for the operations of feature level 3.
+    /// Like [`open`](Self::open), but returns a [`BlockingClient`], for operations such as transactions, watches and
+    /// locks.
     ///
     /// # Errors
     /// As [`open`](Self::open).
@@ -176,12 +177,12 @@ pub(crate) fn confirm(what: &str) -> Result<(), Failure> {
     }
 }
 
-/// Prints a message to standard error. Unlike `eprintln!`, it does not panic if that is closed.
+/// Prints a message to standard error. Unlike `eprintln!`, this does not panic if standard error is closed.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(io::stderr(), "haystackctl: {text}");
 }
 
-/// Reports the start or the end of an outage that a command waits through.
+/// Tells the user that a waiting command has lost or regained contact with the cluster.
 pub(crate) fn say_contact(has_contact: bool) {
     say(if has_contact {
         "contact with the cluster is back"

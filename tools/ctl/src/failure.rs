@@ -74,7 +74,7 @@ pub(crate) struct RequestDetails {
     pub(crate) is_write: bool,
     /// The addresses that were contacted.
     pub(crate) addresses: Vec<String>,
-    /// Whether a key was used.
+    /// Whether the client authenticated with a key file.
     pub(crate) has_key: bool,
     pub(crate) cluster: String,
     pub(crate) timeout: Duration,
@@ -156,7 +156,8 @@ fn nobody(how: &RequestDetails) -> String {
 const fn exit_of(error: &Error, is_write: bool) -> Exit {
     match error {
         _ if error.is_cluster_conflict() => Exit::Refused,
-        // No leader emerged in time. To a script that waits for the cluster, that is the same as no answer.
+        // No leader was elected in time. Report this as unreachable, since a script should wait and retry in both
+        // cases.
         Error::Refused(Refusal::NotLeader | Refusal::NotReady) => Exit::Unreachable,
         Error::Refused(_) | Error::Busy | Error::NeverApplied => Exit::Refused,
         Error::Unknown(_) => Exit::Unknown,

@@ -11,8 +11,8 @@ use crate::lines::{Found, Lines, Record, parse, write, write_json};
 /// The read size in bytes; small, so that lines span several reads.
 const PIECE: usize = 7;
 
-/// Reads the input as it is, and again with valid checksums, which a fuzzer cannot guess. An accepted backup can be
-/// written again with the same contents.
+/// Parses the input as a backup, both unchanged and with corrected checksums, which a fuzzer cannot guess. Checks that
+/// any accepted backup has the same contents after being written and read again.
 pub fn backup(data: &[u8]) {
     for file in [data.to_vec(), with_checksums(data)] {
         let Ok((records, summary)) = read(&file) else { continue };

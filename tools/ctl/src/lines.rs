@@ -1,7 +1,7 @@
 //! The lines that `load` reads and `dump` writes.
 //!
 //! A line ends with a line feed, and is one of:
-//! - `key<TAB>value`: both are the bytes as they stand; the first TAB ends the key;
+//! - `key<TAB>value`: both are raw bytes without escaping, and the first TAB ends the key;
 //! - `key`: the value is empty;
 //! - a JSON object with `key` or `key_b64`, `value` or `value_b64`, and perhaps `ttl_ms`. `version` is ignored.
 //!
@@ -47,7 +47,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Checks the size limits.
+    /// Creates a record without a time to live. Fails if the key or value exceeds its size limit.
     pub(crate) fn new(key: Bytes, value: Bytes) -> Result<Self, BadLine> {
         match (key.len(), value.len()) {
             (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
@@ -161,7 +161,8 @@ pub(crate) fn parse(line: &[u8]) -> Result<Option<Record>, BadLine> {
     if looks_like_json(line) { parse_json(line) } else { parse_plain(line) }.map(Some)
 }
 
-/// Whether the line has only whitespace. Spaces on both sides of a tab are a key and a value.
+/// Whether the line has only whitespace. A tab with spaces on both sides is not blank: it is a record whose key and
+/// value consist of spaces.
 pub(crate) fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty() && !line.windows(3).any(|bytes| bytes == b" \t ")
 }
@@ -177,7 +178,7 @@ fn parse_plain(line: &[u8]) -> Result<Record, BadLine> {
 
 pub(crate) fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
     let read: Fields<'_> = serde_json::from_slice(line).map_err(|error| {
-        // The parser sees one line at a time, so its line number is always 1.
+        // Remove the line number from serde's message. It is always 1, because each line is parsed separately.
         BadLine::Json(error.to_string().replace(" at line 1 column ", " at column "))
     })?;
     Record::new(
@@ -212,8 +213,9 @@ pub(crate) fn looks_like_json(line: &[u8]) -> bool {
     matches!(next, None | Some(b'"' | b'}'))
 }
 
-/// Appends a record's line, with its line feed. It is plain if that reads back as the same record, else JSON with the
-/// fields in base64 that a plain line could not hold. A key that expires is always JSON.
+/// Appends a record's line, with its line feed. Uses the plain form if that parses back to the same record. Otherwise
+/// writes JSON, with base64 for each field that a plain line cannot hold. A record with a time to live is always
+/// written as JSON.
 pub(crate) fn write(record: &Record, out: &mut Vec<u8>) {
     let (key, value, start) = (&record.key[..], &record.value[..], out.len());
     let has_plain_fields = fits_plain(key) && fits_plain(value) && record.ttl_ms.is_none();
@@ -234,13 +236,14 @@ pub(crate) fn write(record: &Record, out: &mut Vec<u8>) {
     write_fields(record, plain_key, plain_value, None, out);
 }
 
-/// Appends a key's line: the key itself, or a JSON object if that would be ambiguous or has control characters.
+/// Appends a line with only a key. A key that would be ambiguous as a plain line, or has control characters, is written
+/// as a JSON object.
 pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
     if fits_plain(key) && !is_blank(key) && !looks_like_json(key) {
         out.extend_from_slice(key);
     } else {
         let object = match str::from_utf8(key) {
-            // JSON escapes only the control characters below the space.
+            // JSON escapes only the control characters below U+0020, so keys with other control characters need base64.
             Ok(text) if !text.contains(|c: char| c.is_control() && c > ' ') => {
                 serde_json::json!({ "key": text })
             }
@@ -253,8 +256,9 @@ pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
 
 /// Writes a dump that format detection cannot mistake for CSV or JSON.
 ///
-/// A single `key<TAB>value` line identifies a dump. If there is none yet and most keys so far resemble another format,
-/// one key is written with a tab before its empty value.
+/// One `key<TAB>value` line is enough for detection to recognize a dump, but keys with empty values are normally
+/// written without a tab. If no tab has been written yet and most keys so far resemble CSV or JSON, the writer appends
+/// a tab to the current key.
 #[derive(Debug, Default)]
 pub(crate) struct DumpWriter {
     has_tab: bool,
@@ -279,7 +283,7 @@ impl DumpWriter {
     }
 }
 
-/// Appends a record's line as JSON, with text as text.
+/// Appends a record's line as JSON, using base64 only for fields that are not valid UTF-8.
 pub(crate) fn write_json(record: &Record, version: Version, out: &mut Vec<u8>) {
     write_fields(record, Some(&record.key), Some(&record.value), Some(version), out);
 }

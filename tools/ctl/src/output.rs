@@ -46,7 +46,7 @@ pub(crate) fn json(value: &Value) -> Result<(), Failure> {
     line(&value.to_string())
 }
 
-/// Writes stored bytes exactly, and ends the line on a terminal only.
+/// Writes a stored value unchanged, and appends a newline only if standard output is a terminal.
 ///
 /// # Errors
 /// As [`write()`].
@@ -55,8 +55,8 @@ pub(crate) fn value(bytes: &[u8]) -> Result<(), Failure> {
     if io::stdout().is_terminal() { write(b"\n") } else { Ok(()) }
 }
 
-/// Waits for `time`, a signal, or the closing of standard output. Returns whether that still has a reader, which a
-/// command that rarely writes would not otherwise notice.
+/// Waits until `time` passes, a signal arrives, or the reader of standard output closes it. Returns whether standard
+/// output still has a reader. A command that rarely writes would not otherwise notice a closed pipe.
 pub(crate) fn is_read_for(time: Duration) -> bool {
     let out = io::stdout();
     let mut watched = [PollFd::new(&out, PollFlags::empty())];
@@ -65,7 +65,8 @@ pub(crate) fn is_read_for(time: Duration) -> bool {
     matches!(poll(&mut watched, time.as_ref()), Ok(0) | Err(Errno::INTR))
 }
 
-/// Puts bytes into an object: under `name` if they are text, else in base64 under `name` with `_b64`.
+/// Inserts `bytes` into a JSON object: as the field `<name>` if they are valid UTF-8, and otherwise base64-encoded as
+/// `<name>_b64`.
 pub(crate) fn insert(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match str::from_utf8(bytes) {
         Ok(text) => object.insert(name.to_owned(), text.into()),

@@ -13,7 +13,8 @@ use signal_hook::iterator::Signals;
 use crate::clock::pause;
 use crate::failure::Failure;
 
-/// How long a full pipe or a silent cluster may delay a final report. Docker sends SIGKILL after 10 s.
+/// The time that a command gets after a stop signal to print its final report, which a full pipe or an unresponsive
+/// cluster may block. It is shorter than the 10 s after which Docker sends SIGKILL.
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// The latest stop signal, or 0.
@@ -27,8 +28,8 @@ pub(crate) fn stop_after_cleanup() -> Result<Arc<AtomicBool>, Failure> {
     catch(stop_signals(), None).map_err(failure)
 }
 
-/// Like [`stop_after_cleanup`], for a command that only reports its progress. The signal ends the process after
-/// [`REPORT_WAIT_MAX`].
+/// Like [`stop_after_cleanup`], for a command that only has to print a final report. If the process is still running
+/// [`REPORT_WAIT_MAX`] after the signal, it is terminated.
 ///
 /// # Errors
 /// If the handlers cannot be installed.
@@ -44,7 +45,7 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
     catch(vec![SIGINT], Some(REPORT_WAIT_MAX)).map_err(failure)
 }
 
-/// Ends the process by the stop signal that it has caught, if any.
+/// If a stop signal was caught, terminates the process with that signal.
 pub(crate) fn die_if_stopped() {
     if let signal @ 1.. = RECEIVED.load(Ordering::SeqCst) {
         die_of(signal as i32);
@@ -72,7 +73,7 @@ fn catch(signals: Vec<i32>, limit: Option<Duration>) -> io::Result<Arc<AtomicBoo
     let result = Arc::clone(&stop);
     thread::Builder::new().name("signals".to_owned()).spawn(move || {
         let Some(signal) = arrivals.forever().next() else { return };
-        // The signal may have arrived before the flag was registered.
+        // Set the flag here too, in case the signal arrived before the flag's handler was registered.
         stop.store(true, Ordering::SeqCst);
         pause(DUPLICATE_WINDOW);
         is_stopping.store(true, Ordering::SeqCst);

@@ -24,7 +24,7 @@ fn write(path: &Path, text: &str) -> String {
 }
 
 #[test]
-fn help_and_version_go_to_standard_output_and_are_no_errors() {
+fn help_and_version_print_to_standard_output_and_exit_with_0() {
     for args in [&["--help"][..], &["-V"], &["load", "--help"], &["key", "client", "-h"]] {
         let output = ctl(args);
         assert_eq!(output.status.code(), Some(0), "{args:?}");
@@ -136,8 +136,9 @@ fn errors_name_the_unusable_file() {
 }
 
 #[test]
-fn abandoning_data_requires_confirmation() {
-    // The confirmation comes after the daemons are found, so that it can name them: here there are none to find.
+fn found_fails_without_a_reachable_daemon_or_the_abandon_flag() {
+    // The confirmation prompt names the daemons, so it comes after contacting them. Here none answers, and the command
+    // fails before prompting.
     let output = ctl(&["--connect", NOBODY, "--timeout", "0.2", "found", "--abandon-old-data"]);
     assert_eq!(output.status.code(), Some(5));
     let output = ctl(&["found"]);

@@ -42,7 +42,7 @@ pub fn check(app: &App<'_, '_>, args: impl IntoIterator<Item = OsString>) -> Res
         };
         if let Some(option) = command.opts.iter().find(|option| is_named(option.s.long)) {
             match value {
-                // clap strips every leading `=` from an attached value.
+                // Pass the value as a separate argument, because clap strips every leading `=` from an attached value.
                 Some(value) if value.starts_with('=') => {
                     checked
                         .extend([name.into(), OsStr::from_bytes(&arg.as_bytes()[name.len() + 1..]).into()]);

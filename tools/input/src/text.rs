@@ -87,7 +87,7 @@ impl<R: Read> Read for Utf16Reader<R> {
                 ByteOrder::Big => u16::from_be_bytes,
             };
             let mut units: Vec<u16> = self.pending.as_chunks().0.iter().copied().map(unit).collect();
-            // A high surrogate waits for its other half.
+            // Leave a trailing high surrogate in `pending` until its low surrogate has been read.
             units.pop_if(|last| (0xd800..0xdc00).contains(last));
             let text =
                 String::from_utf16(&units).map_err(|_| invalid("invalid UTF-16: unpaired surrogate"))?;

@@ -53,11 +53,11 @@ pub fn duration(text: &str, bare_unit: Duration) -> Result<Duration, String> {
     })
 }
 
-/// humantime panics if several terms add up to exactly 2^64 seconds.
+/// Whether the terms of a duration could add up to 2^64 seconds, a sum at which humantime panics.
 fn may_overflow(text: &str) -> bool {
     let digits = |text: &str| text.bytes().filter(u8::is_ascii_digit).count();
     let terms: Vec<_> = text.split(char::is_alphabetic).map(digits).filter(|digits| *digits > 0).collect();
-    // Fewer than 58 terms of up to 10 digits stay below that sum, even in years.
+    // A sum of fewer than 58 terms of up to 10 digits each stays below 2^64 seconds, even if the unit is years.
     terms.len() > 50 || terms.len() > 1 && terms.iter().any(|digits| *digits > 10)
 }
 

@@ -1,9 +1,9 @@
 //! Checks the history of one key for linearizability.
 //!
-//! The check is exact: just-in-time linearization (Lowe, "Testing for linearizability", 2017) with memoization. It visits
-//! invocations and responses in order, and keeps all possible *configurations*: the key's value, and which pending
-//! operations have taken effect. Operations take effect only at a response, their own or a later one, since no client can
-//! tell that from an earlier moment. If no configuration is left, the history is not linearizable.
+//! The check is exact: just-in-time linearization (Lowe, "Testing for linearizability", 2017) with memoization. It
+//! visits invocations and responses in order, and keeps all possible *configurations*: the key's value, and which
+//! pending operations have taken effect. The checker applies pending operations only when it reaches a response, since
+//! no client could tell if they took effect earlier. If no configuration is left, the history is not linearizable.
 //!
 //! It depends on nothing in the product, and shares no code with the simulator's checkers.
 
@@ -45,7 +45,7 @@ pub enum Answer {
     Kept(Option<u64>),
 }
 
-/// An operation as its client saw it, by one monotonic clock for all clients.
+/// An operation as its client observed it. All clients must take their times from the same monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// The invocation time.
@@ -62,7 +62,7 @@ pub struct Operation {
 pub struct Violation {
     /// The operation.
     pub operation: Operation,
-    /// The values that the key could have had before it ended.
+    /// The values that the key could have had just before the operation's response.
     pub possible: BTreeSet<Option<u64>>,
     /// The other operations that were pending then.
     pub concurrent: Vec<Operation>,

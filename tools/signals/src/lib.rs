@@ -15,7 +15,8 @@ use signal_hook::{flag, low_level};
 /// The signals that terminals, operators and service managers send, and that end a process by default.
 pub const TERMINATING: [i32; 6] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2];
 
-/// Signals that arrive within this time are one request: `timeout`, for example, signals its child and then its group.
+/// Repeated signals within this time count as a single request. For example, `timeout` signals both its child and its
+/// process group, so the child gets the signal twice.
 pub const DUPLICATE_WINDOW: Duration = Duration::from_millis(50);
 
 /// Whether each signal still has its default action.
@@ -35,7 +36,8 @@ pub fn emulate_defaults() -> io::Result<()> {
     Ok(())
 }
 
-/// Ends the emulation for these signals. Install their handlers first, or a signal in between is lost.
+/// Undoes [`emulate_defaults`] for these signals. Install their handlers first, or a signal that arrives in between is
+/// lost.
 pub fn take_over(signals: &[i32]) {
     for (_, is_default) in DEFAULTS.iter().filter(|(signal, _)| signals.contains(signal)) {
         is_default.store(false, Ordering::SeqCst);
@@ -61,8 +63,8 @@ pub fn stop_signals() -> Vec<i32> {
     [SIGINT, SIGTERM].into_iter().chain((!is_ignored(SIGHUP)).then_some(SIGHUP)).collect()
 }
 
-/// Ends this process by `signal`: a shell aborts its script on Ctrl-C only if its child died of the signal. PID 1 cannot
-/// do that, and exits with the status that a shell would report.
+/// Terminates this process with `signal` instead of exiting, because a shell aborts its script on Ctrl-C only if its
+/// child was killed by the signal. PID 1 cannot kill itself, so it exits with the status that a shell would report.
 pub fn die_of(signal: i32) -> ! {
     if process::id() != 1 {
         let _ = low_level::emulate_default_handler(signal);
@@ -70,7 +72,8 @@ pub fn die_of(signal: i32) -> ! {
     low_level::exit(128 + signal)
 }
 
-/// Whether one of the [`TERMINATING`] signals is ignored. Installing a handler ends that.
+/// Whether this process ignores `signal`, one of [`TERMINATING`]. Always false once a handler for the signal is
+/// installed.
 pub fn is_ignored(signal: i32) -> bool {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -78,7 +81,8 @@ pub fn is_ignored(signal: i32) -> bool {
         .map_or_else(|| shell_survives(signal), |mask| mask & (1 << (signal - 1)) != 0)
 }
 
-/// For systems without procfs. A shell inherits the disposition, and passes it on to `kill`, which signals itself.
+/// Tests whether `signal` is ignored, on systems without procfs. A child process inherits the disposition and sends
+/// itself the signal, so it survives only if the signal is ignored.
 fn shell_survives(signal: i32) -> bool {
     let script = format!("ulimit -c 0; exec kill -{signal} $$");
     let status = Command::new("sh").args(["-c", &script]).stdin(Stdio::null()).stderr(Stdio::null()).status();
@@ -90,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shell_probe_agrees_with_procfs() {
+    fn shell_probe_and_procfs_agree_on_which_signals_are_ignored() {
         assert_eq!(TERMINATING.map(shell_survives), TERMINATING.map(is_ignored));
     }
 }

@@ -12,7 +12,8 @@ pub struct Facts {
     pub reporting: usize,
     /// The target number of replicas: the replication factor, or the directory's own size.
     pub wanted: usize,
-    /// Replicas that answer the leader, itself included; without a leader, those that report.
+    /// The number of replicas in contact with the leader, including the leader. Equals `reporting` if there is no
+    /// leader.
     pub live: usize,
     /// The size of a majority.
     pub majority: usize,
@@ -61,7 +62,7 @@ impl Facts {
         self.there() <= self.majority
     }
 
-    /// Replicas that answer both the leader and the daemon that was asked.
+    /// The number of available replicas: those that answer both the leader and the daemon that collected the status.
     pub fn there(&self) -> usize {
         self.reporting.min(self.live)
     }

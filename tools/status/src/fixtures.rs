@@ -83,7 +83,7 @@ pub(crate) fn status_of(number: u8) -> Status {
     }
 }
 
-/// The status after node `dead` has failed and its groups have other leaders.
+/// The status after node `dead` has failed. The groups that it led have no leader.
 pub(crate) fn without(mut status: Status, dead: u8) -> Status {
     for row in status.nodes.iter_mut().filter(|row| row.node == Some(node(dead))) {
         (row.up, row.reported, row.member) = (false, false, Some(MemberState::Dead));
@@ -193,7 +193,7 @@ pub(crate) fn split() -> PlanStatus {
     split
 }
 
-/// The same status with durable ids for these nodes.
+/// Returns `status` with the IDs of the nodes in `numbers` marked as durable.
 pub(crate) fn durable(mut status: Status, numbers: &[u8]) -> Status {
     let convert = |id: &mut NodeId| *id = NodeId::new(id.0, numbers.contains(&id.0[0]));
     convert(&mut status.node);

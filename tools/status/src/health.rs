@@ -16,13 +16,13 @@ use crate::storage;
 use crate::text::count;
 use crate::view::{View, counter, founding, group_name, is_restoring, no_cluster, who};
 
-/// Most runs of partition numbers that a message lists in full.
+/// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
 
 /// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Health {
-    /// All nodes serve, and every group is complete.
+    /// All nodes are up, and every group has a leader and all its replicas.
     Ok,
     /// All data is served, but with reduced fault tolerance.
     Degraded,
@@ -44,7 +44,7 @@ impl Health {
 /// The health with its reasons.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The health: that of the worst problem.
+    /// The overall health, which the worst problem determines.
     pub health: Health,
     /// What is wrong, the worst first.
     pub problems: Vec<String>,
@@ -91,7 +91,8 @@ fn restore(view: &View) -> Option<String> {
     (is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
 }
 
-/// Whether a group lacks a replica that a running node can take, or has lost so many that it cannot lose another.
+/// Whether readiness must wait for more replicas of a group: either a replica is missing and a spare node could host
+/// it, or the group has lost replicas and one more failure would cost its majority.
 fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
     let facts = view.facts(group);
     let is_spare = |node: &NodeStatus| {
@@ -104,8 +105,8 @@ fn awaits_replica(view: &View, group: &GroupStatus) -> bool {
         || facts.there() < facts.replicas && facts.is_last_majority()
 }
 
-/// The reasons why restarting a daemon is not yet safe. Every group must have a leader, all its replicas and one to
-/// spare; all nodes must be up; and no replica may be moving.
+/// The reasons why restarting a daemon is not yet safe. Every group must have a leader and all its replicas, and must
+/// keep its majority without one of them. All nodes must be up, and no replica may be moving.
 pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
     if let Some(why) = founding(view) {
         return vec![why];
@@ -254,7 +255,7 @@ fn of_node(view: &View, node: &NodeStatus) -> Option<String> {
                 format!("{who} is permanently gone: a daemon started there joins as a spare")
             }
             _ if node.node.is_none() => format!("no daemon was seen at {who}"),
-            // A process that is not in the node table does not count as missing.
+            // A dead or departed process that is not in the directory's node table does not count as missing.
             None if view.base.standing == Standing::Member && is_forgotten(node) => return None,
             _ if view.answered(node.node) => {
                 format!("{who} is unreachable from {}, but reachable from this client", view.base.name)
@@ -334,7 +335,7 @@ pub fn names_of(groups: impl Iterator<Item = GroupId>) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join(", "))
 }
 
-/// Ascending numbers as runs, with three or more as `1-8`.
+/// Formats ascending numbers, collapsing three or more consecutive ones into a range such as `1-8`.
 fn runs(numbers: impl Iterator<Item = u32>) -> Vec<String> {
     let mut runs: Vec<(u32, u32)> = Vec::new();
     for number in numbers {

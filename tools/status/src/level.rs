@@ -1,4 +1,4 @@
-//! The cluster's feature level, and how far its nodes would let it be raised.
+//! The cluster's current feature level, and the highest level that its nodes support.
 
 use haystack_client::{NodeStatus, Status};
 use haystack_wire::message::maintenance::LEVEL_DATA;

@@ -15,7 +15,7 @@ fn usage(view: &View, node: Option<NodeId>) -> Option<MemoryUsage> {
     view.answers.iter().find_map(|(_, status)| MemoryUsage::from_status(status, node?))
 }
 
-/// The nodes under `pressure`, each with its usage in words.
+/// The name and formatted memory usage of each node whose memory pressure equals `pressure`.
 fn nodes_under(view: &View, pressure: Pressure) -> impl Iterator<Item = (String, String)> {
     view.nodes.iter().filter_map(move |node| {
         let usage = usage(view, node.node).filter(|usage| usage.pressure() == pressure)?;
@@ -27,14 +27,15 @@ fn describe(usage: MemoryUsage) -> String {
     format!("{} of {}", units::about(usage.used), units::about(usage.limit))
 }
 
-/// Full nodes, which make the cluster degraded.
+/// A problem message for each node that has reached its memory limit. Such a node makes the cluster degraded.
 pub(crate) fn problems(view: &View) -> impl Iterator<Item = String> {
     nodes_under(view, Pressure::Full).map(|(node, usage)| {
         format!("{node}: memory is full ({usage}); its partitions refuse writes beyond the limit: {REMEDY}")
     })
 }
 
-/// Nodes that will soon be full, and planned copies that do not fit. Neither changes the health.
+/// Warnings about nodes near their memory limit, and about planned replicas that do not fit on their target node.
+/// Neither changes the health.
 pub(crate) fn warnings(view: &View) -> Vec<String> {
     let high = nodes_under(view, Pressure::High)
         .map(|(node, usage)| format!("{node} is approaching its memory limit ({usage}): {REMEDY}"));

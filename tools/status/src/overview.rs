@@ -23,10 +23,11 @@ use crate::{events, level, plans, storage};
 use links::{Inbound, Matrix};
 use traffic::Traffic;
 
-/// Other nodes asked per refresh. Each asks all its peers in turn, so larger clusters are covered in rotation.
+/// The maximum number of other nodes polled per refresh. Each polled node queries all its peers, so a larger cluster is
+/// covered over several refreshes.
 const ASKED_MAX: usize = 8;
 const EVENTS_MAX: usize = 40;
-/// Events of one kind that concern single partitions share a row if they are this close.
+/// Partition events of the same kind are merged into one row if they are at most this many milliseconds apart.
 const BURST_MS: u64 = 2000;
 
 /// What a node last reported about itself.
@@ -58,7 +59,8 @@ impl Overview {
             others.map(|row| row.addr).filter(|addr| Some(*addr) != own_addr).collect();
         addrs.sort_by_key(|addr| (Some(*addr) <= self.cursor, *addr));
         addrs.dedup();
-        // Both ends of a failed link are asked together, which tells a cut from a crash.
+        // Poll both ends of a failed link in the same refresh. If both answer, the link is cut; otherwise a node may
+        // have crashed.
         let ends = self.samples.iter().flat_map(|(node, sample)| {
             sample
                 .inbound
@@ -76,7 +78,7 @@ impl Overview {
         [urgent, rotating].concat()
     }
 
-    /// Takes a status that has just arrived.
+    /// Records a status that has just arrived as its node's latest sample.
     pub fn observe(&mut self, now: Duration, status: &Status) {
         let previous = self.samples.remove(&status.node).map(|sample| sample.traffic);
         let disk = counter(status, "storage.wal_bytes").map_or(
@@ -91,7 +93,7 @@ impl Overview {
     pub fn render(&mut self, now: Duration, own: NodeId, view: &View, events: &[EventRecord]) -> Value {
         for row in view.nodes.iter().filter(|row| !view.answered(row.node)) {
             let addr = row.addr.to_string();
-            // Either nothing answers at the node's address, or another process does.
+            // Drop the node's outdated sample if nothing answers at its address, or if another process answers there.
             if view.silent.contains(&addr) || view.answers.iter().any(|(asked, _)| *asked == addr) {
                 row.node.and_then(|node| self.samples.remove(&node));
             }
@@ -205,7 +207,7 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
     });
     let known = view.nodes.iter().filter_map(|row| Some((row.node?, row.name.clone())));
     let names: BTreeMap<NodeId, String> = joined.chain(known).filter(|(_, name)| !name.is_empty()).collect();
-    // The newest record of each row, the age of its oldest, and how many it stands for.
+    // Each row holds its newest event, the age of its oldest event, and the number of events merged into it.
     let mut rows: Vec<(&EventRecord, u64, u64)> = Vec::new();
     for record in records.iter().rev() {
         let kind = record.event.name();

@@ -1,7 +1,7 @@
 //! Groups the cluster's processes into one status row per node name.
 //!
-//! The daemons report processes. A restarted node is two of them until its replicas are rebuilt, and so is a name that two
-//! daemons were given by mistake.
+//! Statuses list processes, and several processes can share a name. A restarted node appears as both its old and its
+//! new process until its replicas are rebuilt. Two daemons may also have been given the same name by mistake.
 
 use haystack_client::NodeStatus;
 use haystack_wire::message::directory::{NodeState, Standing};
@@ -11,7 +11,7 @@ use crate::view::View;
 /// The processes that share a node name.
 #[derive(Debug)]
 pub(crate) struct Row<'a> {
-    /// The process that represents the name.
+    /// The process whose state the row shows. A running process is preferred.
     pub(crate) current: &'a NodeStatus,
     /// The other processes with this name: predecessors of `current`, and live daemons that duplicate the name.
     pub(crate) others: Vec<&'a NodeStatus>,
@@ -49,7 +49,7 @@ impl Row<'_> {
         is_rebuilding.then(|| "was restarted and does not have its replicas back yet".to_owned())
     }
 
-    /// Whether the node counts as up. Once there is a cluster, only members do.
+    /// Whether the node counts as up. After bootstrap, it must be a member as well as reachable.
     pub(crate) fn is_up(&self, view: &View) -> bool {
         let is_member = self.current.standing == Some(Standing::Member);
         self.current.up && (is_member || view.base.standing == Standing::Founding)

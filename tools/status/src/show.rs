@@ -15,9 +15,9 @@ use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
 use crate::{changes, level, memory, redis, storage};
 
-/// Most unhealthy groups that get a row each.
+/// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
-/// Most node names in a cell.
+/// The maximum number of node names in a table cell. Beyond that, only the count is shown.
 const NAMES_MAX: usize = 4;
 
 /// The text of `status`: nodes, unhealthy partitions (or all, with `all_groups`), deficits, and the health as the last
@@ -83,7 +83,7 @@ fn headline(view: &View) -> String {
 fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
     let mut said: Vec<(Vec<&str>, &str)> = Vec::new();
     let waits = |status: &haystack_client::Status| {
-        // A member's reason is listed under the problems instead.
+        // Skip members, whose `waits_for` text is listed under the problems instead.
         status.standing != Standing::Member && !status.waits_for.is_empty()
     };
     for (_, status) in view.answers.iter().filter(|(_, status)| waits(status)) {
@@ -111,7 +111,7 @@ pub(crate) fn summary(view: &View, report: &Report) -> String {
     )
 }
 
-/// Describes the cluster's deficit, if it has one.
+/// The line that counts the missing replicas, leaders and majorities, if any are missing.
 fn deficit(view: &View) -> Option<String> {
     let deficit = Deficit::of(&view.groups, view.base.degree);
     let directory = view.groups.iter().find(|group| group.group == GroupId::DIRECTORY);

@@ -43,7 +43,8 @@ impl Guarantee {
                 Some(if names.is_empty() { Self::Durable } else { Self::Volatile(Vec::from_iter(names)) })
             }
             (false, false) => {
-                // A node that was just converted votes under its old id until its replicas are rebuilt.
+                // Do not list a node that was just converted to durable mode. Its old memory-mode ID remains a voter
+                // until its replicas are rebuilt.
                 let converted =
                     view.nodes.iter().filter(|row| row.up && row.node.is_some_and(|node| node.is_durable()));
                 let mut names: BTreeSet<String> = memory.into_iter().map(|node| view.name_of(node)).collect();
@@ -97,8 +98,8 @@ pub(crate) fn json(view: &View) -> Value {
     json!({"mode": mode, "to_convert": to_convert})
 }
 
-/// Warnings about nodes with files in quarantine, and nodes in memory mode that would end the guarantee of a durable
-/// cluster.
+/// Warnings about nodes with quarantined files, and about memory-mode nodes in a durable cluster, which would stop
+/// being durable if they received a replica.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     let is_durable = Guarantee::of(view) == Some(Guarantee::Durable);
     let may_vote = |row: &&NodeStatus| row.up && row.state != Some(NodeState::Draining);
@@ -155,7 +156,7 @@ pub(crate) fn is_durable(group: &GroupStatus) -> bool {
     group.replicas.iter().all(|replica| replica.node.is_durable())
 }
 
-/// What is wrong with the disks and replicas of the nodes whose condition is `wanted`.
+/// Describes the disk and replica problems of the nodes whose condition passes the filter `wanted`.
 pub(crate) fn problems(view: &View, wanted: fn(&Condition) -> bool) -> impl Iterator<Item = String> {
     view.nodes.iter().flat_map(move |node| {
         let troubles = view.condition(node.node).filter(wanted).into_iter().flat_map(troubles);

@@ -31,7 +31,7 @@ fn one_status_shows_a_healthy_cluster_as_ok_and_ready() {
 }
 
 #[test]
-fn a_dead_node_or_a_lost_replica_is_degraded() {
+fn cluster_with_a_dead_node_or_a_lost_replica_is_degraded() {
     let mut status = status_of(1);
     status.nodes[2].up = false;
     let report = judged([status]);
@@ -111,14 +111,14 @@ fn a_group_of_five_tolerates_another_failure_after_losing_one_replica() {
 }
 
 #[test]
-fn a_restarted_initial_member_is_not_ready_before_its_replicas_are_back() {
+fn cluster_is_not_ready_until_a_restarted_initial_member_has_its_replicas_back() {
     let mut status = without(status_of(1), 3);
     status.nodes.push(NodeStatus { node: Some(node(4)), ..status_of(1).nodes[2].clone() });
     assert_eq!(missing(&view_of([status])), ["the directory, partitions 1, 2: under-replicated"]);
 }
 
 #[test]
-fn a_standby_blocked_by_a_stopped_node_of_the_same_name_is_explained() {
+fn status_suggests_removing_a_stopped_node_whose_name_a_standby_needs() {
     let mut status = status_of(1);
     let (node, addr) = (Some(haystack_client::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
     let state = Some(NodeState::Suspect);
@@ -139,7 +139,7 @@ fn a_standby_blocked_by_a_stopped_node_of_the_same_name_is_explained() {
 }
 
 #[test]
-fn a_standby_is_degraded_and_not_ready() {
+fn cluster_with_an_initial_member_on_standby_is_degraded_and_not_ready() {
     let mut status = status_of(1);
     status.nodes[2].standing = Some(Standing::Standby);
     let view = view_of([status]);
@@ -148,7 +148,7 @@ fn a_standby_is_degraded_and_not_ready() {
 }
 
 #[test]
-fn no_leader_or_no_majority_is_unavailable() {
+fn cluster_is_unavailable_if_a_partition_lacks_a_leader_or_a_majority() {
     let mut status = status_of(1);
     leave_headless(&mut status.groups[1]);
     let view = view_of([status]);
@@ -166,7 +166,7 @@ fn no_leader_or_no_majority_is_unavailable() {
 }
 
 #[test]
-fn a_directory_without_a_leader_is_unavailable_and_has_no_coordinator_that_answers() {
+fn leaderless_directory_shows_the_cluster_as_unavailable_and_the_coordinator_as_silent() {
     let mut status = status_of(2);
     status.coordinator = Some(ballot(1, 1));
     let view = view_of([without(status, 1)]);
@@ -247,7 +247,7 @@ fn initial_members_are_matched_by_address_or_counted_if_given_by_host_name() {
 }
 
 #[test]
-fn an_isolated_nodes_status_is_not_the_basis_of_the_view() {
+fn view_prefers_the_status_from_the_majority_over_that_of_an_isolated_node() {
     let mut cut = status_of(3);
     cut.nodes[0].up = false;
     cut.nodes[1].up = false;
@@ -301,7 +301,7 @@ fn a_daemon_of_another_cluster_is_reported() {
 }
 
 #[test]
-fn groups_are_taken_from_the_most_complete_status() {
+fn view_uses_the_newest_replica_reports_from_all_statuses() {
     let mut behind = status_of(1);
     change(&mut behind.groups[2], |report| {
         (report.keys, report.decided, report.applied) = (1, LogIndex(3), LogIndex(3));
@@ -314,7 +314,7 @@ fn groups_are_taken_from_the_most_complete_status() {
 }
 
 #[test]
-fn without_an_answer_there_is_no_view() {
+fn building_a_view_fails_with_the_survey_error_if_no_daemon_answered() {
     let error = Error::Timeout(Wait::Daemon);
     let survey = Survey { answers: Vec::new(), silent: vec![("a".to_owned(), error.clone())] };
     assert_eq!(View::of(survey).err(), Some(error));
@@ -383,7 +383,7 @@ fn a_problem_that_needs_an_operator_makes_the_cluster_degraded() {
 }
 
 #[test]
-fn a_status_without_reports_yields_no_group_problems() {
+fn a_status_without_replica_reports_asks_for_a_retry_instead_of_listing_group_problems() {
     let mut status = status_of(1);
     status.nodes.iter_mut().for_each(|row| row.reported = false);
     for group in &mut status.groups {

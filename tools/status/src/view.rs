@@ -23,10 +23,10 @@ pub struct Survey {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NotBootstrapped(pub String);
 
-/// The cluster as the answers together show it.
+/// The state of the cluster, merged from the statuses of all daemons that answered.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The most complete status, on which the view is based. The first one wins a tie.
+    /// The most complete status, on which the view is based. The lowest node ID wins a tie.
     pub base: Status,
     /// The nodes according to `base`, but with the phase that each node reports itself. If `base` is from a non-member,
     /// which has no regular contact with the others, every node that answered counts as up.
@@ -168,7 +168,7 @@ impl View {
     /// Checks that the cluster is bootstrapped.
     ///
     /// # Errors
-    /// What the bootstrap is waiting for.
+    /// If the cluster is not bootstrapped. The error says what the bootstrap is waiting for.
     pub fn founded(&self) -> Result<(), NotBootstrapped> {
         founding(self).map_or(Ok(()), |why| Err(NotBootstrapped(why)))
     }
@@ -182,7 +182,7 @@ impl View {
     }
 }
 
-/// One of a daemon's counters. Older releases lack some.
+/// The value of a daemon's counter, or `None` if the daemon does not report it, as with an older release.
 pub fn counter(status: &Status, wanted: &str) -> Option<u64> {
     status.counters.iter().find(|(name, _)| name == wanted).map(|(_, count)| *count)
 }
@@ -203,8 +203,8 @@ fn add_reports(group: &mut GroupStatus, status: &Status) {
     }
 }
 
-/// The highest ballot among the nodes that claim to lead. A leader that the map does not list as a replica leads a view
-/// that the map has yet to record.
+/// The group's leader: the highest ballot among the replicas that report themselves as leader. If there is none, keeps
+/// a reported leader that is not among the listed replicas, since it leads a newer view that the map has yet to record.
 fn leader(group: &GroupStatus) -> Option<Ballot> {
     let told = group.replicas.iter().filter_map(|replica| {
         replica.report.and_then(|report| report.leader).filter(|ballot| ballot.node == replica.node)
@@ -214,7 +214,7 @@ fn leader(group: &GroupStatus) -> Option<Ballot> {
 }
 
 /// Ranks a status by completeness: members first, then by map epoch, reporting nodes, groups with a leader, and
-/// reachable nodes. An isolated leader still counts itself as a leader.
+/// reachable nodes. Reporting nodes rank above leaders because an isolated leader still reports itself as leader.
 fn completeness(status: &Status) -> (bool, u64, usize, usize, usize) {
     let is_member = status.standing == Standing::Member;
     let count = |is_such: fn(&NodeStatus) -> bool| status.nodes.iter().filter(|node| is_such(node)).count();

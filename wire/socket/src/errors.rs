@@ -33,7 +33,8 @@ pub fn is_mtu_probe_failure(error: &io::Error, len: usize, to: SocketAddr) -> bo
     Errno::from_io_error(error) == Some(Errno::MSGSIZE) && len > base_mtu(to)
 }
 
-/// Whether a datagram exceeded the MTU of the loopback interface, which the links assume to be the default of 65,536.
+/// Whether a send failed because the datagram exceeds the loopback interface's MTU. This can happen if the MTU was
+/// lowered, since the links assume the default of 65,536 bytes.
 pub(crate) fn exceeds_loopback_mtu(error: &io::Error, to: SocketAddr) -> bool {
     Errno::from_io_error(error) == Some(Errno::MSGSIZE) && to.ip().to_canonical().is_loopback()
 }

@@ -7,7 +7,7 @@ use quinn_udp::{RecvMeta, UdpSocketState};
 
 use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 
-/// Longest datagram in bytes that is taken in whole; links never send longer ones.
+/// The maximum datagram size in bytes. Longer datagrams are truncated; the links never send any.
 const LONGEST: usize = 16 * 1024;
 /// The maximum size of a GRO batch in bytes.
 const GRO_BYTES_MAX: usize = 64 * 1024;
@@ -120,7 +120,8 @@ impl Intake {
         match received {
             Ok(count) => {
                 self.count = count;
-                // A short read has drained the socket, so the next datagram raises an event.
+                // A partial batch means that the socket is drained, so wait for the next readiness event instead of
+                // reading again.
                 self.readable = count == most;
                 let datagrams =
                     |meta: &RecvMeta| if meta.stride < meta.len { meta.len.div_ceil(meta.stride) } else { 1 };

@@ -1,4 +1,5 @@
-//! Sends datagrams in as few system calls as possible. A call costs about a third as much as sending a datagram.
+//! Sends datagrams in as few system calls as possible. The fixed overhead of a system call is about a third of the cost
+//! of sending a datagram.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -13,8 +14,9 @@ use crate::socket::{CALL, FEW, FULL, Socket, kernel};
 /// The maximum size of a GSO batch: a UDP payload that fits both IPv4 and IPv6.
 const BYTES_MAX: usize = 65_487;
 
-/// Datagrams to one address, sent with UDP_SEGMENT (udp(7)). All have the same length, except that the last may be
-/// shorter. A shorter one never joins a single datagram, which may be an MTU probe that the kernel refuses.
+/// Datagrams to one address, sent with `UDP_SEGMENT` (udp(7)). All have the same length, except that the last may be
+/// shorter. A shorter datagram is not appended to a lone datagram above the base MTU, since that may be an MTU probe
+/// and make the kernel refuse the whole batch.
 #[derive(Clone, Copy, Debug)]
 struct Batch {
     to: SocketAddr,
@@ -67,8 +69,8 @@ impl Outflow {
         self.bytes.capacity()
     }
 
-    /// Sends datagrams until `write`, which appends one and returns its destination, has no more or the limit is
-    /// reached.
+    /// Sends up to `most` datagrams. Each call of `write` appends one datagram to the buffer and returns its
+    /// destination, or returns `None` if there are no more.
     pub fn send(
         &mut self,
         socket: &Socket,
@@ -106,8 +108,8 @@ impl Outflow {
         self.batches.push(Batch { to, segment: len, start, end });
     }
 
-    /// Whether to flush. The buffer holds two full batches, since a leader sends the same entries to two followers and
-    /// a split batch costs a second pass through the kernel.
+    /// Whether the buffer must be flushed. It has room for two full batches, because a leader sends the same entries to
+    /// two followers, and flushing in the middle of the second batch would cost an extra pass through the kernel.
     fn is_full(&self) -> bool {
         self.batches.last().is_some_and(|last| {
             let next_end = last.end + last.segment;
@@ -121,7 +123,7 @@ impl Outflow {
     fn depart(&mut self, socket: &Socket, total: &mut Departure) {
         while let Some(&first) = self.batches.get(self.gone) {
             let source = socket.source_for(first.to);
-            // The number of batches and of datagrams sent.
+            // On success, `result` holds the number of batches and the number of datagrams sent.
             let result = if first.is_single() {
                 let sent = match self.send_singles(socket, source) {
                     Err(error) if exceeds_loopback_mtu(&error, first.to) => {
@@ -145,7 +147,8 @@ impl Outflow {
                 Err(error) if first.is_single() => {
                     self.gone += 1;
                     let datagram = &self.bytes[first.start..first.end];
-                    // The source may be a NAT's public address, or one that this host has lost.
+                    // Retry with a source address chosen by the kernel. The requested source may be a NAT's public
+                    // address, or no longer assigned to this host.
                     if source.is_some()
                         && may_be_bad_source(&error)
                         && socket.send(datagram, first.to).is_ok()
@@ -158,7 +161,8 @@ impl Outflow {
                             total.error = Some((first.to, error));
                         }
                     }
-                    // quinn-udp has mistaken a path error for a device without GSO, so enable GSO again.
+                    // quinn-udp disables GSO when a batch fails. If a single datagram fails too, the fault is in the
+                    // path rather than in GSO support, so enable GSO again.
                     if self.offload.as_ref().is_some_and(|state| state.max_gso_segments() == 1) {
                         self.offload = offload();
                     }
@@ -319,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn source_is_the_requested_address_or_else_the_local_advertised_one() {
+    fn replies_come_from_the_contacted_address_and_other_sends_from_the_advertised_one() {
         let cases = [([127, 0, 0, 9], [127, 0, 0, 9]), ([192, 0, 2, 1], [127, 0, 0, 1])];
         for (listen, (advertised, default)) in
             ["0.0.0.0:0", "[::]:0"].into_iter().flat_map(|l| cases.map(|c| (l, c)))

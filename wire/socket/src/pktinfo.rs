@@ -15,7 +15,8 @@ use nix::sys::socket::{
 use crate::socket::CALL;
 
 thread_local! {
-    // Message headers, allocated once per thread: they hold raw pointers, so their owner could not move to another.
+    // Reusable message headers. They are thread-local because they hold raw pointers, so a struct that owned them would
+    // not be `Send`.
     static V4: RefCell<MultiHeaders<SockaddrIn>> = MultiHeaders::preallocate(CALL, Some(cmsg_space!(in_pktinfo))).into();
     static V6: RefCell<MultiHeaders<SockaddrIn6>> = MultiHeaders::preallocate(CALL, Some(cmsg_space!(in6_pktinfo))).into();
 }

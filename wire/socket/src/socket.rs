@@ -19,14 +19,15 @@ use crate::errors::exceeds_loopback_mtu;
 use crate::sources::Sources;
 use crate::spill;
 
-/// The requested size of each socket buffer in bytes: 1 GB/s during a loop iteration of 8 ms.
+/// The requested size of each socket buffer in bytes: enough to absorb 1 GB/s during a loop iteration of 8 ms.
 pub const SOCKET_BUFFER: usize = 8 * 1024 * 1024;
 /// The maximum number of datagrams per system call. Larger batches save little.
 pub(crate) const CALL: usize = 16;
 /// A small batch, enough for one client with one request in flight.
 pub(crate) const FEW: usize = 4;
 
-/// The payload that every path carries. A longer datagram is probably full and followed by more to the same address.
+/// The UDP payload size in bytes that every path supports. A longer datagram probably fills the path MTU and is
+/// followed by more to the same address, so GSO and GRO pay off.
 pub(crate) const FULL: usize = 1200;
 
 /// A UDP socket whose sends never block.
@@ -46,18 +47,20 @@ impl Socket {
     /// Binds to `addr`. An unspecified IPv6 address (`[::]`) takes IPv4 as well.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// If the socket cannot be created or bound.
     pub fn bind(addr: SocketAddr) -> io::Result<Self> {
         let socket = open(addr)?;
-        // Without SO_REUSEADDR: on Linux it would let two daemons share the port, each seeing some of the datagrams.
+        // Do not set `SO_REUSEADDR`: on Linux it would let two daemons share the port, each receiving only some of the
+        // datagrams.
         socket.bind(&addr.into())?;
         let inner = UdpSocket::from_std(socket.into());
         let mapped = addr.is_ipv6() && addr.ip().is_unspecified();
         Ok(Self { inner, mapped, spill: RefCell::new(None), spills: Cell::new(0), sources: None })
     }
 
-    /// Makes an [`Outflow`](crate::Outflow) reply from the address that was asked, and otherwise send from `ip` if
-    /// that is local. Has no effect on a socket that is bound to one address.
+    /// Enables source address selection. An [`Outflow`](crate::Outflow) then replies from the local address that the
+    /// remote sent to, and sends all other datagrams from `ip` if that is a local address. Has no effect on a socket
+    /// that is bound to one address.
     ///
     /// # Errors
     /// If the kernel cannot report the destination addresses of datagrams.
@@ -92,7 +95,8 @@ impl Socket {
         self.spills.get()
     }
 
-    /// Calls `send` with the sending socket, and once more with a new one if its buffer is full: see [`spill`].
+    /// Calls `send` with the current sending socket. If that socket's buffer is full, retries once with a new [`spill`]
+    /// socket.
     pub(crate) fn with_sender<T>(&self, mut send: impl FnMut(&UdpSocket) -> io::Result<T>) -> io::Result<T> {
         let mut spill = self.spill.borrow_mut();
         match send(spill.as_ref().unwrap_or(&self.inner)) {
@@ -160,7 +164,7 @@ impl Socket {
     /// Sends one datagram, from the source address that the kernel chooses.
     ///
     /// # Errors
-    /// If the kernel does not take it.
+    /// If the kernel refuses the datagram.
     pub fn send(&self, datagram: &[u8], to: SocketAddr) -> io::Result<()> {
         let send = |sender: &UdpSocket| sender.send_to(datagram, self.spelled(to)).map(|_| ());
         match self.with_sender(send) {
@@ -175,7 +179,7 @@ impl Socket {
         setsockopt(&self.inner, UdpGroSegment, &true).is_ok()
     }
 
-    /// Receives datagrams, as many as there are and as fit, in one call.
+    /// Receives as many pending datagrams as fit into `buffers`, in one system call.
     pub(crate) fn recv_several(
         &self,
         kernel: &UdpSocketState,
@@ -195,7 +199,7 @@ impl Socket {
     /// Sends up to `MAX` datagrams in one call, and returns how many were sent. The setup cost grows with `MAX`.
     ///
     /// # Errors
-    /// If the kernel does not take the first.
+    /// If the kernel refuses the first datagram.
     pub(crate) fn send_each<'d, const MAX: usize>(
         &self,
         mut datagrams: impl Iterator<Item = (&'d [u8], SocketAddr)>,
@@ -219,7 +223,8 @@ impl Socket {
         self.with_sender(|sender| Ok(sendmmsg(sender, &mut messages[..count], SendFlags::empty())?))
     }
 
-    /// Sends datagrams of `segment` bytes, of which the last may be shorter, in one call: all or none.
+    /// Sends a GSO batch of datagrams of `segment` bytes each, of which the last may be shorter. The kernel accepts or
+    /// refuses the batch as a whole.
     pub(crate) fn send_together(
         &self,
         kernel: &UdpSocketState,
@@ -289,8 +294,8 @@ fn open(addr: SocketAddr) -> io::Result<socket2::Socket> {
     Ok(socket)
 }
 
-/// Asks for large buffers: past `net.core.rmem_max` if we are privileged, else as far as it goes. What was granted
-/// is read back by [`Socket::buffers`], so refusals need no handling here.
+/// Requests socket buffers of [`SOCKET_BUFFER`] bytes. Only a privileged process can exceed limits such as
+/// `net.core.rmem_max`. Errors are ignored, because [`Socket::buffers`] reports the sizes that were granted.
 fn enlarge(socket: &socket2::Socket) {
     if sockopt::set_socket_recv_buffer_size_force(socket, SOCKET_BUFFER).is_err() {
         let _ = socket.set_recv_buffer_size(SOCKET_BUFFER);
@@ -304,7 +309,7 @@ fn enlarge(socket: &socket2::Socket) {
 /// estimate, which forged ICMP messages can lower.
 ///
 /// # Errors
-/// If the system refuses it.
+/// If a socket option cannot be set.
 pub fn keep_whole(socket: &socket2::Socket, addr: SocketAddr) -> io::Result<()> {
     if addr.is_ipv6() {
         sockopt::set_ipv6_mtu_discover(socket, Ipv6PathMtuDiscovery::PROBE)?;

@@ -1,13 +1,13 @@
 //! Source address selection for a socket that listens on all addresses.
 //!
-//! The kernel picks a source by route, but a reply must come from the address that was asked (RFC 1122, 4.1.3.5), and
-//! peers know a daemon by its advertised address.
+//! The kernel picks a source address by route, which is not always the right one. A reply must come from the address
+//! that the request was sent to (RFC 1122, 4.1.3.5), and peers know a daemon by its advertised address.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
-/// Maximum remote addresses per generation of the table, more than are active at once. Both generations
-/// together take under 7 MB.
+/// The maximum number of remote addresses in each of the table's two generations, chosen to exceed the number of active
+/// remotes. Both generations together take under 7 MB.
 const GENERATION_MAX: usize = 32 * 1024;
 
 /// The source address for each remote. `None` leaves the choice to the kernel.
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_exceptions_are_stored_and_the_oldest_are_evicted() {
+    fn only_non_default_sources_are_stored_and_the_oldest_are_evicted() {
         let (advertised, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
         let remote = |n: usize| SocketAddr::from(((n as u32).to_be_bytes(), 1));
         let mut sources = Sources::new(advertised);

@@ -25,8 +25,9 @@ pub(crate) fn bind(spill: socket2::Socket, addr: SocketAddr, primary: &UdpSocket
     // The spill socket is never read but gets copies of broadcasts, so minimize its receive buffer.
     spill.set_recv_buffer_size(0)?;
     spill.bind(&addr.into())?;
-    // `return 0` steers every datagram to the socket that was bound first (socket(7)). The program needs the group that
-    // the first spill creates, so a datagram that arrives between these two calls can be lost, once.
+    // Attach the BPF program `return 0`, which steers every datagram to the socket that was bound first (socket(7)). It
+    // needs the `SO_REUSEPORT` group that binding the first spill socket creates. A datagram that arrives between that
+    // first bind and the attach can therefore be lost.
     let mut program = [sock_filter { code: (BPF_RET | BPF_K) as u16, jt: 0, jf: 0, k: 0 }];
     setsockopt(primary, AttachReusePortCbpf, &sock_fprog { len: 1, filter: program.as_mut_ptr() })?;
     Ok(UdpSocket::from_std(spill.into()))

@@ -10,8 +10,8 @@ use crate::codec::Reader;
 use crate::ids::NetworkId;
 use crate::keys::{KeyRing, ResetToken};
 
-/// Appends a VERNEG, the answer to a HELLO of a version outside `versions`, whose connection ids are given. It is
-/// always shorter than a HELLO.
+/// Appends a VERNEG in reply to a HELLO whose version is outside `versions`. The VERNEG echoes the HELLO's connection
+/// IDs, and is always shorter than a HELLO.
 pub fn put_version_negotiation(
     out: &mut Vec<u8>,
     hello_src_cid: ConnectionId,

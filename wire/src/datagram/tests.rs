@@ -81,7 +81,8 @@ fn a_reset_is_shorter_than_its_trigger_or_not_sent() {
             assert_eq!(out.len(), 1 + if trigger > len { len } else { 0 });
         }
     }
-    // The smallest datagram with a frame has 23 bytes unsealed and 35 sealed: it can always be answered.
+    // The smallest datagram with a frame has 23 bytes unsealed and 35 sealed, so a RESET is always short enough to
+    // answer it.
     const { assert!(19 <= SHORT_HEADER_BYTES + CRC_BYTES && 31 <= SHORT_HEADER_BYTES + TAG_BYTES) };
 }
 

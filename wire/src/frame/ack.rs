@@ -16,7 +16,8 @@ pub const ACK_RANGES_MAX: usize = 32;
 /// Appends nothing if not even the first one fits, or there is none.
 ///
 /// # Panics
-/// If the ranges are empty, touch, are not in descending order, or reach over [`VARINT_MAX`]; or if `delay_us` does.
+/// If a range is empty, the ranges are adjacent or not in descending order, or a packet number or `delay_us` exceeds
+/// [`VARINT_MAX`].
 pub fn put_ack(
     out: &mut Vec<u8>,
     room: usize,

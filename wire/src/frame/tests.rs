@@ -92,7 +92,7 @@ fn invalid_ack_ranges_are_rejected() {
     let invalid = |bytes: &[u8]| all(bytes).pop().unwrap().unwrap_err();
     assert_eq!(invalid(b"\x02\x05\x00\x00"), DecodeError::Invalid("ack range count"));
     assert_eq!(invalid(b"\x02\x05\x00\x21\x00"), DecodeError::TooLong("ack range count"));
-    // Underflow below packet 0 in the first range, the gap and the second range.
+    // These ACKs extend below packet number 0: in the first range, in the gap, and in the second range, respectively.
     assert_eq!(invalid(b"\x02\x05\x00\x01\x06"), DecodeError::Invalid("ack range"));
     assert_eq!(invalid(b"\x02\x05\x00\x02\x00\x04\x00"), DecodeError::Invalid("ack range"));
     assert_eq!(invalid(b"\x02\x05\x00\x02\x00\x03\x01"), DecodeError::Invalid("ack range"));
@@ -132,7 +132,7 @@ fn message_frame_overhead_is_5_bytes_or_7_with_length() {
 }
 
 #[test]
-fn room_functions_return_the_longest_payload_that_fits() {
+fn message_room_returns_the_longest_payload_that_fits() {
     let parts = [
         Part::Whole,
         Part::Piece { offset: 70 },
@@ -156,7 +156,7 @@ fn room_functions_return_the_longest_payload_that_fits() {
 }
 
 #[test]
-fn runs_of_padding_are_one_frame() {
+fn consecutive_padding_bytes_decode_as_one_frame() {
     let mut out = vec![PAD; 1000];
     Frame::Ping.encode(&mut out);
     out.extend([PAD; 2]);
@@ -243,7 +243,8 @@ fn frame_from(data: &[u8], pick: u8, a: u64, b: u64) -> Frame<'_> {
     }
 }
 
-/// Builds descending ranges from ascending `(gap length - 1, range length - 1)` steps.
+/// Builds valid ACK ranges, highest first. Each step adds the next higher range, and gives how much the gap below it
+/// and the range itself exceed their minimum lengths.
 fn ranges_from(steps: &[(u64, u64)]) -> Vec<RangeInclusive<u64>> {
     let mut ranges = Vec::new();
     let mut next = 0;
@@ -275,7 +276,7 @@ proptest! {
     }
 
     #[test]
-    fn frame_decodes_equally_after_stripping_its_length(
+    fn frame_decodes_unchanged_after_stripping_its_length_prefix(
         data in vec(any::<u8>(), 0..300), pick in 0u8..=63, a: u64, b: u64, before in 0usize..3,
     ) {
         let frame = frame_from(&data, pick, a, b);

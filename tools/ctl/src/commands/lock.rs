@@ -26,7 +26,7 @@ use crate::{output, platform};
 pub(crate) use supervisor::run_if_helper;
 use supervisor::{Order, Outcome, Schedule, Supervisor};
 
-/// How long the release may take before a signal can end the wait for it.
+/// The interval between checks for a signal while waiting for the lock's release.
 const RELEASE_POLL: Duration = Duration::from_secs(1);
 
 /// Acquires the lock, runs the command, releases the lock, and exits this process with the command's status.
@@ -97,7 +97,8 @@ fn acquire(
     let host = rustix::system::uname();
     let label = format!("pid {} on {}", std::process::id(), host.nodename().to_string_lossy());
     let (name, options) = (asked.name.as_bytes(), LockOptions::new().ttl(asked.ttl).label(label));
-    // The first try fails if the cluster does not answer. The wait that follows outlasts outages.
+    // Try without waiting first, so that an unreachable cluster is reported as an error. The waiting call below keeps
+    // retrying through outages.
     match client.lock(name, options.clone().no_wait()) {
         Err(ClientError::LockHeld { owner, .. }) if !asked.no_wait => {
             say(&format!(
@@ -105,7 +106,8 @@ fn acquire(
                 output::quoted(name),
                 holder(&owner)
             ));
-            // A long --timeout limits the wait, and must not delay the report of an outage.
+            // `--timeout` bounds the whole wait for the lock and may be long. Cap the timeout per request, so that an
+            // outage is still reported promptly.
             let client = client.with_timeout(context.timeout.min(DEFAULT_TIMEOUT));
             client.lock_with(name, context.limit.into_iter().fold(options, LockOptions::wait), say_contact)
         }
@@ -113,7 +115,8 @@ fn acquire(
     }
 }
 
-/// Waits for the release only until the lock expires anyway, since `--timeout` may be far longer, or until a signal.
+/// Releases the lock. Stops waiting for confirmation on a signal, or after `ttl`, when the lock has expired anyway.
+/// `--timeout` alone could make the wait far longer.
 fn release(guard: BlockingLockGuard, name: &str, ttl: Duration) {
     let (sender, released) = sync_channel(1);
     thread::spawn(move || sender.send(guard.release()));
@@ -144,7 +147,8 @@ fn holder(owner: &[u8]) -> String {
     output::quoted(&owner[..owner.iter().rposition(|byte| *byte == b' ').unwrap_or(owner.len())])
 }
 
-/// Runs the command to its end. Returns the supervisor's outcome, unless that was killed, and whether Ctrl-C was pressed.
+/// Runs the command to its end. Returns the outcome (`None` if the supervisor was killed), and whether Ctrl-C was
+/// pressed.
 fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, bool)> {
     let schedule = || {
         // Read the clock before the remaining time, so that a pause in between makes the schedule early, never late.
@@ -157,7 +161,7 @@ fn run(guard: &BlockingLockGuard, asked: &Lock) -> io::Result<(Option<Outcome>, 
     platform::adopt_orphans()?;
     let mut supervisor = Supervisor::start(&asked.command, guard.fencing_token())?;
     // Catch ignored signals only after the spawn, so that the command inherits them as ignored. They are still
-    // forwarded, since it may install handlers.
+    // forwarded, since the command may install its own handlers.
     ignored.into_iter().try_for_each(|signal| signals.add_signal(signal))?;
     let mut was_interrupted = false;
     loop {

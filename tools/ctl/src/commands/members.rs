@@ -12,9 +12,9 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Column};
 
-/// How long all other nodes together have to report their versions.
+/// The total time allowed for fetching the versions of all other nodes.
 const VERSIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Most nodes that are asked at once.
+/// The maximum number of nodes that are queried concurrently.
 const CONCURRENCY_MAX: usize = 32;
 
 /// Shows the members.
@@ -32,7 +32,8 @@ pub(crate) fn members(context: &Context) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Adds the answers of the other running nodes, so that an operator can follow an upgrade.
+/// Adds each other running node's status to `view`. The statuses contain the versions, which let an operator follow an
+/// upgrade.
 fn ask_for_versions(view: &mut View, context: &Context) {
     let others = view.nodes.iter().filter(|row| row.up && !view.answered(row.node));
     let addresses: Vec<String> = others.map(|row| row.addr.to_string()).collect();

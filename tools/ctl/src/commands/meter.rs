@@ -1,4 +1,4 @@
-//! The progress of a backup or restore, on standard error: a spinner on a terminal, else a line now and then.
+//! Shows the progress of a backup or restore on standard error: a spinner on a terminal, and otherwise a periodic line.
 
 use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};

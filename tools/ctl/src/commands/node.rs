@@ -10,12 +10,12 @@ use crate::failure::Failure;
 /// the reachable one.
 ///
 /// # Errors
-/// A usage failure that lists the nodes, if there is none, or more than one.
+/// If no node or more than one node matches. The usage error lists the candidates.
 pub(crate) fn find_node(view: &View, text: &str) -> Result<NodeId, Failure> {
     find(view, text, true)
 }
 
-/// Like [`find_node`], but prefers the unreachable process, as suits a removal.
+/// Like [`find_node`], but prefers the unreachable process, since that is the one an operator would remove.
 ///
 /// # Errors
 /// As [`find_node`].
@@ -23,7 +23,8 @@ pub(crate) fn find_silent_node(view: &View, text: &str) -> Result<NodeId, Failur
     find(view, text, false)
 }
 
-/// The node whose replicas `new` is to take. A superseded process has none, so its name means its successor.
+/// Finds the node that `new` is to replace. If `text` matches both a superseded process, which holds no replicas, and
+/// its successor, prefers the successor unless it is `new`.
 ///
 /// # Errors
 /// As [`find_node`].
@@ -93,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn a_superseded_process_neither_hides_its_successor_nor_blocks_a_restart() {
+    fn a_superseded_process_does_not_affect_lookup_of_its_successor_or_block_a_restart() {
         let mut status = status_of(1);
         let state = Some(NodeState::Down);
         status.nodes.push(NodeStatus { node: Some(node(9)), up: false, state, ..status.nodes[2].clone() });
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_node_error_suggests_a_name_and_lists_all() {
+    fn an_unknown_node_error_suggests_a_name_and_lists_all_nodes() {
         let mut status = status_of(1);
         status.nodes[1].name = "orders-2".to_owned();
         let said = find_node(&view_of([status]), "order-2").unwrap_err().message;

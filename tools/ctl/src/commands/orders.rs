@@ -143,7 +143,7 @@ impl<'a> Admin<'a> {
         Ok(Self { context, connection, view })
     }
 
-    /// The goal that `node` holds no replicas.
+    /// Returns the `--wait` goal that is reached once `node` holds no replicas.
     fn without(&self, node: NodeId) -> Goal {
         Goal::Empty(node, self.view.name_of(node))
     }
@@ -176,7 +176,7 @@ impl<'a> Admin<'a> {
     /// Sends an admin request. With `--plan` it is a dry run, and with `--wait` this waits for `goal`.
     fn order(mut self, order: Order, how: How, goal: &Goal) -> Result<Exit, Failure> {
         let context = self.context;
-        // Without a reachable coordinator, the status may be out of date.
+        // Trust the status only if the coordinator is reachable. Otherwise it may be out of date.
         let is_in_effect =
             self.is_in_effect(&order) && self.view.coordinator().is_some_and(|known| known.answers);
         let taken = ask::order(&mut self.connection, self.view.admin_target(), order, how.plan);

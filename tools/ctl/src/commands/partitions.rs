@@ -14,7 +14,7 @@ use crate::output::{self, Column};
 use crate::units;
 use haystack_status::plans::{change, purpose};
 
-/// Shows the directory and the partitions, or those that a node has a replica of.
+/// Lists the directory and all partitions or, if a node is given, only the groups with a replica on that node.
 ///
 /// # Errors
 /// If no daemon with a partition map answers, or there is no such node.

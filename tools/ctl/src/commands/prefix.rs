@@ -73,10 +73,11 @@ fn shape(entry: &Entry) -> Value {
     Value::Object(object)
 }
 
-/// Deletes the keys with a prefix, and prints their number.
+/// Deletes the keys with a prefix, and prints how many were deleted.
 ///
 /// # Errors
-/// If it is not confirmed or not complete. The message says how many keys were deleted.
+/// If the user does not confirm an empty prefix, or the deletion stops early. The message says how many keys were
+/// deleted.
 pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Result<Exit, Failure> {
     if prefix.is_empty() && !is_confirmed {
         confirm(&format!(

@@ -30,7 +30,7 @@ struct Lost<'a> {
 }
 
 impl Lost<'_> {
-    /// Whether a node's entry in `left` is from its quarantine.
+    /// Whether the node's entry in `left` describes quarantined files rather than a running replica.
     fn is_quarantined(&self, node: NodeId) -> bool {
         self.left.iter().any(|(holder, _)| *holder == node) && !reports(self.group, node)
     }
@@ -152,7 +152,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
         return None;
     }
     left.extend(quarantine.replicas_of(group.group).filter(|(node, _)| !reports(group, *node)));
-    // Within a view, the log with the highest ballot has the most decided entries, and within a ballot the longest log.
+    // Sort the most complete replica first: by newest history and view, then by highest accepted ballot, then by
+    // longest log.
     left.sort_by_key(|(node, report)| {
         (Reverse((report.history, report.view, report.accepted, report.len)), !reports(group, *node), *node)
     });
@@ -160,7 +161,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     // they may still be rejected.
     let admitted =
         |row: &&NodeStatus| row.reported && row.state.is_some_and(|state| state != NodeState::Gone);
-    // Prefer the group's former replicas: only they know of a history that a restore began and the map never recorded.
+    // During a restore, prefer the nodes that held the group's replicas. The restore may have started a new history
+    // that only they know of, because the partition map does not record it yet.
     let knows_less = |node: &NodeId| {
         is_restoring(view) == Some(true) && group.replicas.iter().all(|replica| replica.node != *node)
     };
@@ -175,8 +177,8 @@ fn judge<'a>(view: &View, group: &'a GroupStatus, quarantine: &Quarantine) -> Op
     Some(Lost { group, left, survivor })
 }
 
-/// The groups with a surviving replica: the directory, then the newest partition first. Slots that were split off are
-/// thus recovered before the partition that they came from.
+/// The groups with a surviving replica, in recovery order: the directory, then the partitions from newest to oldest. A
+/// partition created by a split is thus recovered before its parent.
 fn in_order<'a, 'b>(lost: &'b [Lost<'a>]) -> impl Iterator<Item = &'b Lost<'a>> {
     let mut lost: Vec<&Lost<'_>> = lost.iter().filter(|lost| !lost.left.is_empty()).collect();
     lost.sort_by_key(|lost| (lost.group.group != GroupId::DIRECTORY, Reverse(lost.group.group)));
@@ -234,7 +236,8 @@ fn called(group: GroupId) -> String {
     if group == GroupId::DIRECTORY { "the directory".to_owned() } else { format!("partition {group}") }
 }
 
-/// The names of the missing nodes. A node that a new process has replaced cannot return.
+/// The names of the nodes whose replicas did not report. Marks those that a restarted process has replaced, since they
+/// cannot return.
 fn silent(view: &View, group: &GroupStatus) -> Vec<String> {
     let silent = group.replicas.iter().filter(|replica| replica.report.is_none()).map(|replica| replica.node);
     let called = |node| {

@@ -1,14 +1,16 @@
 //! `restore`: fills an empty cluster from a backup. For `--prefix`, see [`prefix`].
 //!
 //! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough.
-//! 2. `BeginRestore` makes the daemons refuse all other clients. Wait until each of them has it.
-//! 3. `NewHistory` moves each partition above the restore's *floor*, the highest history of the backup and of this cluster.
-//!    A leader refuses it if the partition has data. This is the emptiness check that counts.
+//! 2. `BeginRestore` makes the daemons refuse all other clients. Wait until every daemon knows of the restore.
+//! 3. `NewHistory` gives each partition a history ID above the restore's *floor*, which is the highest history ID in
+//!    the backup or in this cluster. A leader refuses if its partition has data. Unlike the emptiness check in step 1,
+//!    this one cannot race with other clients.
 //! 4. Once all partitions are above the floor and replicated, write the records.
-//! 5. Compare the number of keys, and `EndRestore`.
+//! 5. Check that the cluster's key count matches the backup's, and send `EndRestore`.
 //!
-//! A partition above the floor therefore holds only records of this backup, and repeating all steps resumes a restore. While
-//! any partition is not above it, no record has been written, so a failure may unblock the cluster.
+//! A partition above the floor therefore holds only records of this backup, and repeating all steps resumes a restore.
+//! No record is written until all partitions are above the floor, so after an earlier failure it is safe to unblock the
+//! cluster.
 
 mod checks;
 mod clocks;

@@ -27,7 +27,7 @@ pub(crate) use haystack_status::{
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 /// After this long without an answer, the command prints what it is waiting for.
 const SOON: Duration = Duration::from_secs(1);
-/// The timeout for fetching the plans: many round trips, but no noticeable delay.
+/// The timeout for fetching the plans: long enough for many round trips, yet too short to delay the output noticeably.
 const PLANS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout of each poll in `wait`.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_exit_status_follows_the_health() {
+    fn exit_status_is_0_if_healthy_1_if_degraded_and_5_if_unavailable() {
         let exits = [Health::Ok, Health::Degraded, Health::Unavailable].map(|health| exit(health) as u8);
         assert_eq!(exits, [0, 1, 5]);
     }

@@ -19,10 +19,10 @@ use crate::failure::{Exit, Failure};
 use crate::lines::{self, Record};
 use crate::output;
 
-/// Runs the transaction on standard input.
+/// Reads a transaction from standard input and runs it.
 ///
 /// # Errors
-/// If it is invalid, is refused, or is not known to have run.
+/// If the transaction is invalid or refused, or its outcome is unknown.
 pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
     if io::stdin().is_terminal() {
         say("reading a transaction as JSON; end it with Ctrl-D. `haystackctl txn --help` shows an example");
@@ -55,7 +55,7 @@ pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
     Ok(if succeeded { Exit::Done } else { Exit::No })
 }
 
-/// Appends what an operation has read or counted.
+/// Appends a line with the result of a read or an increment. Other operations print nothing.
 fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
     let value = match result {
         OpResult::Read(None) => {
@@ -71,7 +71,7 @@ fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
     lines::write(&Record { key: key.clone(), value, ttl_ms: None }, out);
 }
 
-/// The result of an operation in a transaction.
+/// The result of one operation of a transaction, as JSON.
 fn shape(op: &Op, result: &OpResult) -> Value {
     let name = match op.action {
         Action::Get => "get",
@@ -111,7 +111,7 @@ fn fields(Op { key, action }: &Op, result: &OpResult) -> Map<String, Value> {
 /// Adds to a counter.
 ///
 /// # Errors
-/// If it is refused, or is not known to be applied.
+/// If the increment is refused, or its outcome is unknown.
 pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let add = Op { key: key.clone(), action: Action::Increment(asked.by) };
@@ -133,7 +133,7 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
 /// Sets or removes the time to live of a key.
 ///
 /// # Errors
-/// If it is refused, or is not known to be applied.
+/// If the request is refused, or its outcome is unknown.
 pub(crate) fn expire(key: &OsStr, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
     let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action: Action::Expire(expiry) };
     let (result, object) =
@@ -171,12 +171,13 @@ pub(crate) fn ttl(asked: &OneKey, context: &Context) -> Result<Exit, Failure> {
     Ok(if exists { Exit::Done } else { Exit::No })
 }
 
-/// Seconds with three decimals, which `--ttl` and `expire` accept.
+/// Formats a time to live as seconds with three decimals, a form that `--ttl` and `expire` accept.
 fn ttl_text(ttl: Option<Duration>) -> String {
     ttl.map_or_else(|| "none".to_owned(), |ttl| format!("{}.{:03}s", ttl.as_secs(), ttl.subsec_millis()))
 }
 
-/// Runs a transaction that starts with `op`, and returns the result of that and its object for `--json`.
+/// Runs a transaction whose first operation is `op`. Returns the result of `op`, and the same result as an object for
+/// `--json`.
 fn first_result(transaction: Transaction, op: &Op, context: &Context) -> Result<(OpResult, Value), Failure> {
     let result = execute(transaction, context)?.results.into_iter().next().ok_or_else(out_of_turn)?;
     let object = Value::Object(fields(op, &result));

@@ -106,11 +106,12 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
     }
 }
 
-/// Consecutive polls with the same leaders before a rebalance counts as complete. Leaders move one by one, within a
-/// second or two.
+/// The number of consecutive polls with unchanged leaders after which a rebalance counts as complete. Several are
+/// needed because leaderships are transferred one at a time, over a second or two.
 const STEADY_POLLS: usize = 4;
 
-/// Consecutive polls before a request counts as dropped. The map that records its completed plan may arrive late.
+/// The number of consecutive polls that must show neither a request's plan nor its result before the request counts as
+/// dropped. A completed plan may disappear before the updated partition map arrives.
 const DROPPED_POLLS: usize = 4;
 
 /// State carried from one poll to the next.
@@ -187,8 +188,9 @@ impl Watch {
         }
     }
 
-    /// The nodes that have not caught up. A restarted durable node keeps its id and reports its replicas at once, however
-    /// old they are. Under load every replica lags a little, so it need only have what was decided at the previous look.
+    /// Describes the nodes whose replicas have not caught up. Reporting is not enough: a restarted durable node reports
+    /// its replicas at once, however outdated they are. Since every replica lags a little under load, a replica counts
+    /// as caught up once it has applied the entries that were decided at the previous poll.
     fn behind(&mut self, view: &View) -> Vec<String> {
         let mut nodes = BTreeMap::<NodeId, u64>::new();
         for group in &view.groups {
@@ -205,7 +207,8 @@ impl Watch {
         nodes.into_iter().map(describe).collect()
     }
 
-    /// Checks the goal without waiting. A lag in the first poll may only be due to load, so it then polls again.
+    /// Checks the goal with at most two polls. If the first shows remaining work, the second rules out replica lag that
+    /// is only due to load.
     pub(crate) fn look_twice(goal: &Goal, connection: &mut Connection, context: &Context) -> Seen {
         let mut watch = Self::default();
         match watch.look(goal, connection, context) {
@@ -217,7 +220,7 @@ impl Watch {
         }
     }
 
-    /// Whether the same nodes have led for a while.
+    /// Records the current leaders, and returns whether every group has had the same leader for [`STEADY_POLLS`] polls.
     fn is_steady(&mut self, view: &View) -> bool {
         let leaders: Vec<_> =
             view.groups.iter().map(|group| group.leader.map(|leader| leader.node)).collect();

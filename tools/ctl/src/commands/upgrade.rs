@@ -12,13 +12,13 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// How long all other nodes together have to say which release they run.
+/// The total time allowed for asking all other nodes which release they run.
 const RELEASES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Raises the feature level to the highest that all nodes support.
 ///
 /// # Errors
-/// If some nodes are behind, or the coordinator does not confirm the change.
+/// If some nodes still run an older release, or the coordinator does not confirm the change.
 pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
@@ -39,7 +39,8 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// The refusal when only some nodes support a higher level. An old coordinator could not name them.
+/// Builds the error that names the nodes that do not support the next feature level. It is built here because a
+/// coordinator on an older release cannot name them.
 fn behind(view: &View, levels: Levels) -> Failure {
     let is_behind =
         |row: &&NodeStatus| view.condition(row.node).is_some_and(|node| node.supported <= levels.current);
@@ -48,7 +49,8 @@ fn behind(view: &View, levels: Levels) -> Failure {
     Failure::new(Exit::Refused, format!("refused: {reason}: upgrade all nodes first"))
 }
 
-/// The refusal when the answering daemon runs the first release. It would drop a maintenance request without a reply.
+/// Builds the error that names the nodes whose release predates feature levels. Such a daemon drops maintenance
+/// requests without a reply, so the client must refuse instead.
 pub(crate) fn too_old(view: &View, connection: &mut Connection, context: &Context) -> Failure {
     let limit = Limit::of(context.timeout).at_most(RELEASES_TIMEOUT);
     let mut old = vec![view.base.name.as_str()];

@@ -30,13 +30,13 @@ use report::Report;
 
 /// The maximum number of operation records queued by the clients. If the history file is slow, the clients wait.
 const QUEUED_MAX: usize = 1 << 16;
-/// How soon a signal is noticed.
+/// The maximum interval between checks for a stop signal.
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
 /// Runs the test, removes its keys, and prints the result.
 ///
 /// # Errors
-/// If it cannot start, its key lacks a right, or the history cannot be written.
+/// If the test cannot start, the client key lacks the read or write right, or the history file cannot be written.
 pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure> {
     let rate = plan::rate(asked)?;
     let mut connection = context.open()?;
@@ -68,7 +68,7 @@ pub(crate) fn verify(asked: &Verify, context: &Context) -> Result<Exit, Failure>
     let report = Report::new(&plan, run.history, started, duration, left, interrupt.load(Ordering::Relaxed));
     let failure = run.failure.or(written.err());
     match failure {
-        // A violation matters more than why the run ended.
+        // If the run both failed and found a violation, print the failure but exit with the violation's status.
         Some(failure) if report.exit() == Exit::No => say(&failure.message),
         Some(failure) if left == 0 => return Err(failure),
         Some(failure) => {
@@ -146,7 +146,7 @@ impl Run<'_> {
         };
         let written: Vec<usize> = (0..plan.keys.len()).filter(|key| self.history.may_exist(*key)).collect();
         let name = |key: &usize| plan.keys[*key].name.clone();
-        // Once it is resolved, a write of unknown outcome can no longer bring its key back.
+        // Resolve the writes of unknown outcome first, so that none can recreate its key after the deletion.
         let resolves = tickets.iter().cloned().map(Operation::Resolve);
         let begun = self.start.elapsed();
         let mut reads = run_all(written.iter().map(name).map(Operation::get).chain(resolves).collect());

@@ -22,7 +22,7 @@ pub(super) struct Page {
     pub(super) more: bool,
 }
 
-/// A stored key as a record that can be loaded again.
+/// Builds a record from a stored key, clamping its time to live to the range that `load` accepts.
 pub(super) fn record(key: Bytes, value: Bytes, ttl_ms: Option<u64>) -> Record {
     Record { key, value, ttl_ms: ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS)) }
 }
@@ -51,7 +51,8 @@ impl Pages for Connection {
                 let convert = |Listed { key, item }| (record(key, item.value, item.ttl_ms), item.version);
                 Ok(Page { records: entries.into_iter().map(convert).collect(), more })
             }
-            // Below feature level 3 no key expires. Every page asks again, since the level may be raised meanwhile.
+            // A cluster below feature level 3 rejects `List`. It has no expiring keys, so a plain scan suffices. Every
+            // page tries `List` first, since the level may be raised during the walk.
             Err(Error::Refused(Refusal::Malformed)) => self.scan(slots, after, PAGE_BYTES).map(|page| {
                 let records =
                     page.pairs.into_iter().map(|pair| (record(pair.key, pair.value, None), pair.version));
@@ -105,10 +106,10 @@ impl Walk {
         Self { left: partitions.iter().map(|slots| (*slots, None)).collect(), order }
     }
 
-    /// The next page and its partition, which is complete unless the page has `more`.
+    /// Reads the next page, and returns it with its partition's slots. A page without `more` is the partition's last.
     ///
     /// # Errors
-    /// The partition that cannot be read, and why.
+    /// If a partition cannot be read. The error includes the partition's slots.
     pub(super) fn next(
         &mut self,
         pages: &mut impl Pages,

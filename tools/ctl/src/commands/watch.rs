@@ -15,7 +15,7 @@ use crate::lines::{self, Record};
 use crate::output;
 use crate::signals::stop_after_report;
 
-/// Longest wait for a change before looking for Ctrl-C and a closed pipe.
+/// How long to wait for a change before checking for Ctrl-C or a closed output pipe.
 const PERIOD: Duration = Duration::from_millis(100);
 
 /// Prints the changes of a key or prefix.
@@ -44,7 +44,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
     let stop = stop_after_report()?;
     let mut has_contact = true;
-    // The resume token covers exactly the events that were printed.
+    // Advance the token only after an event is printed, so that resuming from it skips no event.
     let mut token = watch.resume_token();
     say(&format!("watching {what}; resume token: {token}"));
     let ended = loop {

@@ -87,7 +87,8 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
     Ok(Exit::Done)
 }
 
-/// Adds to an output failure that the write itself succeeded, so that the operator does not repeat it.
+/// Returns a function that prefixes an output error with a note that the write succeeded, so that the operator does not
+/// repeat the write.
 fn applied(at: Version) -> impl FnOnce(Failure) -> Failure {
     move |failure| {
         Failure::new(failure.exit, format!("the write was applied as version {at}; {}", failure.message))
@@ -132,7 +133,7 @@ pub(super) fn out_of_turn() -> Failure {
     Failure::new(Exit::Unknown, "unexpected response; check that haystackd and haystackctl versions match")
 }
 
-/// A value: the argument's bytes, or what standard input holds if it is `-`.
+/// Returns the bytes of a value argument, or reads them from standard input if the argument is `-`.
 fn argument(value: &OsStr) -> Result<Bytes, Failure> {
     if value != "-" {
         return Ok(Bytes::copy_from_slice(value.as_bytes()));
@@ -152,7 +153,8 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
     Ok(bytes.into())
 }
 
-/// Does a write within the time limit. Without a time to live, it works at every feature level.
+/// Performs a write within the timeout. Only a write with a time to live is sent as a transaction, so the others work
+/// at every feature level.
 fn write(write: Write, ttl_ms: Option<u64>, context: &Context) -> Result<(Version, Effect), Failure> {
     let Some(ttl_ms) = ttl_ms else {
         return settle(&mut context.open()?, &write, context.timeout).map_err(|why| failure(why, context));
@@ -166,7 +168,7 @@ fn write(write: Write, ttl_ms: Option<u64>, context: &Context) -> Result<(Versio
 /// Runs a transaction within the time limit.
 ///
 /// # Errors
-/// If it is refused, or is not known to have run.
+/// If the transaction is refused, or its outcome is unknown.
 pub(super) fn execute(transaction: Transaction, context: &Context) -> Result<TxnOutcome, Failure> {
     let settled = settle(&mut context.client()?, &transaction, context.timeout);
     settled.map_err(|why| failure(why, context))?.map_err(|error| context.client_failure(&error, true))

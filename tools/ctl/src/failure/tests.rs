@@ -27,7 +27,7 @@ fn io() -> Error {
 }
 
 #[test]
-fn each_errors_exit_status_shows_whether_it_may_have_been_applied() {
+fn exit_status_of_each_error_shows_whether_the_request_may_have_been_applied() {
     let expired = |maybe_applied| Error::SessionExpired { ticket: ticket(), maybe_applied };
     let forked = |maybe_applied| Error::HistoryForked { history: HistoryId(1), ticket: None, maybe_applied };
     let cases = [
@@ -52,7 +52,8 @@ fn each_errors_exit_status_shows_whether_it_may_have_been_applied() {
     ];
     for (error, exit) in cases {
         assert_eq!(Failure::of(&error, &how(true)).exit, exit, "{error:?}");
-        // Only the caller knows whether a request that timed out could have changed anything.
+        // `Timeout` is the exception: the client library never calls it definite, because only the caller knows whether
+        // the request could change anything.
         let is_silence = matches!(error, Error::Timeout(_));
         assert_eq!(error.is_definite(), exit != Exit::Unknown && !is_silence, "{error:?}");
     }
@@ -77,7 +78,7 @@ fn timeout_messages_name_the_addresses_and_the_cause() {
 }
 
 #[test]
-fn an_unknown_outcome_names_session_and_number() {
+fn unknown_outcome_error_includes_the_session_and_sequence_number() {
     let failure = Failure::of(&Error::Unknown(ticket()), &how(true));
     assert!(failure.message.contains("session 2.9, number 4"), "{}", failure.message);
     let json = failure.to_json();

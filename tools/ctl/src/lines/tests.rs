@@ -32,7 +32,7 @@ fn dumped(key: &[u8], value: &[u8]) -> String {
 }
 
 #[test]
-fn plain_lines_are_bytes_and_the_first_tab_ends_the_key() {
+fn plain_lines_are_parsed_as_raw_bytes_and_split_at_the_first_tab() {
     let text = b"a\tb\nno value\n\n\tempty key\nx\ty\tz\n\xff\t\xfe\n{tag}.x\t1\n[1]\t{\"a\nlast";
     let expected = [
         record(b"a", b"b"),
@@ -48,7 +48,7 @@ fn plain_lines_are_bytes_and_the_first_tab_ends_the_key() {
 }
 
 #[test]
-fn json_lines_have_text_or_base64_in_any_order() {
+fn json_lines_accept_text_or_base64_fields_in_any_order() {
     let text = br#"{"key":"a","value":"b"}
   {"key":"not json: starts with blanks"}
 { "value_b64": "/w", "key": "tab\there" }
@@ -88,7 +88,7 @@ fn malformed_or_ambiguous_lines_are_rejected() {
 }
 
 #[test]
-fn blank_lines_and_a_byte_order_mark_are_no_records() {
+fn blank_lines_and_a_leading_byte_order_mark_are_skipped() {
     assert_eq!(good(b"\n\r\n\n"), []);
     assert_eq!(good(b"\xef\xbb\xbfa\tb\n\xef\xbb\xbfc"), [record(b"a", b"b"), record(b"\xef\xbb\xbfc", b"")]);
     assert_eq!(loaded(b""), []);
@@ -96,7 +96,7 @@ fn blank_lines_and_a_byte_order_mark_are_no_records() {
 }
 
 #[test]
-fn a_line_over_the_limit_is_skipped_whole_and_counted() {
+fn a_line_over_the_limit_is_skipped_and_its_length_is_reported() {
     let mut lines = Lines::new(&b"0123456789\n012345678\nnext\n0123456789x"[..], 4);
     lines.limit = 9;
     let mut line = Vec::new();
@@ -112,7 +112,7 @@ fn a_line_over_the_limit_is_skipped_whole_and_counted() {
 }
 
 #[test]
-fn a_dumped_line_is_plain_where_it_can_be() {
+fn dump_writes_a_plain_line_unless_the_record_needs_json() {
     assert_eq!(dumped(b"a", b"b"), "a\tb\n");
     assert_eq!(dumped(b"a", b""), "a\n");
     assert_eq!(dumped("ä".as_bytes(), b" {\"x\":1}"), "ä\t {\"x\":1}\n");
@@ -137,7 +137,7 @@ fn json_lines_of_a_dump_have_the_documented_shape() {
 }
 
 #[test]
-fn a_key_that_expires_is_a_json_line_with_its_time_to_live() {
+fn an_expiring_key_is_dumped_as_a_json_line_with_its_time_to_live() {
     let expiring = Record { ttl_ms: Some(1500), ..record(b"a", b"b") };
     let mut out = Vec::new();
     write(&expiring, &mut out);
@@ -151,7 +151,7 @@ fn a_key_that_expires_is_a_json_line_with_its_time_to_live() {
 }
 
 #[test]
-fn a_listed_key_is_one_unambiguous_line() {
+fn a_listed_key_is_written_as_json_if_it_is_ambiguous_or_unprintable() {
     for (key, line) in [
         (&b"app/{tag} x"[..], "app/{tag} x"),
         (b"a\nb", r#"{"key":"a\nb"}"#),

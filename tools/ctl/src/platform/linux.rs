@@ -8,7 +8,8 @@ use rustix::time::ClockId;
 
 use super::Process;
 
-/// This clock counts the time that the host is suspended, during which a lock expires.
+/// The clock for lock deadlines. It keeps running while the host is suspended, because a lock can expire during that
+/// time.
 pub(crate) const CLOCK: ClockId = ClockId::Boottime;
 
 /// Disables core dumps. `RLIMIT_CORE` is not enough: the kernel ignores it when dumps are piped to a program such as
@@ -22,7 +23,7 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
     Ok(process::set_child_subreaper(Some(process::getpid()))?)
 }
 
-/// Has this process killed when the thread that started it exits, even after an `exec`.
+/// Asks the kernel to kill this process when the thread that started it exits. The setting survives `exec`.
 pub(crate) fn die_with_parent() -> io::Result<()> {
     Ok(process::set_parent_process_death_signal(Some(Signal::KILL))?)
 }
@@ -42,7 +43,8 @@ pub(crate) const fn is_from_terminal(signal: Signal, code: i32) -> bool {
 pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let read = |entry: fs::DirEntry| {
         let id = entry.file_name().to_str()?.parse().ok()?;
-        // The name, which may hold any bytes, is in parentheses. The state and the parent follow it.
+        // Parse from the last `)`, because the parenthesized process name may contain any bytes. The next fields are
+        // the state and the parent's ID.
         let stat = fs::read(entry.path().join("stat")).ok()?;
         let fields = str::from_utf8(stat.rsplit(|byte| *byte == b')').next()?).ok()?;
         Some(Process { id, parent: fields.split_whitespace().nth(1)?.parse().ok()? })

@@ -36,7 +36,8 @@ pub(crate) fn is_from_terminal(signal: Signal, _code: i32) -> bool {
     matches!(signal, Signal::INT | Signal::QUIT) && File::open("/dev/tty").is_ok()
 }
 
-/// Lists all processes except zombies, which may belong to an init process that never reaps them.
+/// Lists all processes except zombies. Waiting for a zombie to disappear could last forever under an init process that
+/// does not reap.
 pub(crate) fn processes() -> io::Result<Vec<Process>> {
     let ps = Command::new("ps")
         .args(["-A", "-o", "pid=", "-o", "ppid=", "-o", "stat="])

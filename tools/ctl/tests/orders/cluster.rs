@@ -19,7 +19,7 @@ pub(crate) fn node(number: u8) -> NodeId {
     NodeId([number; 16])
 }
 
-/// Four nodes, of which three have the directory and two partitions.
+/// A cluster of four nodes. Three of them hold the replicas of the directory and of two partitions.
 pub(crate) struct Cluster {
     pub(crate) status: Status,
     pub(crate) plans: Plans,
@@ -157,7 +157,7 @@ impl Cluster {
             Order::Remove { node: old, .. } => self.plans_of(Purpose::Repair, swap(*old, node(4))),
             Order::Replace { old, new } => self.plans_of(Purpose::Replace, swap(*old, *new)),
             Order::Degree { degree } => self.plans_of(Purpose::Degree, |_| four[..*degree as usize].to_vec()),
-            // The first rebalance leaves nothing to move.
+            // Only the first rebalance creates plans. After it, the cluster counts as balanced.
             Order::Rebalance if !self.orders.contains(order) => {
                 self.plans_of(Purpose::Balance, |replicas| replicas.iter().rev().copied().collect())
             }
@@ -210,7 +210,8 @@ impl Cluster {
         }
     }
 
-    /// Copies half of the first plan, or carries it out.
+    /// Advances the first plan by one step: copies half of its bytes or, if all are copied, applies it to the partition
+    /// map.
     fn advance(&mut self) {
         let Some(first) = self.plans.plans.first_mut() else { return };
         if first.copied < first.total {

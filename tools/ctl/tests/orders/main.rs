@@ -86,7 +86,7 @@ fn every_admin_command_sends_its_request_and_prints_the_reply() {
 fn a_refused_admin_request_exits_with_3_and_prints_the_reason() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.refuses = Some("no other node has room".to_owned()));
-    // `keep` succeeds regardless, because the node is not being drained.
+    // Skip `keep`: the node is not being drained, so the request is already in effect and succeeds despite the refusal.
     for (line, _) in orders().into_iter().filter(|(line, _)| !line.starts_with("keep")) {
         let (status, out, said) = ctl(&daemon, line);
         let why = "haystackctl: refused: no other node has room\n";
@@ -175,7 +175,7 @@ fn an_unknown_argument_is_rejected_with_the_valid_choices() {
 }
 
 #[test]
-fn a_plan_shows_what_would_move_and_changes_nothing() {
+fn the_plan_flag_shows_what_would_move_and_changes_nothing() {
     let daemon = cluster();
     let (status, out, _) = ctl(&daemon, "drain n3 --plan");
     let lines: Vec<_> = out.lines().map(words).collect();
@@ -246,7 +246,7 @@ fn a_timed_out_or_interrupted_wait_can_be_resumed() {
 }
 
 #[test]
-fn a_wait_survives_daemons_that_go_away() {
+fn a_wait_continues_with_another_daemon_when_the_first_stops() {
     let script = Arc::new(Mutex::new(Cluster::new()));
     let first = start(node(1), Arc::clone(&script));
     let second = start(node(2), script);
@@ -308,7 +308,7 @@ fn the_wait_for_a_drain_ends_when_the_drain_is_cancelled() {
 }
 
 #[test]
-fn rolling_check_succeeds_only_once_the_cluster_is_complete() {
+fn rolling_check_fails_while_a_node_is_joining_or_partitions_are_under_replicated() {
     let daemon = cluster();
     assert_eq!(
         ctl(&daemon, "rolling-check"),
@@ -332,7 +332,7 @@ fn rolling_check_succeeds_only_once_the_cluster_is_complete() {
 }
 
 #[test]
-fn settings_are_shown_and_changed_one_by_one() {
+fn config_set_changes_one_setting_and_config_get_shows_it() {
     let daemon = cluster();
     assert_eq!(ctl(&daemon, "config set repair_after 2min").0, 0);
     assert_eq!(ctl(&daemon, "config set snapshot_rate 10MiB").0, 0);
@@ -376,9 +376,10 @@ fn status_and_partitions_show_the_open_plans() {
     assert_eq!((&shape["groups"][0]["plan"], &shape["groups"][2]["plan"]), (&Value::Null, &2.into()));
 }
 
-/// The scripted daemon drops maintenance requests, as the first release does, so sending one would end with status 4.
+/// Exit status 3 proves that `haystackctl` refused by itself. The scripted daemon drops maintenance requests, as the
+/// first release does, so sending one would end with status 4.
 #[test]
-fn finalizing_an_upgrade_is_refused_with_the_nodes_that_are_behind() {
+fn upgrade_finalize_is_refused_and_names_the_nodes_on_an_older_release() {
     let daemon = cluster();
     let (status, _, said) = ctl(&daemon, "upgrade finalize");
     assert!(status == 3 && said.contains("n1 runs a release without feature levels"), "{status}: {said}");

@@ -41,7 +41,7 @@ fn names() -> BTreeMap<NodeId, String> {
 }
 
 #[test]
-fn events_are_lines_with_time_number_and_names() {
+fn event_text_shows_time_sequence_number_kind_and_node_names() {
     let expected = [
         "alive       n2 (127.0.0.2:7400)",
         "suspect     n2",

@@ -1,4 +1,4 @@
-//! The state of each direction between two nodes, as its receiver reports it.
+//! The state of the links between nodes. Each direction is tracked separately, as reported by the receiving node.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use crate::roster::Row;
 use crate::view::View;
 
-/// Maximum nodes in the link matrix. Nodes with a silent link come first.
+/// The maximum number of nodes in the link matrix. Nodes with a silent link are included first.
 const NODES_MAX: usize = 32;
-/// Most cuts that are listed as problems.
+/// The maximum number of cut links that are listed as problems.
 const PROBLEMS_MAX: usize = 6;
-/// A direction counts as working if a datagram arrived within this time. A node that gets no answer still sends a
-/// handshake every second.
+/// A direction counts as working if a datagram arrived within this time. Even while the opposite direction is cut, the
+/// sender retries its handshake every second.
 const ARRIVING_MS: u64 = 1500;
 /// Silence after which a direction counts as cut. It exceeds [`ARRIVING_MS`], so that two directions that fail together
 /// never look like a one-way cut.
@@ -76,7 +76,7 @@ struct Entry<'a> {
     name: &'a str,
     /// The links into the node; `None` if the node does not answer.
     inbound: Option<&'a Inbound>,
-    /// Whether the node answered in this refresh. An older report may be of a node that has died since.
+    /// Whether the node answered in this refresh. If not, it may have died since its last report.
     is_fresh: bool,
 }
 
@@ -110,8 +110,8 @@ impl<'a> Matrix<'a> {
             })
         };
         let mut entries: Vec<Entry<'a>> = rows.iter().enumerate().filter_map(entry).collect();
-        // Rank first the nodes with a silent link to a running peer. A silent link to a dead node says nothing about
-        // the receiver.
+        // Prefer nodes with a silent link to a running peer, which indicates a network fault. A silent link to a dead
+        // peer is expected.
         entries.sort_by_cached_key(|entry| match entry.inbound {
             Some(links) if links.silent().any(|peer| inbound(peer).is_some()) => 0,
             None => 1,

@@ -6,7 +6,7 @@ use crate::facts::Facts;
 use crate::roster::Row;
 use crate::view::View;
 
-/// Most node names in a sentence.
+/// The maximum number of node names listed in a remedy.
 const NAMES_MAX: usize = 5;
 
 pub(super) fn of(view: &View, rows: &[Row<'_>], has_cuts: bool) -> Vec<String> {

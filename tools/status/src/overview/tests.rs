@@ -53,7 +53,7 @@ fn a_dead_node_is_not_shown_as_a_cut_link_and_its_last_report_is_dropped() {
 }
 
 #[test]
-fn rates_and_quantiles_cover_the_interval_and_survive_a_restart() {
+fn traffic_is_computed_between_refreshes_and_skips_a_node_whose_counters_were_reset() {
     let with = |number, fast: u64, slow: u64| {
         let mut status = status_of(number);
         for (name, count) in [("read.100", 0), ("write.100", fast), ("write.500", slow), ("write.inf", 0)] {
@@ -98,7 +98,7 @@ fn a_large_cluster_is_polled_in_rotation_and_a_cut_link_stays_visible() {
 }
 
 #[test]
-fn a_burst_of_elections_does_not_hide_its_cause() {
+fn a_burst_of_leader_events_is_merged_so_that_the_earlier_failure_stays_listed() {
     let elections = (1..=500).map(|group| ClusterEvent::Leader { group: GroupId(group), leader: None });
     let events = [ClusterEvent::Suspect { node: node(3) }].into_iter().chain(elections);
     let records: Vec<_> = (1..)

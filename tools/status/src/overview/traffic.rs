@@ -1,4 +1,4 @@
-//! Throughput and latency, from the growth of the nodes' latency histograms.
+//! Throughput and latency, computed from the difference between successive latency histograms of each node.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const INFINITE: u64 = u64::MAX;
 /// A histogram, keyed by each bucket's upper bound in microseconds.
 type Histogram<T> = BTreeMap<u64, T>;
 
-/// The requests of one node: reads, then writes.
+/// The request histograms of one node. In each array, index 0 is for reads and index 1 for writes.
 #[derive(Debug)]
 pub(super) struct Traffic {
     at: Duration,
@@ -34,7 +34,8 @@ impl Traffic {
             };
             status.counters.iter().filter_map(bucket).collect()
         });
-        // A restarted durable node keeps its ID, but its counters restart at zero.
+        // Report no rates if a counter has decreased: a restarted durable node keeps its ID, but its counters restart
+        // at zero.
         let rates = previous.filter(|_| !counts[0].is_empty()).and_then(|previous| {
             let rates = |kind: usize| {
                 let bucket = |(bound, count): (&u64, &u64)| {

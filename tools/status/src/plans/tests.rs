@@ -51,7 +51,7 @@ fn an_empty_plan_list_is_shown_with_the_reason() {
 }
 
 #[test]
-fn a_split_and_a_dry_plan_have_the_documented_shape() {
+fn json_for_a_split_and_for_a_dry_run_has_the_documented_shape() {
     let view = view_of([status_of(1)]);
     let json = shape(&view, &plans([split()]), true);
     assert_eq!(json["held_up"], json!(null));

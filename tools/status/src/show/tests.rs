@@ -90,7 +90,7 @@ fn healthy_groups_are_summarized_unless_all_are_requested() {
 }
 
 #[test]
-fn zones_and_hosts_are_shown_where_there_are_any() {
+fn zone_and_host_columns_are_shown_only_if_a_node_sets_them() {
     let text = text_of(&view_of([status_of(1)]));
     assert!(!text.contains("zone") && !text.contains("host"), "{text}");
     let mut status = status_of(1);
@@ -175,9 +175,9 @@ fn the_status_has_the_documented_shape() {
 }
 
 #[test]
-fn many_partitions_that_are_degraded_alike_fit_one_screen() {
+fn status_text_fits_one_screen_with_a_thousand_unhealthy_partitions() {
     let mut status = status_of(1);
-    // The dead node leads every third partition, so their numbers form no runs.
+    // The dead node led every third partition, so the partition numbers cannot be collapsed into ranges.
     status.groups.truncate(1);
     status.groups.extend((1..=1024).map(|number| group(number, (number % 3 + 1) as u8, None)));
     let view = view_of([without(status, 3)]);

@@ -63,7 +63,7 @@ fn the_advice_for_a_stopped_durable_node_is_to_start_it_not_to_recover() {
 }
 
 #[test]
-fn troubled_disks_and_replicas_degrade_the_cluster_and_lost_votes_block_a_restart() {
+fn disk_and_replica_faults_degrade_health_and_all_but_low_space_block_a_restart() {
     let healthy = Condition::healthy(2);
     for (condition, said, blocks) in [
         (Condition { disk: DiskState::Low, ..healthy }, "disk space is low", false),
@@ -97,7 +97,7 @@ fn a_node_below_the_feature_level_is_named_with_the_remedy() {
 }
 
 #[test]
-fn finalizing_is_suggested_only_when_all_nodes_are_known_to_allow_it() {
+fn upgrade_finalize_is_suggested_only_if_all_nodes_report_support_for_a_higher_level() {
     let (old, new) = (Condition::healthy(1), Condition::healthy(2));
     let suggests = |view: View| {
         let field = &show::json(&view, &judge(&view))["feature_level"];
@@ -112,7 +112,7 @@ fn finalizing_is_suggested_only_when_all_nodes_are_known_to_allow_it() {
 }
 
 #[test]
-fn an_unfinished_restore_is_unavailable_and_not_ready() {
+fn cluster_with_an_unfinished_restore_is_unavailable_and_not_ready() {
     let mut status = status_of(1);
     status.counters.push(("cluster.restoring".to_owned(), 1));
     let view = view_of([status]);

@@ -1,4 +1,5 @@
-//! Admin partitions and namespaces of Consul Enterprise. Each pair of them is a separate key space.
+//! Admin partitions and namespaces of Consul Enterprise. Each combination of partition and namespace is a separate key
+//! space.
 
 use std::fmt;
 
@@ -31,7 +32,8 @@ impl Scope {
         Ok([partition.as_bytes(), namespace.as_bytes(), key].join(&b'/').into())
     }
 
-    /// Fails if keys of `other` could overwrite those of this scope.
+    /// Fails if `other` is a different scope, because keys with the same name in both scopes would overwrite each
+    /// other.
     pub(super) fn require_same(&self, other: &Self) -> Result<(), String> {
         if self.names() == other.names() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Format detection.
 //!
-//! Any line is a valid bare key, so most text is also a valid dump. Content that only a dump would have takes precedence
-//! over the file extension; input with two plausible readings is rejected.
+//! A dump may have lines with a key and no value, so almost any text is a valid dump. If the content could only come
+//! from a dump, the file extension is ignored. Input that plausibly matches two formats is rejected.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub(super) enum Parser {
 /// The syntax of a line-oriented format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Syntax {
-    /// As `Dump`, but a line of spaces is blank.
+    /// Like `Dump`, except that a line of only spaces is skipped instead of loaded as a key.
     Tsv,
     /// Exactly what [`lines::parse`] accepts.
     Dump,
@@ -78,7 +78,8 @@ impl<'a> Sample<'a> {
         self.all(|line| !line.starts_with(b"\t") && (!looks_like_json(line) || lines::parse(line).is_ok()))
     }
 
-    /// `None` unless the sample is a sequence of JSON values. Otherwise, whether the last value is cut off.
+    /// Whether the sample ends in the middle of a JSON value. Returns `None` if the sample is not a sequence of JSON
+    /// values.
     fn json_is_unfinished(&self) -> Option<bool> {
         let mut values = serde_json::Deserializer::from_slice(self.bytes).into_iter::<IgnoredAny>();
         values.find_map(Result::err).map_or(Some(false), |error| error.is_eof().then_some(true))
@@ -89,7 +90,8 @@ impl<'a> Sample<'a> {
         self.bytes.iter().filter(|byte| !byte.is_ascii_whitespace()).take(tokens.len()).eq(tokens.as_bytes())
     }
 
-    /// Whether sorted paths alternate with other lines, as keys and values do in the default output of `etcdctl get`.
+    /// Whether the sample looks like the default output of `etcdctl get`: lines with sorted, path-like keys that
+    /// alternate with lines of values.
     pub(super) fn resembles_etcd_listing(&self) -> bool {
         let lines: Vec<_> = self.text.split_inclusive(|byte| *byte == b'\n').collect();
         let (pairs, _) = lines.as_chunks();
@@ -107,7 +109,8 @@ impl<'a> Sample<'a> {
 /// Chooses the parser from the flags, the sample and the file name.
 ///
 /// # Errors
-/// What the input looks like, and the flag or conversion that loads it.
+/// If the format is unsupported or ambiguous. The message names the likely format, and the flag or conversion needed to
+/// load it.
 pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String> {
     if sample.bytes.starts_with(crate::archive::MAGIC) {
         return Err("it is a backup; use `haystackctl restore`".to_owned());
@@ -147,7 +150,8 @@ fn extension(file: &Path) -> String {
 }
 
 fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
-    // A key of only spaces sorts first, so a dump from an earlier release would have it at the start.
+    // A first line of only spaces may be a key instead of a blank line: earlier releases dumped such a key as is, and
+    // it sorts first.
     let spaces = sample.text.iter().take_while(|byte| **byte == b' ').count();
     if spaces > 0
         && sample.text.get(spaces) == Some(&b'\n')
@@ -168,7 +172,7 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
         return Err("line 1 names a `ttl_ms` column, which TSV does not have. Use --delimiter tab to read it as the time \
                     to live, or --format tsv to load it as part of the values".to_owned());
     }
-    // The cut-off last line counts, since a value may be longer than the sample.
+    // Also look for a tab in the truncated last line, since a single value may be longer than the sample.
     let is_cut_in_pair = is_pair(&sample.bytes[sample.text.len()..]);
     let pairs = sample.count(is_pair) + usize::from(is_cut_in_pair);
     let is_tsv = is_pair(first) || (pairs > 0 && sample.may_be_dump());
@@ -176,7 +180,7 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
         return format;
     }
     let has_records = sample.count(looks_like_json) > 0 && sample.may_be_dump();
-    // A tab in a quoted field is no evidence against CSV.
+    // Ignore tabs between quotes when looking for TSV, because a quoted CSV field may contain tabs.
     let is_quoted = |line: &[u8]| key(line).contains(&b'"') && line[key(line).len()..].contains(&b'"');
     let has_tsv = is_cut_in_pair || sample.count(|line| is_pair(line) && !is_quoted(line)) > 0;
     let is_delimited = |line: &[u8]| key(line).iter().any(|byte| table::DELIMITERS.contains(byte));
@@ -235,14 +239,16 @@ fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, St
             return Some(Ok(Format::Json));
         }
     }
-    // Unindented objects may be the start of a dump, and TSV accepts them too.
+    // Consider JSON lines here only if some object is indented. Unindented objects may be the start of a dump, and the
+    // TSV parser accepts them too.
     if sample.all(is_object) && !sample.all(looks_like_json) {
         if is_named_json || sample.count(is_record) > 0 {
             return Some(Ok(Format::JsonLines));
         }
         return (!is_named_dump).then(|| Err(ambiguous("JSON lines", "jsonl")));
     }
-    // Stray text in a JSON file must not become keys. In a dump, objects and plain lines legitimately mix.
+    // If a file with a JSON extension has objects that `dump` did not write, parse it strictly as JSON lines, so that
+    // stray text is not loaded as keys. Only a dump may mix objects and plain lines.
     let is_foreign = |line: &[u8]| is_object(line) && !is_dumped(line);
     let is_cut = !sample.is_complete && !sample.text.ends_with(b"\n");
     if is_named_json && !is_cut && sample.count(is_foreign) > 0 {
@@ -256,7 +262,7 @@ fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, St
     looks_like_json(first).then_some(Ok(Format::Tsv))
 }
 
-/// Whether `dump` writes the line's record as exactly this line.
+/// Whether the line is a JSON record formatted exactly as `dump` would write it.
 fn is_dumped(line: &[u8]) -> bool {
     lines::parse_json(line).is_ok_and(|record| {
         let mut dumped = Vec::new();

@@ -14,28 +14,28 @@ use super::input::{Batch, Content, Line};
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;
 
-/// The maximum number of lines in flight, equal to the client's limit. It is eight times the session windows of eight
-/// partitions, so that one leader change rarely stalls the other partitions.
+/// The maximum number of lines in flight, equal to the client's limit. This is eight times the number of writes that
+/// eight partitions accept at once, so lines waiting for one partition's new leader rarely stall the others.
 const FLIGHTS: usize = 4096;
 /// The maximum bytes of keys and values in flight: half of the client's limit.
 const FLIGHT_BYTES: usize = 32 * 1024 * 1024;
-/// Replies that are handled before more lines are submitted.
+/// The maximum number of replies to handle before submitting more lines.
 const ANSWERS_PER_TURN: usize = 256;
-/// Longest wait for an answer while more input may come.
+/// How long to wait for a reply before checking for new input.
 const WAIT_FOR_MORE: Duration = Duration::from_millis(5);
-/// Longest wait for an answer: progress is shown in between.
+/// How long to wait for a reply before updating the progress display.
 const WAIT: Duration = Duration::from_millis(100);
-/// Longest wait for input while nothing is under way: progress is shown in between.
+/// How long to wait for input, with no writes in flight, before updating the progress display.
 const WAIT_FOR_INPUT: Duration = Duration::from_millis(500);
 
-/// How a line's operation ended, and after how many attempts.
+/// A completed operation: its ID, its outcome and the number of attempts.
 pub(crate) type End<I> = (I, Result<Answer, Error>, u32);
 
 /// The destination of a load: a connection, or a test double.
 pub(crate) trait Pipe {
     /// Identifies an operation.
     type Id: Copy + Eq + Hash;
-    /// Begins an operation for a record with this time to live.
+    /// Submits an operation. `ttl_ms` is the time to live of the record being written.
     fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<Self::Id, Error>;
     /// Waits up to `wait` for any operation to complete.
     fn completion(&mut self, wait: Duration) -> Result<Option<End<Self::Id>>, Error>;
@@ -45,7 +45,7 @@ pub(crate) trait Pipe {
 pub(crate) trait Watcher {
     /// Reports a line that cannot be loaded, and the reason.
     fn bad(&mut self, number: u64, problem: &str);
-    /// Reports the totals, and for how long pending writes have had no success.
+    /// Reports the totals so far. `silence` is how long writes have been pending without any succeeding.
     fn progress(&mut self, report: &Report, silence: Duration);
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Engine<'a, P: Pipe, W> {
     lines: VecDeque<Line>,
     is_read: bool,
     interrupt: Option<&'a AtomicBool>,
-    /// The number of the latest line that was begun.
+    /// The number of the line most recently taken from `lines`.
     begun: u64,
     flights: HashMap<P::Id, Flight>,
     /// Keys in flight. A later line with the same key must wait, because concurrent writes are unordered and the last
@@ -88,7 +88,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         }
     }
 
-    /// Begins no more lines once `interrupt` is set.
+    /// Makes the load stop submitting new lines once `interrupt` is set.
     pub(crate) fn until(self, interrupt: &'a AtomicBool) -> Self {
         Self { interrupt: Some(interrupt), ..self }
     }
@@ -120,10 +120,11 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
     /// Submits lines until the limits are reached or no input is ready.
     fn fill(&mut self) -> Result<(), Error> {
         while self.report.stop.is_none() && self.flights.len() < FLIGHTS && self.bytes < FLIGHT_BYTES {
-            // Checked for each line: the signal may have killed the input's writer in the middle of one.
+            // Check before every line: the signal may also have killed the process that produces the input, leaving a
+            // truncated last line that must not be loaded.
             if self.interrupt.is_some_and(|interrupt| interrupt.load(Ordering::SeqCst)) {
                 (self.is_read, self.report.is_interrupted) = (true, true);
-                // The latest line may hold further records, so resuming repeats it.
+                // A resumed load must start at the latest submitted line, because that line may hold further records.
                 self.note_first_missing(self.begun.max(1));
                 return Ok(());
             }

@@ -1,7 +1,8 @@
 //! The state machine that writes one line exactly once.
 //!
-//! A `put` of unknown outcome is resolved. If it was applied, the line is done; if it never applies, it is put again
-//! under a new number. That is exactly-once.
+//! If the outcome of a `put` is unknown, a `Resolve` request determines it. If the write was applied, the line is done.
+//! If it can never be applied, it is sent again with a new sequence number. Either way, the line is written exactly
+//! once.
 //!
 //! If the session expires with the write in flight, as after a long suspend, the write can no longer apply, but it is
 //! unknown whether it did. The key is then read linearizably. If it has the line's value, the line is done. Otherwise a
@@ -13,7 +14,7 @@ use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket,
 
 use crate::lines::Record;
 
-/// The maximum number of retries of a line. Each retry takes a separate fault.
+/// The maximum number of attempts per line. Reaching it requires a separate fault for every attempt.
 const TRIES: u32 = 16;
 
 /// A line that is being written.
@@ -26,13 +27,13 @@ pub(crate) struct Flight {
     pub(crate) ttl_ms: Option<u64>,
     /// The line's length in the input, in bytes.
     pub(crate) span: u64,
-    /// Lines that the load had written when this one was last submitted.
+    /// The number of lines that the load had written when this line was last submitted.
     pub(crate) written_before: u64,
     stage: Stage,
     tries: u32,
 }
 
-/// What a line waits for.
+/// The operation whose reply a line is waiting for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     /// The first write, or a retry after the previous one was resolved as never applied.
@@ -89,8 +90,9 @@ impl Flight {
         }
     }
 
-    /// As [`Self::step`], but a write that timed out under backpressure is repeated if the load, which has now `written`
-    /// lines, made progress meanwhile: it only lost out to the other lines.
+    /// Like [`Self::step`], but retries a write that timed out under backpressure if other lines were written
+    /// meanwhile, since the cluster is then merely busy. `written` is the number of lines that the load has written so
+    /// far.
     pub(crate) fn step_or_retry(&mut self, outcome: Result<Answer, Error>, written: u64) -> Step {
         match self.step(outcome) {
             Step::Missing(
@@ -159,7 +161,8 @@ impl Flight {
     }
 
     fn swap(&mut self, found: Option<Versioned>) -> Step {
-        // An equal value does not prove that the time to live was set.
+        // Finding the line's value completes the line only if it has no time to live: the read does not show whether
+        // the expiry was set.
         if self.ttl_ms.is_none() && found.as_ref().is_some_and(|found| found.value == self.value) {
             return Step::Done;
         }

@@ -28,7 +28,7 @@ fn args(line: &str) -> Load {
     Load::from_iter_safe(["load"].into_iter().chain(line.split(' '))).unwrap()
 }
 
-/// The records as `key=value`, and all error messages.
+/// Parses `reader` with the `load` arguments in `line`. Returns the records as `key=value`, and all error messages.
 fn stream(line: &str, reader: impl Read + Send + 'static, is_pipe: bool) -> (Vec<String>, String) {
     let (mut records, mut errors) = (Vec::new(), String::new());
     let source = match source::open(Box::new(reader), is_pipe, &args(line)) {
@@ -70,7 +70,7 @@ fn consul_namespaces_are_accepted_and_never_merged() {
         let (records, errors) = load("-", mixed);
         assert!(records.is_empty() && errors.contains("--format consul-namespaces"), "{errors}");
     }
-    // The second namespace begins after the sample.
+    // Mixed namespaces are also rejected if the second first appears beyond the sample used for format detection.
     let (records, errors) = load("-", format!("[{}{europe}]", format!("{team},").repeat(6000)));
     assert!(records.len() == 6000 && errors.contains("--format consul-namespaces"), "{errors}");
     assert_eq!(
@@ -82,7 +82,7 @@ fn consul_namespaces_are_accepted_and_never_merged() {
 }
 
 #[test]
-fn other_outputs_of_etcd_are_read_or_recognized() {
+fn etcd_gateway_json_loads_and_unsupported_etcdctl_output_is_detected() {
     let gateway =
         r#"{"header":{"revision":"5"},"kvs":[{"key":"aw==","version":"1","value":"MQ=="}],"count":"1"}"#;
     assert_eq!(load("-", gateway), clean(&["k=1"]));
@@ -162,7 +162,7 @@ fn every_format_loads_in_every_encoding() {
 }
 
 #[test]
-fn a_dump_loads_whatever_its_first_key_and_its_name() {
+fn a_dump_loads_even_if_its_first_key_or_file_name_suggests_another_format() {
     let keys = [
         "[",
         "[]",
@@ -277,7 +277,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0x6861_7973), ..ProptestConfig::default() })]
 
     #[test]
-    fn a_dump_is_never_ambiguous(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
+    fn any_dump_is_auto_detected(pairs in prop::collection::vec((r#"[\[\]{}",; a1]{0,4}"#, "[ \t]?"), 0..5)) {
         let (mut writer, mut dump) = (DumpWriter::default(), Vec::new());
         for (key, value) in &pairs {
             writer.write(&Record::new(key.to_string().into(), value.to_string().into()).unwrap(), &mut dump);

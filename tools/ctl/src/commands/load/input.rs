@@ -14,7 +14,7 @@ use crate::lines::{BadLine, Found, Lines, Record, is_blank, looks_like_json, par
 const BATCH_LINES: usize = 256;
 /// The maximum size of a batch in bytes; a single line may exceed it.
 const BATCH_BYTES: usize = 256 * 1024;
-/// Batches read ahead. With the longest lines, of 10 MiB, these are 40 MiB.
+/// The maximum number of batches to read ahead. At the maximum line length of 10 MiB, they take 40 MiB.
 const BATCHES: usize = 4;
 
 /// What a line holds.
@@ -43,7 +43,7 @@ pub(crate) struct Line {
     pub(crate) content: Content,
 }
 
-/// Lines in their order; the last batch is an error if the input could not be read to its end.
+/// Consecutive lines of the input. The last batch is an error if the input could not be read to its end.
 pub(crate) type Batch = Result<Vec<Line>, String>;
 
 /// Starts the reader thread, which ends with the input or when the receiver is dropped.
@@ -57,7 +57,7 @@ pub(super) fn start(input: impl Read + Send + 'static, parser: Parser) -> Receiv
             Parser::Csv(layout) => table::read(input, layout, &sink),
             Parser::Json(schema) => json::read(input, schema, &sink),
         };
-        // The records before an error are valid.
+        // Flush before reporting an error, because the records parsed up to the error are valid.
         if let Err(error) = sink.flush().and(result) {
             drop(sink.sender.send(Err(error.to_string())));
         }
@@ -132,7 +132,7 @@ fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sin
     Ok(())
 }
 
-/// A warning for a valid TSV line that the operator may have meant differently.
+/// Returns a warning if a line is valid TSV, but will probably not be loaded as the operator intends.
 fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
     if is_first && line.eq_ignore_ascii_case(b"key\tvalue") {
         Some("looks like a header but is loaded as a record; --header skips it")

@@ -18,11 +18,11 @@ use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field};
 /// The layout of a JSON document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Schema {
-    /// Objects as in JSON lines. An object with Consul's `flags` field is read as Consul's.
+    /// Objects with the same fields as in JSON lines. An object with a `flags` field is parsed as a Consul record.
     Records,
     /// Text keys and base64 values.
     Consul,
-    /// As `Consul`, with each key below its partition and namespace.
+    /// Like `Consul`, but each key is prefixed with its Consul partition and namespace.
     ConsulNamespaces,
     /// A range response, with base64 keys and values under `kvs`.
     Etcd,
@@ -133,7 +133,7 @@ struct Position {
     record_start: Cell<u64>,
     /// The Consul scope of the first record.
     scope: OnceCell<Scope>,
-    /// Why a well-formed record ended the load.
+    /// The error message, if parsing stopped at a record from a different Consul scope.
     scope_conflict: Cell<Option<String>>,
 }
 

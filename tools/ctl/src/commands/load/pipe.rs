@@ -9,15 +9,16 @@ use haystack_wire::message::data::{OpResult, Verdict};
 use super::super::expiring;
 use super::engine::{End, Pipe};
 
-/// Longest wait for one kind of result while the other kind may arrive.
+/// How long to wait for plain completions before checking for transaction completions, and vice versa, while both kinds
+/// are in flight.
 const WAIT_MIXED: Duration = Duration::from_millis(1);
 
 pub(crate) struct ConnectionPipe<'a> {
     connection: &'a mut Connection,
-    /// Plain operations and transactions in flight.
+    /// The number of plain operations in flight.
     plain: usize,
     transactions: usize,
-    /// The kind of result to look for first. It changes when there is none.
+    /// Whether to poll for transaction completions before plain ones. Flips whenever the first poll returns nothing.
     prefers_transactions: bool,
 }
 
@@ -59,7 +60,7 @@ impl Pipe for ConnectionPipe<'_> {
     }
 }
 
-/// The answer that the same write would have got without its time to live.
+/// Converts the answer to a transaction into the answer to the equivalent plain write.
 fn plain_answer(answer: data::Answer) -> Result<Answer, Error> {
     match answer {
         data::Answer::Executed { at, verdict: Verdict::Then(_) } => {

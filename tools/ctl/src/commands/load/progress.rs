@@ -12,9 +12,9 @@ use crate::context::say;
 
 /// The interval between progress lines when standard error is not a terminal.
 const LINE_PERIOD: Duration = Duration::from_secs(10);
-/// A stall of at least this length is shown.
+/// The progress display reports a stall once no write has succeeded for this long.
 const SILENCE: Duration = Duration::from_millis(500);
-/// Times a second that the bar is drawn, at most.
+/// The maximum number of times per second that the progress bar is redrawn.
 const DRAWINGS: u8 = 10;
 
 pub(crate) struct Progress {

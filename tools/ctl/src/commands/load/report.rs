@@ -29,9 +29,9 @@ pub(crate) struct Report {
     pub(crate) malformed: u64,
     /// Lines that the cluster refused.
     pub(crate) refused: u64,
-    /// Attempts beyond the first one of each write, and writes begun again.
+    /// The number of retries, both those within the client library and writes that the load submitted again.
     pub(crate) retries: u64,
-    /// `Resolve` requests for writes of unknown outcome.
+    /// The number of follow-up operations, such as `Resolve`, sent for writes of unknown outcome.
     pub(crate) settled: u64,
     /// Lines that were submitted but definitely not written.
     pub(crate) missing: u64,

@@ -14,10 +14,10 @@ use crate::lines::BYTE_ORDER_MARK;
 
 /// Largest sample, in bytes: enough to see the tab after the longest key.
 const SAMPLE_BYTES_MAX: usize = 256 * 1024;
-/// Reads after which a slow pipe is no longer re-examined until the sample is full.
+/// On a pipe, format detection is tried after each read, up to this many reads. After that, it waits for a full sample.
 const EARLY_DETECTIONS_MAX: usize = 256;
 const GZIP_MAGIC: &[u8] = b"\x1f\x8b";
-/// Bytes that identify gzip or a byte order mark.
+/// The number of leading bytes needed to recognize gzip or a byte order mark.
 const MAGIC_BYTES: u64 = 4;
 
 type Reader = Box<dyn Read + Send>;
@@ -88,12 +88,13 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
     if start.starts_with(BYTE_ORDER_MARK) && !matches!(parser, Parser::Lines { .. }) {
         start.drain(..BYTE_ORDER_MARK.len());
     }
-    // A terminal reports the end of input only once.
+    // Do not read again after the end of input: a terminal reports it only once, and would block on the next read.
     let rest = if is_complete { Box::new(io::empty()) } else { reader };
     Ok(Source { reader: Box::new(Cursor::new(start).chain(rest)), parser, is_decoded })
 }
 
-/// Reads one byte, and more only if it may begin a signature: a short first line must not block.
+/// Reads the first byte, and reads further only if that byte could start a gzip header or a UTF-16 byte order mark.
+/// Always reading more would block on a pipe whose first line is short.
 fn magic(reader: &mut Reader) -> io::Result<Vec<u8>> {
     let mut start = Vec::new();
     reader.take(1).read_to_end(&mut start)?;

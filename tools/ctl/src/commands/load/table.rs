@@ -10,7 +10,7 @@ use crate::lines::{BadLine, LINE_LIMIT, Record};
 
 /// Delimiters that are detected in CSV.
 pub(super) const DELIMITERS: [u8; 3] = *b",;|";
-/// Rows that are searched for a header below a title.
+/// How many rows after the first are searched for a header, to detect files that start with a title.
 const TITLE_ROWS_MAX: usize = 8;
 /// Words that make a first row look like a header.
 const COLUMN_NAMES: [&str; 8] = ["key", "keys", "id", "name", "value", "values", "val", "description"];
@@ -47,7 +47,7 @@ fn named_columns(row: &ByteRecord) -> Option<(usize, usize)> {
     column(row, "key").zip(column(row, "value"))
 }
 
-/// Whether at least three quarters of the rows have several fields.
+/// Whether the sample looks like CSV, meaning that at least three quarters of the rows have several fields.
 pub(super) fn resembles(sample: &[u8]) -> bool {
     b",;".iter().any(|delimiter| {
         let rows = rows(sample, *delimiter);
@@ -103,7 +103,7 @@ pub(super) fn layout(sample: &[u8], delimiter: Option<u8>, header: Option<bool>)
 fn detect_delimiter(sample: &[u8]) -> Result<u8, String> {
     let mut scores = DELIMITERS.map(|delimiter| {
         let mut valid = Vec::new();
-        // Only the part before a quoting error counts.
+        // Ignore a quoting error, and score the delimiter by the rows before the error.
         drop(Strict::new(sample, delimiter).read_to_end(&mut valid));
         (rows(&valid, delimiter).iter().filter(|row| row.len() > 1).count(), delimiter)
     });

@@ -27,13 +27,13 @@ struct Faults {
     lost: f64,
     /// A session expires, or is found expired when it is asked about a write.
     expired: f64,
-    /// These writes are throttled until their deadline, while others succeed.
+    /// Writes with these operation numbers are refused as overloaded, while other writes succeed.
     starved: std::ops::Range<u64>,
-    /// From this write on, the cluster returns this refusal.
+    /// The operation number from which all writes are refused, and the refusal to return.
     end: Option<(u64, Refusal)>,
     /// `Resolve` requests get no reply.
     mute: bool,
-    /// The socket fails at this operation.
+    /// The socket fails once this many operations have been submitted.
     broken: Option<u64>,
 }
 
@@ -45,7 +45,7 @@ struct Fake {
     /// Writes that changed something, in order.
     applied: Vec<(Bytes, Bytes)>,
     pending: Vec<(u64, Operation)>,
-    /// What became of writes whose answer was lost, by number: none if not applied.
+    /// The writes whose answer was lost, by operation number, each with its effect or `None` if it was not applied.
     lost: BTreeMap<u64, (Write, Option<Effect>)>,
     next: u64,
     most: usize,
@@ -103,7 +103,7 @@ impl Fake {
             }
             Operation::Resolve(ticket) => match self.lost.remove(&ticket.seq) {
                 Some((_, Some(effect))) => Ok(Answer::Applied { at, effect }),
-                // The delayed write arrives just before the fence.
+                // The delayed write arrives and is applied just before the `Resolve` would have ruled it out.
                 Some((write, None)) if self.rng.chance(0.3) => {
                     let effect = self.apply(&write);
                     Ok(Answer::Applied { at, effect })
@@ -329,7 +329,7 @@ fn a_socket_failure_leaves_the_lines_in_flight_unknown() {
 }
 
 #[test]
-fn after_a_recovery_with_data_loss_the_whole_file_is_to_be_loaded_again() {
+fn report_advises_reloading_the_whole_file_after_a_recovery_with_data_loss() {
     let error = Error::HistoryForked { history: HistoryId(1), ticket: None, maybe_applied: false };
     let report =
         Report { first_missing: Some(9), stop: Some(Stop { number: 9, error }), ..Report::default() };
@@ -357,7 +357,7 @@ fn a_read_error_is_reported_and_the_earlier_lines_are_loaded() {
 }
 
 #[test]
-fn lines_of_a_slow_pipe_are_handed_over_before_the_next_one_comes() {
+fn reader_delivers_each_line_of_a_slow_pipe_without_waiting_for_the_next() {
     struct Slow(Receiver<&'static [u8]>);
     impl Read for Slow {
         fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {

@@ -1,7 +1,7 @@
 //! Stops a command and everything that it started.
 //!
-//! Processes are found by their parents. A process group would miss programs that make their own, such as `timeout`, and
-//! would take the command out of the terminal's foreground.
+//! Descendants are found by following parent process IDs. Giving the command its own process group instead would miss
+//! programs that create another group, such as `timeout`, and would take the command out of the terminal's foreground.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,12 +18,12 @@ const KILL_WAIT: Duration = Duration::from_secs(5);
 
 /// Sends SIGTERM to the descendants of `root`, and SIGKILL at the [`uptime`] `kill_at`. Returns whether all have exited.
 ///
-/// `left` has processes that were found earlier. `reap` collects the children that have exited.
+/// `left` holds descendants found earlier, which are stopped too. `reap` must reap the children that have exited.
 pub(super) fn stop(root: Pid, mut left: BTreeSet<i32>, kill_at: Duration, mut reap: impl FnMut()) -> bool {
     let give_up = kill_at.max(uptime()) + KILL_WAIT;
     refresh(root, &mut left);
     signal(&left, Signal::TERM);
-    // A stopped process handles no signal.
+    // Resume suspended processes, so that they can handle the SIGTERM.
     signal(&left, Signal::CONT);
     while !left.is_empty() && uptime() < give_up {
         if uptime() >= kill_at {
@@ -36,7 +36,8 @@ pub(super) fn stop(root: Pid, mut left: BTreeSet<i32>, kill_at: Duration, mut re
     left.is_empty()
 }
 
-/// Removes the processes that have exited, and adds new descendants. A known process stays when it loses its parent.
+/// Updates `known`: removes the processes that have exited, and adds new descendants. Orphaned processes stay in the
+/// set.
 pub(super) fn refresh(root: Pid, known: &mut BTreeSet<i32>) {
     let Ok(all) = platform::processes() else { return };
     known.retain(|id| all.iter().any(|process| process.id == *id));

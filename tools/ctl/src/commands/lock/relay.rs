@@ -1,9 +1,9 @@
 //! Forwards the signals of `haystackctl` to the command, unless the command has received them too.
 //!
-//! The two share a process group, and a signal does not say whether it was sent to a process, its group or its whole
-//! service. An idle third member of the group, the witness, tells: it receives only signals of the last two kinds. The
-//! witness is a shell, so that `pidof haystackctl` and the like do not select it. Without a witness, every signal is
-//! forwarded that did not come from the terminal.
+//! The two share a process group, and the receiver of a signal cannot tell whether it was sent to one process, the
+//! process group or the whole service. The relay therefore adds an idle process to the group, the *witness*. If the
+//! witness receives a signal too, then so did the command. The witness is a shell, so that `pidof haystackctl` and the
+//! like do not select it. Without a witness, the relay forwards every signal that did not come from the terminal.
 
 use std::io::{self, BufRead as _, BufReader, Write as _};
 use std::os::fd::OwnedFd;
@@ -21,7 +21,7 @@ use crate::clock::uptime;
 
 /// Longest wait for the witness, which may have been suspended.
 const ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long a signal to the witness can be matched with one to `haystackctl`.
+/// How long a signal reported by the witness is kept for matching with a signal that `haystackctl` received.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of unread signal reports from the witness process.
 const REPORTS_MAX: usize = 64;
@@ -32,8 +32,8 @@ struct Pending {
     /// How often the signal arrived within [`DUPLICATE_WINDOW`].
     count: usize,
     is_from_terminal: bool,
-    /// The [`uptime`] at which to decide whether to forward the signal. A sender that signals one process after another
-    /// has reached the witness by then.
+    /// The [`uptime`] at which to decide whether to forward the signal. The delay gives a sender that signals processes
+    /// one by one time to reach the witness.
     due: Duration,
 }
 
@@ -69,7 +69,8 @@ impl Relay {
     pub(super) fn forward(&mut self, deadline: Duration) {
         for pending in self.pending.extract_if(.., |pending| pending.due <= uptime()) {
             let was_witnessed = self.witness.as_mut().is_some_and(|witness| witness.take(&pending, deadline));
-            // Programs such as `timeout` move to a group of their own.
+            // The command received the signal only if it is still in this process group. Programs such as `timeout`
+            // leave the group.
             let was_received =
                 (was_witnessed || pending.is_from_terminal) && getpgid(Some(self.command)) == Ok(self.group);
             if !was_received {
@@ -101,7 +102,8 @@ impl Witness {
                 .try_for_each(|number| sender.send((number, uptime())))
         })?;
         let traps = TERMINATING.map(|signal| format!("trap 'hit=1; echo {signal}' {signal}; ")).concat();
-        // `read` fails both after a trap and at the end of the input.
+        // `read` fails both after a trap and at the end of the input. `hit` marks a trap, so that only the end of the
+        // input ends the loop.
         let script = traps + r#"while hit=; read -r line && echo 0 || [ -n "$hit" ]; do :; done"#;
         let process = Command::new("/bin/sh")
             .args(["-c", &script])
@@ -115,7 +117,8 @@ impl Witness {
         Ok(witness)
     }
 
-    /// Collects the reports of all signals so far: the shell runs its pending traps before it answers.
+    /// Collects the reports of all signals so far by sending the shell a line and awaiting its answer. The shell runs
+    /// its pending traps before it answers.
     fn synchronize(&mut self, deadline: Duration) {
         let deadline = deadline.min(uptime() + ANSWER_WAIT_MAX);
         self.unanswered += usize::from(self.socket.write_all(b"\n").is_ok());
@@ -128,7 +131,8 @@ impl Witness {
         }
     }
 
-    /// Uses up one report for each arrival of the signal, and returns whether there was any.
+    /// Returns whether the witness also received the pending signal, and consumes up to `pending.count` matching
+    /// reports.
     fn take(&mut self, pending: &Pending, deadline: Duration) -> bool {
         self.synchronize(deadline);
         self.unmatched.retain(|(_, at)| *at + REPORT_AGE_MAX > pending.due);
@@ -138,7 +142,8 @@ impl Witness {
 
 impl Drop for Witness {
     fn drop(&mut self) {
-        // The supervisor reaps any child, after which the process ID may belong to another process.
+        // Kill the witness only if it is still running. The supervisor may have reaped it, and its process ID may have
+        // been reused.
         if let Ok(None) = self.process.try_wait() {
             let _ = self.process.kill().and_then(|()| self.process.wait());
         }

@@ -34,11 +34,12 @@ use crate::clock::uptime;
 use crate::context::say;
 use crate::platform;
 
-/// The first argument of the supervisor.
+/// The first command-line argument that makes this program run as the supervisor.
 const SUPERVISE: &str = "__supervise-lock";
-/// The first argument of the process that becomes the command.
+/// The first command-line argument that makes this program replace itself with the user's command.
 const EXECUTE: &str = "__execute-locked";
-/// Longest wait without a look at the clock: timeouts do not count the time that the host is suspended.
+/// The maximum time to block before rereading the clock. It is short because timeouts do not advance while the host is
+/// suspended.
 const WAIT_MAX: Duration = Duration::from_millis(100);
 /// The capacity of the queue of orders and child exits for the supervisor's main thread.
 const QUEUE: usize = 16;
@@ -46,9 +47,9 @@ const QUEUE: usize = 16;
 /// A message from `haystackctl` to the supervisor. Closing the socket stops the command.
 #[derive(Clone, Copy, Debug, Deserialize, Serialize)]
 pub(super) enum Order {
-    /// Replaces the schedule. The first one starts the command.
+    /// Replaces the schedule. The first `Renewed` message also starts the command.
     Renewed(Schedule),
-    /// Forwards a signal to the command, unless that has received it too.
+    /// Forwards a signal to the command, unless the command has already received it directly.
     Signal { signal: i32, is_from_terminal: bool },
 }
 
@@ -110,7 +111,8 @@ impl Supervisor {
         Ok(Self { process, socket, received: Vec::new() })
     }
 
-    /// Sends an order. If it is lost, the supervisor has exited or keeps its earlier schedule.
+    /// Sends a message to the supervisor. A failure is safe to ignore: the supervisor has either exited, or stops the
+    /// command on its earlier schedule.
     pub(super) fn send(&self, order: Order) {
         send(&self.socket, &order);
     }
@@ -176,8 +178,9 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
         .filter(|signal| !matches!(*signal, SIGUSR1 | SIGUSR2) && !is_ignored(*signal))
         .collect();
     platform::adopt_orphans()?;
-    // The process starts before any handler is installed, so it inherits ignored signals, and before the relay, so it
-    // receives every signal that the relay's witness does. It runs the command once it has its standard input.
+    // Spawn the command's process before installing any handler, so that it inherits ignored signals, and before
+    // starting the relay, so that it receives every signal that the witness does. The process waits to receive its
+    // standard input over `gate` before it runs the command.
     let (gate, theirs) = UnixStream::pair()?;
     let command = helper(EXECUTE)?
         .arg(std::process::id().to_string())
@@ -195,8 +198,9 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
         }
     };
     let mut relay = Relay::start(command.as_raw_pid(), schedule.term_at);
-    // Outside the job's process group, neither Ctrl-Z nor a kill of the job affects the supervisor. It leaves the session
-    // too: otherwise the command's exit could orphan the job's group, which hangs up a group with a stopped member (_exit(2)).
+    // Leave the job's process group, so that neither Ctrl-Z nor killing the job affects the supervisor. Leave the
+    // session too: otherwise the command's exit could orphan the job's group, and the kernel sends SIGHUP to a newly
+    // orphaned group that has a stopped member (see `_exit(2)`).
     let _ = setsid();
     if uptime() >= schedule.term_at {
         return Err(too_late());
@@ -207,7 +211,8 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
         _ => drop(stdin),
     }
     let mut was_asked_to_end = false;
-    // The descendants at the last signal, for systems where orphans are not adopted. Process IDs are reused, so the list expires.
+    // Remember the descendants at the time of the last signal, because on some systems they cannot be found once
+    // orphaned. The list expires, since process IDs are reused.
     let (mut known, mut known_until) = (BTreeSet::new(), Duration::ZERO);
     loop {
         if uptime() >= known_until {
@@ -227,7 +232,7 @@ fn supervise(socket: &UnixStream, command: impl Iterator<Item = OsString>) -> io
         match events.recv_timeout(left.min(WAIT_MAX)) {
             Ok(Event::Order(Order::Renewed(renewed))) => schedule = renewed,
             Ok(Event::Order(Order::Signal { signal, is_from_terminal })) => {
-                // To an interactive command, Ctrl-C is ordinary input.
+                // Ctrl-C does not count as a request to end, because an interactive command may handle it and continue.
                 was_asked_to_end |= !is_from_terminal && ending.contains(&signal);
                 descendants::refresh(getpid(), &mut known);
                 known_until = uptime() + schedule.grace;
@@ -265,7 +270,8 @@ fn receive_stdin(socket: BorrowedFd<'_>) -> io::Result<OwnedFd> {
     Ok(stdin)
 }
 
-/// Starts the threads that wait for orders and for exits. The other signals are caught only to survive them.
+/// Starts the threads that wait for messages from `haystackctl` and for SIGCHLD. Terminating signals are caught only so
+/// that they do not kill the supervisor.
 fn listen(socket: UnixStream) -> io::Result<Receiver<Event>> {
     let (orders, events) = sync_channel(QUEUE);
     let exits = orders.clone();
@@ -286,12 +292,12 @@ fn reap(command: Pid) -> Option<WaitStatus> {
         .map(|(_, status)| status)
 }
 
-/// Replaces this process with the command. This is a separate step, since code between `fork` and `exec` would be
-/// unsafe.
+/// Replaces this process with the command. The setup runs in this helper process because running it between `fork` and
+/// `exec` would require `unsafe` code.
 fn execute(mut args: impl Iterator<Item = OsString>) -> Option<ExitCode> {
     let supervisor = Pid::from_raw(args.next()?.to_str()?.parse::<u32>().ok()?.try_into().ok()?);
     let program = args.next()?;
-    // If the supervisor gives up, it reports the reason itself.
+    // Exit silently if the supervisor decides not to start the command. The supervisor reports the reason.
     let Ok(stdin) = receive_stdin(io::stdin().as_fd()) else { return Some(ExitCode::from(126)) };
     let error = match platform::die_with_parent() {
         Ok(()) if getppid() == supervisor => Command::new(&program).args(args).stdin(stdin).exec(),

@@ -1,4 +1,5 @@
-//! The replicas that nodes have set aside as damaged or outdated. After a loss, they may be the best that is left.
+//! The replicas that nodes have quarantined as damaged or outdated. After a group loses its majority, they may be the
+//! most complete copies left.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,8 +21,8 @@ const READ_MAX: Duration = Duration::from_secs(30 * 60);
 pub(super) struct Quarantine(BTreeMap<NodeId, Vec<ReplicaReport>>);
 
 impl Quarantine {
-    /// Asks every node that has files in quarantine, and warns about those that cannot list them. Also returns whether all
-    /// nodes that support this have answered.
+    /// Fetches the list of quarantined replicas from every node that has any, and warns about each node that fails. The
+    /// returned flag is true if every node whose version supports the request provided its list.
     pub(super) fn read(view: &View, connection: &mut Connection) -> (Self, bool) {
         let has_files =
             |node: &NodeId| view.condition(Some(*node)).is_some_and(|condition| condition.quarantined > 0);

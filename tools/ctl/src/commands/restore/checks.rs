@@ -10,7 +10,8 @@ use crate::failure::Failure;
 use crate::lines::Record;
 use crate::{output, units};
 
-/// What each record counts towards the memory limit besides its key and value: see `docs/reference/limits.md`.
+/// The bytes charged to the memory limit for each record, in addition to its key and value. See
+/// `docs/reference/limits.md`.
 const RECORD_OVERHEAD: u64 = 34;
 
 /// Adds the remedy for a cluster that has no partition map yet.
@@ -41,7 +42,8 @@ impl Sizes {
         }
     }
 
-    /// Why the daemon that sent `status` cannot hold its share, if it cannot. A resumed restore has used some disk space.
+    /// Returns the reason if the daemon that sent `status` cannot hold its share of the backup. Skips the disk check
+    /// for a resumed restore, whose earlier run has already used some of the space.
     pub(super) fn misfit(&self, view: &View, status: &Status, resumed: bool) -> Option<String> {
         let name = &status.name;
         let (longest, key) = &self.longest;

@@ -1,4 +1,5 @@
-//! Checks the wall clocks that a restore relies on: the nodes' for fencing tokens, and this host's for the backup's age.
+//! Checks the wall clocks that a restore relies on. The nodes' clocks determine fencing tokens, and this host's clock
+//! determines the backup's age.
 
 use std::time::Duration;
 
@@ -20,14 +21,16 @@ pub(super) struct Clocks<'a> {
 }
 
 impl<'a> Clocks<'a> {
-    /// Extracts the nodes' clock readings. `statuses` were collected in the time `took`, which ended at `local`.
+    /// Extracts the nodes' clock readings. `took` is how long collecting `statuses` took, and `local` is this host's
+    /// clock reading afterwards.
     pub(super) fn new(statuses: &'a [Status], local: u64, took: Duration) -> Self {
         let reading = |status: &'a Status| Some((counter(status, CLOCK_COUNTER)?, status.name.as_str()));
         let tolerance = SKEW_MAX_MS + took.as_millis() as u64;
         Self { nodes: statuses.iter().filter_map(reading).collect(), local, tolerance }
     }
 
-    /// Evidence that a node's clock is slow, so that it could repeat fencing tokens.
+    /// Returns a message if a node's clock is behind another node, this host or the backup's creation time. Such a node
+    /// could reissue old fencing tokens.
     pub(super) fn slow_node(&self, created_ms: u64) -> Option<String> {
         let (&(slowest, name), &(fastest, other)) = self.nodes.iter().min().zip(self.nodes.iter().max())?;
         let other = format!("that of {other}");
@@ -40,13 +43,13 @@ impl<'a> Clocks<'a> {
         })
     }
 
-    /// How this host's clock differs from the nodes', if it agrees with none of them.
+    /// Returns a message if this host's clock disagrees with the clock of every node.
     pub(super) fn local_skew(&self) -> Option<String> {
         let (skew, name) = self.nodes.iter().map(|(time, name)| (time.abs_diff(self.local), name)).min()?;
         Some(format!("the clocks of this host and of {name} differ by {}", self.excess(skew)?))
     }
 
-    /// Why `--drop-expired` cannot be trusted, if it cannot.
+    /// Returns an error message if clock skew makes the backup's age, which `--drop-expired` depends on, unreliable.
     pub(super) fn doubtful_age(&self) -> Option<String> {
         let skew = self.local_skew()?;
         Some(format!("its age is unknown, as {skew}. Correct the wrong clock, or omit --drop-expired"))

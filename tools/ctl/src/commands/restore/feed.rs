@@ -17,7 +17,7 @@ use crate::failure::{Exit, Failure};
 
 /// Records that are handed to the engine at a time.
 const BATCH_RECORDS: usize = 256;
-/// A batch is closed at this size.
+/// A batch is sent once its keys and values reach this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of batches queued for the load engine.
 const BATCHES: usize = 16;

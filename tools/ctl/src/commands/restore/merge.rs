@@ -16,11 +16,12 @@ use super::super::meter::Meter;
 use super::selection::{Expiries, Selection};
 use crate::lines::Record;
 
-/// Most writes in flight. Far fewer than a full restore has, because other clients queue behind them.
+/// The maximum number of writes in flight. It is far lower than for a full restore, because other clients' requests
+/// queue behind these writes.
 const FLIGHTS_MAX: usize = 256;
 /// No write is added once the keys and values in flight have this size.
 const FLIGHT_BYTES_MAX: usize = 4 << 20;
-/// Most attempts per record. Each repetition takes a fault or a timeout of its own.
+/// The maximum number of attempts per record. Reaching it requires a separate fault or timeout for every attempt.
 const ATTEMPTS_MAX: u32 = 4;
 /// Longest wait between two checks for a signal.
 const WAIT: Duration = Duration::from_millis(100);
@@ -56,7 +57,7 @@ impl Flight {
     }
 }
 
-/// What an answer means for a record.
+/// The outcome or next action for a record, derived from the cluster's answer.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Written { existed: bool },
@@ -76,7 +77,7 @@ fn step(outcome: Result<Answer, Error>, ticket: Option<Ticket>) -> Step {
         }
         (Ok(Answer::Executed { verdict: Verdict::Otherwise(_), .. }), _) => Step::Kept,
         (Ok(Answer::NeverApplies), _) => Step::Retry(Error::NeverApplied),
-        // A refused resolution says nothing about the write.
+        // If the `Resolve` request fails, the write's outcome remains unknown.
         (_, Some(ticket)) => Step::Unknown(Error::Unknown(ticket)),
         (Ok(other), None) => Step::Unknown(Error::Protocol(format!("{other:?}"))),
         (Err(error), None) => match error {

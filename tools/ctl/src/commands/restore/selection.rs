@@ -18,8 +18,9 @@ use crate::lines::Record;
 use crate::output::{count, will_expire};
 use crate::units::about_time;
 
-/// Records are sorted by key in chunks of this size. A page of the backup belongs to one partition, which accepts only 64
-/// writes at a time. Sorting mixes the pages of about 64 partitions.
+/// Records are sorted by key in chunks of this size, which interleaves the pages of about 64 partitions so that they
+/// are written in parallel. In file order, a whole page would go to one partition, which accepts only 64 writes at a
+/// time.
 const CHUNK_BYTES: usize = 24 << 20;
 
 pub(super) struct Selection<'a> {
@@ -30,7 +31,7 @@ pub(super) struct Selection<'a> {
     start: Instant,
 }
 
-/// What became of the records that have a time to live.
+/// Counts of the records that have a time to live.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Expiries {
     /// Records that were written with a time to live.
@@ -145,7 +146,7 @@ impl<'a> Chunks<'a> {
                 }
             }
         }
-        // The stable sort merges the pages, which are sorted already.
+        // Each page is already sorted, so the stable sort only has to merge the pages.
         chunk.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Some(chunk))
     }

@@ -1,4 +1,5 @@
-//! The cluster's side of a restore. All steps use one connection, as the daemons serve only its client id.
+//! The steps of a restore that talk to the target cluster. All use one connection, because during a restore the daemons
+//! serve only the client ID that began it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use crate::signals::stop_after_cleanup;
 
 /// The interval for polling the cluster's status.
 const PERIOD: Duration = Duration::from_millis(100);
-/// Without `--timeout`, how long the partitions may make no progress.
+/// How long to wait for the partitions to make progress before failing, if `--timeout` is not given.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a step still waits for, if anything.
@@ -58,7 +59,8 @@ impl<'a> Target<'a> {
         })
     }
 
-    /// Checks the cluster without changing it. Returns whether a restore is unfinished.
+    /// Checks that the cluster can take the backup, without changing it. Returns whether there is an unfinished restore
+    /// to resume.
     pub(super) fn check(&mut self, sizes: &Sizes) -> Result<bool, Failure> {
         let view = self.look()?;
         match Levels::current(&view.base) {
@@ -101,7 +103,7 @@ impl<'a> Target<'a> {
         Ok(resumed)
     }
 
-    /// Checks the clocks, and returns the history that the partitions must move above.
+    /// Checks the clocks, and returns the floor: the history ID that every partition's new history must exceed.
     pub(super) fn choose_floor(&mut self, asked: &Restore, header: &Header) -> Result<HistoryId, Failure> {
         let (start, mut statuses) = (now(), Vec::new());
         self.wait(self.context.timeout, |target, view| {
@@ -137,7 +139,7 @@ impl<'a> Target<'a> {
         begun.map(drop).map_err(|denial| denial.failure_of_order(self.context))
     }
 
-    /// Moves every partition above the floor, and waits for all its replicas.
+    /// Starts a new history above the floor in every partition, and waits until the partitions are fully replicated.
     pub(super) fn renew_histories(&mut self, tokens_above: Option<u64>) -> Result<(), Failure> {
         let mut agreed = HistoryId(0);
         self.wait(self.context.timeout, |target, view| {
@@ -155,7 +157,7 @@ impl<'a> Target<'a> {
                 .map(|names| format!("{names}: not in a new history"))
                 .or_else(|| unreplicated(view)))
         })?;
-        // A resumed restore keeps the floor of its first run.
+        // A resumed restore keeps the floor of its first run, which may be too low for this run's `--tokens-above`.
         if self.histories.iter().any(|(_, history)| Some(first_of(*history)) <= tokens_above) {
             return Err(Failure::usage(
                 "it began with a lower --tokens-above. Omit the flag, or use a new cluster",
@@ -206,9 +208,11 @@ impl<'a> Target<'a> {
         )
     }
 
-    /// Waits until all replicas have all `records`. The `expiring` ones may be gone already.
+    /// Waits until every replica has the restored records. `records` is the expected key count, of which up to
+    /// `expiring` may have expired already.
     pub(super) fn await_records(&mut self, records: u64, expiring: u64) -> Result<(), Failure> {
-        // While keys expire, replicas never report equal counts. Each must reach the position that followed the last write.
+        // Key counts differ between replicas while keys expire. In that case, wait instead until each replica has
+        // applied the log up to the leader's decided index after the last write.
         let mut written = BTreeMap::new();
         self.wait(self.stall_timeout(), |target, view| {
             // Check for a forced recovery, since the key count cannot distinguish lost keys from expired ones.
@@ -241,7 +245,8 @@ impl<'a> Target<'a> {
                 Err(_) => Ok(Some("the coordinator has not confirmed the end of the restore".to_owned())),
             }
         })?;
-        // The restore is complete either way. This only keeps the next command from meeting a daemon that lags.
+        // Wait until every daemon knows that the restore has ended, so that the user's next command is not refused. The
+        // restore is complete even if this wait fails.
         let _ = self.wait(self.context.timeout, |target, view| {
             let statuses = target.ask_all(view).unwrap_or_default();
             let blocked = statuses.iter().find(|status| floor(status).is_some());
@@ -250,7 +255,8 @@ impl<'a> Target<'a> {
         Ok(())
     }
 
-    /// Runs `step` on fresh views until nothing is pending. Fails if no new state appears for `timeout`.
+    /// Polls the cluster status and runs `step` on it until nothing is pending. Fails if `step` returns no new pending
+    /// message for `timeout`.
     fn wait(
         &mut self,
         timeout: Duration,
@@ -284,7 +290,8 @@ impl<'a> Target<'a> {
             ));
         }
         let ask = |row: &NodeStatus| {
-            // The client finds a node by its id only in the map.
+            // The client can resolve a node ID only if the node is in the partition map, so reach other nodes by
+            // address.
             let mapped = row.node.filter(|_| row.state.is_some());
             let status =
                 self.connection.status_of(mapped.map_or(AdminTarget::Address(row.addr), AdminTarget::Node));
@@ -318,7 +325,8 @@ fn floor(status: &Status) -> Option<HistoryId> {
     counter(status, "restore.history").map(HistoryId)
 }
 
-/// A history whose successors lie above the backup's and above `token`, in a form that the cluster understands.
+/// Returns a floor such that all later histories lie above both the backup's history and the fencing token `token`.
+/// `is_timed` says whether the cluster supports time-based history IDs.
 fn floor_above(backup: HistoryId, token: u64, is_timed: bool) -> HistoryId {
     match token {
         _ if !is_timed => counted_at(first_of(backup).max(token)),
@@ -340,7 +348,7 @@ fn was_recovered(before: &Histories, after: &Histories) -> bool {
     })
 }
 
-/// The partitions that lack a leader, or a replica that the cluster has a node for.
+/// Describes the partitions that have no leader, or that lack replicas although enough nodes are available.
 fn unreplicated(view: &View) -> Pending {
     let nodes = view.members().filter(|row| row.up && row.state != Some(NodeState::Draining)).count();
     let missing = |group: &GroupStatus| {

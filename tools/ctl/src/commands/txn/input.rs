@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use crate::cli::{ttl_ms, version};
 use crate::lines::{BYTE_ORDER_MARK, BadLine, field};
 
-/// Most bytes of input: the largest transaction with every byte as a JSON escape, and the text around it.
+/// The maximum input size in bytes. It fits the largest transaction with every byte escaped, plus the JSON syntax.
 const INPUT_BYTES_MAX: usize = 8 * TRANSACTION_BYTES_MAX;
 const OPERATIONS: [&str; 7] = ["get", "put", "delete", "incr", "ttl", "expire", "persist"];
 const INCR_WITH_TTL: &str = r#"`incr` takes no `ttl`. To set one only when the counter is created, use `haystackctl incr KEY --ttl 60s`, or:
@@ -68,7 +68,8 @@ struct OpFields {
     ttl_ms: Option<u64>,
 }
 
-/// A null, as from a mistake in a `jq` filter, must not silently remove a test or select a default.
+/// Deserializes a field that may be omitted, but not `null`. A `null` from a faulty `jq` filter, for example, must not
+/// silently remove a condition or select a default.
 fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<Option<T>, D::Error> {
     T::deserialize(field).map(Some)
 }
@@ -76,7 +77,7 @@ fn not_null<'de, D: Deserializer<'de>, T: Deserialize<'de>>(field: D) -> Result<
 /// Reads one transaction, in UTF-8 or in UTF-16 with a byte order mark.
 ///
 /// # Errors
-/// What is wrong, and where.
+/// If the input is unreadable or invalid. The message describes the problem and its position.
 pub(super) fn read(input: impl Read) -> Result<Transaction, String> {
     let mut bytes = Vec::new();
     input.take(INPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
@@ -136,7 +137,7 @@ fn explain(error: &serde_json::Error) -> String {
     message + &remedy
 }
 
-/// Converts the elements of a list, and names the one that is invalid.
+/// Converts each element of a list. An error is prefixed with the position of the invalid element.
 fn convert<F, T>(
     noun: &str,
     place: &str,

@@ -106,7 +106,7 @@ impl Goal {
         }
     }
 
-    /// The message that says how the change continues after the wait ends.
+    /// The advice on how to keep waiting, printed after a timeout or an interrupt.
     pub(crate) const fn goes_on(&self) -> &'static str {
         match self {
             Self::Restart => "Run `haystackctl rolling-check --wait` to keep waiting",
@@ -169,7 +169,7 @@ fn level(view: &View, plans: &Plans) -> (usize, Vec<String>) {
     (what.len(), what)
 }
 
-/// The partitions that share these slots.
+/// The partitions whose slot ranges lie within `slots`.
 fn parts(view: &View, slots: Option<SlotRange>) -> Vec<&GroupStatus> {
     let within = |part: SlotRange| slots.is_some_and(|all| all.first <= part.first && part.last <= all.last);
     view.partitions().filter(|part| part.slots.is_some_and(within)).collect()

@@ -22,13 +22,13 @@ const FORECAST: (Duration, f64) = (Duration::from_secs(2), 0.01);
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Tally {
     start: Instant,
-    /// The most steps that were left at once.
+    /// The highest number of remaining steps in any poll. It serves as the total for the completed fraction.
     most: usize,
     /// The completed fraction at the first poll.
     first: Option<f64>,
-    /// The open plans, with bytes copied and bytes in all.
+    /// The copied and total bytes of each open plan.
     open: BTreeMap<PlanId, (u64, u64)>,
-    /// Plans that were open and are not any more.
+    /// The number of plans that have ended during this wait.
     ended: usize,
     /// Bytes copied during this wait.
     copied: u64,
@@ -138,7 +138,7 @@ impl Progress {
         }
     }
 
-    /// Prints why plans are blocked on a separate line, as the bar has no room for the remedy.
+    /// Prints the reason why plans are blocked. It gets its own line, as the progress bar has no room for the remedy.
     fn say_held_up(&self) {
         let text = match &*self.held_up {
             "" => "no longer blocked".to_owned(),
@@ -150,7 +150,7 @@ impl Progress {
         }
     }
 
-    /// Prints once why the progress is unknown.
+    /// Shows why the progress is unknown, unless this reason was the last one shown.
     pub(super) fn note(&mut self, why: &str) {
         if self.noted == why {
             return;

@@ -19,7 +19,7 @@ fn draining(epoch: u64) -> haystack_client::Status {
 }
 
 #[test]
-fn a_drained_node_is_empty_when_neither_map_nor_plans_name_it() {
+fn a_drain_is_complete_once_the_node_has_no_replicas_and_is_in_no_plan() {
     let goal = Goal::Empty(node(3), "n3".to_owned());
     let mut status = draining(2);
     assert_eq!(
@@ -84,7 +84,7 @@ fn the_wait_for_a_split_ends_when_its_plan_is_dropped() {
     for _ in 0..10 {
         assert!(matches!(see(plans([split()])), Seen::Left(..)));
     }
-    // The map that records the split may still arrive.
+    // The first poll without the plan does not end the wait, because a map that records the split may still arrive.
     assert!(matches!(see(Plans::default()), Seen::Left(..)));
     let seen: Vec<Seen> = (0..5).map(|_| see(Plans::default())).collect();
     let Some(Seen::Revoked(why)) = seen.last() else { panic!("{seen:?}") };
@@ -106,7 +106,7 @@ fn a_rebalance_is_incomplete_while_a_node_with_replicas_is_down() {
 }
 
 #[test]
-fn a_restart_waits_for_nodes_replicas_plans_and_a_spare_replica() {
+fn restart_is_blocked_by_down_or_joining_nodes_too_few_replicas_or_open_plans() {
     let missing = |status| left(&Goal::Restart, &view_of([status]), &Plans::default()).1;
     assert_eq!(missing(status_of(1)), "");
     let told = missing(without(status_of(1), 3));
@@ -136,7 +136,7 @@ fn a_restart_waits_for_nodes_replicas_plans_and_a_spare_replica() {
 }
 
 #[test]
-fn a_restart_waits_until_replicas_reach_the_previous_polls_decided_index() {
+fn restart_is_blocked_until_replicas_apply_what_was_decided_at_the_previous_poll() {
     let mut watch = Watch::default();
     let mut see = |decided, applied| {
         let mut status = status_of(1);
@@ -185,7 +185,7 @@ fn a_stale_map_neither_completes_nor_cancels_a_wait() {
 }
 
 #[test]
-fn progress_counts_plans_bytes_rate_and_the_time_left() {
+fn progress_line_shows_finished_plans_copied_bytes_copy_rate_and_time_left() {
     let start = now();
     let mut tally = Tally::new(start);
     let at = |seconds| start + Duration::from_secs(seconds);

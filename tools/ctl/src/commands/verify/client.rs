@@ -17,7 +17,8 @@ use super::history::Record;
 use super::plan::{BURST, Plan, READER};
 use crate::clock::pause;
 
-/// Stands for a value that is no number, which no client of this run has written.
+/// The value recorded when a key holds something other than a number. No client writes 0, so the checker reports a
+/// violation.
 const FOREIGN: u64 = 0;
 
 /// A value and its version.
@@ -43,7 +44,7 @@ pub(super) struct Client<'a> {
     writes: u64,
     /// The latest value seen, by key index.
     last_seen: Vec<Seen>,
-    /// The keys without a pending operation, by the start of their next burst.
+    /// The keys without a pending operation, ordered by the start time of their next burst.
     idle: BinaryHeap<Reverse<(Duration, usize)>>,
     pending: BTreeMap<OpId, Pending>,
 }
@@ -108,8 +109,9 @@ impl<'a> Client<'a> {
         }
     }
 
-    /// A burst is any operation, a write, and a read. The reader asks random nodes, since the other clients leave a
-    /// deposed leader and would miss that it still answers reads.
+    /// Submits operation `step` of a burst. A burst is a random read or write, then a write, then a read. The read-only
+    /// client sends its reads to random nodes, to catch a deposed leader that still answers reads after the other
+    /// clients have moved to the new leader.
     fn begin(&mut self, key: usize, step: u32) -> Result<(), Error> {
         let name = self.plan.keys[key].name.clone();
         let is_read = self.number == READER || step == BURST - 1 || step == 0 && self.rng.below(2) == 0;
@@ -162,7 +164,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// A reply in the checker's terms, and what the key holds according to it.
+/// Converts a reply to the checker's [`Answer`]. Also returns the key's value and version according to the reply.
 pub(super) fn interpret(reply: &Reply, action: Action) -> Result<(Answer, Seen), Error> {
     let number = |found: &Versioned| str::from_utf8(&found.value).ok().and_then(|text| text.parse().ok());
     let (answer, found): (fn(Option<u64>) -> Answer, _) = match (reply, action) {

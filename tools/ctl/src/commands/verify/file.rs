@@ -11,7 +11,8 @@ use super::history::{KINDS, Record, kind};
 use super::plan::Plan;
 use crate::failure::Failure;
 
-/// How every line starts, since fields are sorted by name.
+/// The prefix of every line, by which an existing history file is recognized. `begin_ns` comes first because fields are
+/// sorted by name.
 const LINE_START: &[u8] = b"{\"begin_ns\":";
 
 pub(super) struct HistoryFile {
@@ -20,7 +21,7 @@ pub(super) struct HistoryFile {
 }
 
 impl HistoryFile {
-    /// Replaces an earlier history, but no other file.
+    /// Creates the history file. Overwrites an existing file only if that file is empty or an earlier history.
     pub(super) fn create(path: &Path) -> Result<Self, Failure> {
         if path.as_os_str() == "-" {
             return Err(Failure::usage("--history: standard output has the report; name a file"));

@@ -1,4 +1,4 @@
-//! What the clients of `verify` saw.
+//! The history of a `verify` run: the clients' operations, their latencies, and the outages.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,8 @@ use haystack_linear::{self as linear, Action, Answer, Operation, Violation};
 use super::plan::{Plan, READER};
 use crate::output::count;
 
-/// A slower operation counts as unavailability: much longer than a round trip, and shorter than a failover.
+/// An operation that takes at least this long counts as an outage. The value is much longer than a round trip, but
+/// shorter than a failover.
 pub(super) const SLOW: Duration = Duration::from_millis(200);
 pub(super) const KINDS: [&str; 3] = ["get", "put", "cas"];
 
@@ -51,7 +52,7 @@ pub(super) struct Tally {
     pub(super) unknown: u64,
 }
 
-/// A time in which operations failed or were slow.
+/// A period during which operations failed or were slow.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) begun: Duration,
@@ -105,7 +106,8 @@ impl History {
         self.keep(record);
     }
 
-    /// A final read counts for the check, but not for latencies and availability.
+    /// Records a key's final read. It is checked for linearizability, but excluded from the latency and outage
+    /// statistics.
     pub(super) fn add_final_read(&mut self, record: &Record) {
         self.unread.extend(record.outcome.is_err().then_some(record.key));
         self.keep(record);
@@ -145,8 +147,8 @@ impl History {
         format!("{time}: {answered} answered, {troubled} slow or failed{silence}")
     }
 
-    /// The outage windows in time order. No operation can succeed between two bursts, so such a gap does not end a
-    /// window.
+    /// Merges the outages into windows, in time order. Outages that are only about one burst period apart share a
+    /// window, because a key is not probed between bursts.
     pub(super) fn windows(&mut self) -> Vec<Window> {
         self.outages.sort_unstable();
         let mut windows: Vec<Window> = Vec::new();
@@ -169,8 +171,8 @@ impl History {
     }
 }
 
-/// Drops the writes of unknown outcome whose value nobody saw. Values are unique and nothing is deleted, so no order needs
-/// them, while each would double the checker's work.
+/// Drops the writes of unknown outcome whose value no operation observed, since each would double the checker's work.
+/// Values are unique and keys are never deleted, so it is safe to treat these writes as never applied.
 fn without_unobserved(mut operations: Vec<Operation>) -> Vec<Operation> {
     let observed = |operation: &Operation| match (operation.action, operation.ended?.1) {
         (_, Answer::Found(value) | Answer::Kept(value)) | (Action::Cas { expect: value, .. }, _) => value,
@@ -211,7 +213,8 @@ mod tests {
         history
     }
 
-    /// Whether a read may find `found` after an acknowledged write of 1, and 100 writes with this outcome.
+    /// Whether this history is linearizable: an acknowledged write of 1, then 100 writes that end with `outcome`, then
+    /// a read that returns `found`.
     fn may_find(found: Option<u64>, outcome: &Result<Answer, Error>) -> bool {
         let others = (2..102).map(|value| (value, value + 1, Action::Put(value), outcome.clone()));
         let ends =
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_write_may_be_seen_and_a_refused_one_may_not() {
+    fn reading_a_write_of_unknown_outcome_is_valid_but_reading_a_refused_write_is_not() {
         assert!(may_find(Some(1), &UNKNOWN) && may_find(Some(50), &UNKNOWN) && may_find(Some(1), &REFUSED));
         assert!(!may_find(Some(50), &REFUSED));
         assert!(!may_find(None, &UNKNOWN), "an acknowledged write is lost");

@@ -1,4 +1,4 @@
-//! The keys of a run, and when the clients use them.
+//! The test keys of a `verify` run, and the schedule on which the clients access them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -59,7 +59,8 @@ impl Plan {
             .map_err(|error| Failure::usage(format!("cannot get a random run ID: {error}")))?;
         let prefix = format!("{}{seed:016x}/", asked.prefix);
         let mut names = BTreeMap::new();
-        // This many candidate names are enough to hit every slot.
+        // Find one key name for each partition. With 64 candidates per slot, even a partition of one slot is
+        // practically certain to get one.
         for number in 0..u32::from(SLOTS) * 64 {
             let name = format!("{prefix}{number}");
             if let Some(partition) = map.group_of(slot_of(name.as_bytes())) {

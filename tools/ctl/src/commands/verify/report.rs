@@ -29,7 +29,7 @@ pub(super) struct Report<'a> {
     first_error: Option<Error>,
     windows: Vec<Window>,
     violations: Vec<(usize, Box<Violation>)>,
-    /// Keys without an acknowledged write or a final read.
+    /// The keys that had no acknowledged write, or whose final read failed.
     untested: Vec<usize>,
     /// How many keys may remain in the cluster.
     left: usize,

@@ -18,7 +18,7 @@ fn ticket() -> Ticket {
     }
 }
 
-/// Answers writes and resolves with what it was given, in order.
+/// A fake [`Writer`] that returns scripted results in order.
 #[derive(Default)]
 struct Script {
     writes: VecDeque<Result<(Version, Effect), Error>>,
