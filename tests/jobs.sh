@@ -14,7 +14,7 @@ trap stop_jobs EXIT
 start() {
   # Where the kernel schedules by session, the session's nice value is the one that counts.
   local script="[ $2 = 0 ] || { nice > /proc/self/autogroup; } 2>/dev/null || true; TIMEFORMAT='$1 took %0R s'; time \"\$@\""
-  # Bash makes background commands ignore SIGINT, which some tests send.
+  # Bash makes background commands ignore SIGINT, as nohup does with SIGHUP. Some tests send these signals.
   setsid env --default-signal=HUP,INT,QUIT nice -n "$2" bash -euo pipefail -c "$script" "$1" "${@:3}" > "$scratch/$1" 2>&1 &
   job_pids[$1]=$!
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::{Child, ChildStdout, Stdio};
 
-use haystack_e2e::{Cluster, Dev, ctl_command, json, signal, text};
+use haystack_e2e::{Cluster, Dev, ctl_command, json, poll, signal, text};
 use serde_json::Value;
 
 /// The JSON output of a command that is sent to one daemon.
@@ -24,7 +24,7 @@ fn all_daemons_report_the_same_members_coordinator_and_key_location() {
     assert_eq!(coordinator["answers"], true, "{coordinator}");
     let place = seen(&dev, "n1", &["where", "greeting"]);
     for daemon in &names {
-        let members = haystack_e2e::poll("gossip to reach the daemon", || {
+        let members = poll("gossip to reach the daemon", || {
             let members = seen(&dev, daemon, &["members"]);
             (strings(&members["members"], "member") == BTreeSet::from(["alive"])).then_some(members)
         });
