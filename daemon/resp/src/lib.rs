@@ -2,28 +2,23 @@
 //!
 //! A [`Gateway`] turns the bytes of Redis connections into requests of the native client, and their outcomes into replies.
 //! The daemon and the simulator drive it. Scripts run elsewhere: see [`script`].
+//!
+//! The layers are `protocol`, `commands`, `execution` and `connections`. Each imports only the earlier ones.
 
-mod backend;
 mod cache;
-mod command;
-mod executor;
-mod float;
-mod gateway;
-mod glob;
+mod commands;
+mod connections;
+mod execution;
 pub mod limits;
-mod op;
-mod parser;
-mod reply;
-mod scan;
-pub mod script;
-mod topology;
-mod users;
-mod view;
-mod words;
+mod protocol;
 
-pub use command::command_names;
-pub use gateway::{Config, ConnectionId, Gateway, Port, Stats};
-pub use parser::{Parsed, Parser, ProtocolError};
-pub use reply::{Protocol, Reply};
-pub use topology::Peer;
-pub use users::{User, Users, parse_rights};
+pub use commands::script;
+pub use commands::table::command_names;
+pub use connections::gateway::Gateway;
+pub use connections::shared::{Config, Port};
+pub use connections::stats::Stats;
+pub use connections::topology::Peer;
+pub use connections::users::{User, Users, parse_rights};
+pub use execution::backend::ConnectionId;
+pub use protocol::parser::{Parsed, Parser, ProtocolError};
+pub use protocol::reply::{Protocol, Reply};

@@ -1,0 +1,9 @@
+//! Layer 2: what each command means, as a function on a private copy of its keys.
+
+mod float;
+pub(crate) mod glob;
+pub(crate) mod op;
+pub mod script;
+pub(crate) mod stateless;
+pub(crate) mod table;
+pub(crate) mod view;

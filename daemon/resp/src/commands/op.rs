@@ -1,0 +1,349 @@
+//! The commands that read and write keys. [`Op::execute`] alone defines what they do and what they reply.
+
+mod direct;
+mod parse;
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::message::data::{Expiry, parse_number};
+
+use super::float::Float;
+use super::view::View;
+use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply};
+pub(crate) use direct::Plan;
+pub(crate) use parse::{Context, Name, Time, check_database, integer};
+
+/// A command with valid arguments.
+#[derive(Clone, Debug)]
+pub(crate) enum Op {
+    Read(Bytes, Read),
+    MultiGet(Vec<Bytes>),
+    Exists(Vec<Bytes>),
+    Set {
+        key: Bytes,
+        value: Bytes,
+        deadline: Deadline,
+        condition: Option<When>,
+        reply: SetReply,
+    },
+    MultiSet {
+        pairs: Vec<(Bytes, Bytes)>,
+        only_new: bool,
+    },
+    Delete(Vec<Bytes>),
+    DeleteIfEqual(Bytes, Bytes),
+    /// `GETEX`. `GETDEL` is represented as `GETEX` with a deadline in the past.
+    GetExpire(Bytes, Deadline),
+    Expire {
+        key: Bytes,
+        ttl_ms: i64,
+        flags: ExpireFlags,
+    },
+    Persist(Bytes),
+    Increment(Bytes, i64),
+    IncrementFloat(Bytes, Float),
+    /// `SETRANGE`, or `APPEND` without an offset. The result may have `limit` bytes.
+    Splice {
+        key: Bytes,
+        offset: Option<usize>,
+        value: Bytes,
+        limit: usize,
+    },
+    Copy {
+        from: Bytes,
+        to: Bytes,
+        replaces: bool,
+    },
+    Rename {
+        from: Bytes,
+        to: Bytes,
+        replaces: bool,
+    },
+}
+
+/// The property of a key that a read command returns.
+#[derive(Clone, Debug)]
+pub(crate) enum Read {
+    Value,
+    Length,
+    Range(i64, i64),
+    Type,
+    /// The time to live plus `base_ms`, in units of `unit_ms`.
+    Ttl {
+        base_ms: u64,
+        unit_ms: u64,
+    },
+    /// The fencing token, if the key has this value.
+    Token(Bytes),
+    /// Replies with this error if the key exists.
+    Fail(Box<Reply>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Deadline {
+    Set(Expiry),
+    Passed,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum When {
+    Absent,
+    Present,
+    Equal(Bytes),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum SetReply {
+    OkOrNil,
+    OneOrZero,
+    Previous,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ExpireFlags {
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
+}
+
+impl Deadline {
+    const fn after(ms: i64) -> Self {
+        if ms > 0 { Self::Set(Expiry::After(ms.unsigned_abs())) } else { Self::Passed }
+    }
+}
+
+impl ExpireFlags {
+    fn allow(self, old_ms: Option<u64>, new_ms: i64) -> bool {
+        match old_ms.map(u64::cast_signed) {
+            None => !self.xx && !self.gt,
+            Some(old_ms) => !(self.nx || self.gt && new_ms <= old_ms || self.lt && new_ms >= old_ms),
+        }
+    }
+}
+
+impl Op {
+    /// Calls `visit` with each key, and whether [`Self::execute`] needs its value.
+    pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
+        match self {
+            Self::Read(key, read) => visit(key, read.needs_value()),
+            Self::MultiGet(keys) => keys.iter().for_each(|key| visit(key, true)),
+            Self::Exists(keys) | Self::Delete(keys) => keys.iter().for_each(|key| visit(key, false)),
+            Self::MultiSet { pairs, .. } => pairs.iter().for_each(|(key, _)| visit(key, false)),
+            Self::Set { key, condition, reply, .. } => {
+                visit(key, *reply == SetReply::Previous || matches!(condition, Some(When::Equal(_))));
+            }
+            Self::DeleteIfEqual(key, _)
+            | Self::GetExpire(key, _)
+            | Self::Expire { key, .. }
+            | Self::Persist(key)
+            | Self::Increment(key, _)
+            | Self::IncrementFloat(key, _)
+            | Self::Splice { key, .. } => visit(key, true),
+            Self::Copy { from, to, .. } | Self::Rename { from, to, .. } => {
+                visit(from, true);
+                visit(to, false);
+            }
+        }
+    }
+
+    pub(crate) const fn writes(&self) -> bool {
+        !matches!(self, Self::Read(..) | Self::MultiGet(_) | Self::Exists(_))
+    }
+
+    /// Whether the command needs read access. Conditional writes and counters do not, as in the native protocol.
+    pub(crate) const fn reads(&self) -> bool {
+        !self.writes()
+            || matches!(
+                self,
+                Self::Set { reply: SetReply::Previous, .. }
+                    | Self::GetExpire(..)
+                    | Self::Copy { .. }
+                    | Self::Rename { .. }
+            )
+    }
+
+    /// Runs the command on a view that has all its keys.
+    pub(crate) fn execute(&self, view: &mut View) -> Reply {
+        self.try_execute(view).unwrap_or_else(|error| error)
+    }
+
+    fn try_execute(&self, view: &mut View) -> Result<Reply, Reply> {
+        let truth = |truth: bool| Reply::Integer(truth.into());
+        Ok(match self {
+            Self::Read(key, read) => read.execute(view, key),
+            Self::MultiGet(keys) => {
+                Reply::Array(keys.iter().map(|key| Read::Value.execute(view, key)).collect())
+            }
+            Self::Exists(keys) => Reply::count(keys.iter().filter_map(|key| view.get(key)).count()),
+            Self::Set { key, value, deadline, condition, reply } => {
+                let previous = value_of(view, key);
+                let holds = match condition {
+                    None => true,
+                    Some(When::Absent) => previous.is_none(),
+                    Some(When::Present) => previous.is_some(),
+                    Some(When::Equal(expected)) => previous.as_ref() == Some(expected),
+                };
+                if holds {
+                    write(view, key, value.clone(), *deadline)?;
+                }
+                match reply {
+                    SetReply::OkOrNil => {
+                        if holds {
+                            OK
+                        } else {
+                            Reply::Nil
+                        }
+                    }
+                    SetReply::OneOrZero => truth(holds),
+                    SetReply::Previous => previous.map_or(Reply::Nil, Reply::Bulk),
+                }
+            }
+            Self::MultiSet { pairs, only_new: true }
+                if pairs.iter().any(|(key, _)| view.get(key).is_some()) =>
+            {
+                truth(false)
+            }
+            Self::MultiSet { pairs, only_new } => {
+                pairs.iter().try_for_each(|(key, value)| view.put(key, value.clone(), Expiry::Never))?;
+                if *only_new { truth(true) } else { OK }
+            }
+            Self::Delete(keys) => Reply::count(keys.iter().filter(|key| view.delete(key)).count()),
+            Self::DeleteIfEqual(key, value) => {
+                truth(value_of(view, key).as_ref() == Some(value) && view.delete(key))
+            }
+            Self::GetExpire(key, deadline) => {
+                let reply = Read::Value.execute(view, key);
+                expire(view, key, *deadline)?;
+                reply
+            }
+            Self::Expire { key, ttl_ms, flags } => {
+                let is_allowed = view.get(key).is_some_and(|entry| flags.allow(entry.ttl_ms, *ttl_ms));
+                truth(is_allowed && expire(view, key, Deadline::after(*ttl_ms))?)
+            }
+            Self::Persist(key) => truth(expire(view, key, Deadline::Set(Expiry::Never))?),
+            Self::Increment(key, by) => {
+                let old = value_of(view, key)
+                    .map_or(Some(0), |value| parse_number(&value))
+                    .ok_or(NOT_AN_INTEGER)?;
+                let new =
+                    old.checked_add(*by).ok_or(Reply::error("ERR increment or decrement would overflow"))?;
+                view.put(key, decimal(new), Expiry::Keep)?;
+                Reply::Integer(new)
+            }
+            Self::IncrementFloat(key, by) => {
+                let sum =
+                    Bytes::from(Float::parse(value_of(view, key).as_deref().unwrap_or(b"0"))?.add(*by)?);
+                view.put(key, sum.clone(), Expiry::Keep)?;
+                Reply::Bulk(sum)
+            }
+            Self::Splice { key, offset, value, limit } => {
+                Reply::count(splice(view, key, *offset, value, *limit)?)
+            }
+            Self::Copy { from, to, replaces } => truth(copy(view, from, to, *replaces)?),
+            Self::Rename { from, to, replaces } => {
+                view.get(from).ok_or(Reply::error("ERR no such key"))?;
+                let is_renamed = from != to && copy(view, from, to, *replaces)? && view.delete(from);
+                if *replaces { OK } else { truth(is_renamed) }
+            }
+        })
+    }
+}
+
+impl Read {
+    const fn needs_value(&self) -> bool {
+        matches!(self, Self::Value | Self::Length | Self::Range(..) | Self::Token(_))
+    }
+
+    fn execute(&self, view: &View, key: &Bytes) -> Reply {
+        match (self, view.get(key)) {
+            (Self::Value, Some(entry)) => Reply::Bulk(entry.value.clone()),
+            (Self::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
+            (Self::Range(start, end), entry) => {
+                Reply::Bulk(entry.map(|entry| range(&entry.value, *start, *end)).unwrap_or_default())
+            }
+            (Self::Type, entry) => Reply::Status(if entry.is_some() { "string" } else { "none" }.into()),
+            (Self::Ttl { .. }, None) => Reply::Integer(-2),
+            (Self::Ttl { base_ms, unit_ms }, Some(entry)) => {
+                let rounded = |ms: u64| {
+                    (base_ms.saturating_add(ms).saturating_add(unit_ms / 2) / unit_ms).cast_signed()
+                };
+                Reply::Integer(entry.ttl_ms.map_or(-1, rounded))
+            }
+            (Self::Token(value), Some(entry)) if entry.value == value => entry.token.map_or(
+                Reply::error(
+                    "ERR the key's write is not committed yet; ask for its token in a separate command",
+                ),
+                |token| Reply::Integer(token.cast_signed()),
+            ),
+            (Self::Fail(error), Some(_)) => Reply::clone(error),
+            (Self::Value | Self::Token(_) | Self::Fail(_), _) => Reply::Nil,
+        }
+    }
+}
+
+fn decimal(number: i64) -> Bytes {
+    Bytes::copy_from_slice(itoa::Buffer::new().format(number).as_bytes())
+}
+
+fn value_of(view: &View, key: &Bytes) -> Option<Bytes> {
+    view.get(key).map(|entry| entry.value.clone())
+}
+
+/// The substring for `GETRANGE`. Both offsets are inclusive, and count from the end if negative.
+fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
+    let len = value.len() as i64;
+    let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
+    let last = last.min(len - 1);
+    if first > last || start < 0 && end < start {
+        Bytes::new()
+    } else {
+        value.slice(first as usize..=last as usize)
+    }
+}
+
+fn write(view: &mut View, key: &Bytes, value: Bytes, deadline: Deadline) -> Result<(), Reply> {
+    let Deadline::Set(expiry) = deadline else {
+        view.delete(key);
+        return Ok(());
+    };
+    view.put(key, value, expiry)
+}
+
+/// Updates a key's expiry, and returns whether anything changed.
+fn expire(view: &mut View, key: &Bytes, deadline: Deadline) -> Result<bool, Reply> {
+    let entry =
+        view.get(key).filter(|entry| entry.ttl_ms.is_some() || deadline != Deadline::Set(Expiry::Never));
+    let Some(value) = entry.map(|entry| entry.value.clone()) else { return Ok(false) };
+    write(view, key, value, deadline).map(|()| true)
+}
+
+/// Copies the entry of `from` to `to`, and returns whether the copy was made.
+fn copy(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
+    let Some(entry) = view.get(from).filter(|_| replaces || view.get(to).is_none()).cloned() else {
+        return Ok(false);
+    };
+    view.put(to, entry.value, entry.ttl_ms.map_or(Expiry::Never, Expiry::After)).map(|()| true)
+}
+
+/// Overwrites part of a value or appends to it, and returns the value's new length.
+fn splice(
+    view: &mut View,
+    key: &Bytes,
+    offset: Option<usize>,
+    value: &Bytes,
+    limit: usize,
+) -> Result<usize, Reply> {
+    let old = value_of(view, key).unwrap_or_default();
+    if offset.is_some() && value.is_empty() || view.is_exhausted() {
+        return Ok(old.len());
+    }
+    let start = offset.unwrap_or(old.len());
+    let end = start.saturating_add(value.len());
+    if end > limit {
+        return Err(parse::value_too_long(limit));
+    }
+    let mut new = BytesMut::zeroed(end.max(old.len()));
+    new[..old.len()].copy_from_slice(&old);
+    new[start..end].copy_from_slice(value);
+    view.put(key, new.freeze(), Expiry::Keep).map(|()| end.max(old.len()))
+}

@@ -1,0 +1,307 @@
+//! Checks the arguments of the commands that read and write keys. The errors, and their order, are those of Redis.
+
+use bytes::Bytes;
+use haystack_wire::message::data::{Expiry, TTL_MAX_MS, parse_number};
+use serde::{Deserialize, Serialize};
+
+use super::{Deadline, ExpireFlags, Op, Read, SetReply, When};
+use crate::commands::float::Float;
+use crate::protocol::reply::{NOT_AN_INTEGER, Reply, SYNTAX, echoed, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// Inputs to command parsing other than the arguments.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Context {
+    /// The wall clock time, used to convert absolute expiry times.
+    pub(crate) unix_ms: u64,
+    pub(crate) value_limit: usize,
+}
+
+/// The unit of a time argument, and whether it is relative or absolute.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Time {
+    Seconds,
+    Millis,
+    UnixSeconds,
+    UnixMillis,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Name {
+    Append,
+    Copy,
+    Decr,
+    DecrBy,
+    Del,
+    DelIfEq,
+    Exists,
+    Expire(Time),
+    Get,
+    GetDel,
+    GetEx,
+    GetRange,
+    GetSet,
+    Incr,
+    IncrBy,
+    IncrByFloat,
+    MGet,
+    MSet,
+    MSetNx,
+    Persist,
+    Rename,
+    RenameNx,
+    Set,
+    SetEx(Time),
+    SetNx,
+    SetRange,
+    StrLen,
+    Token,
+    Ttl(Time),
+    Type,
+}
+
+pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
+    parse_number(word).ok_or(NOT_AN_INTEGER)
+}
+
+pub(crate) fn check_database(index: &[u8]) -> Result<(), Reply> {
+    match i32::try_from(integer(index)?) {
+        Ok(0) => Ok(()),
+        Ok(_) => Err(Reply::error("ERR DB index is out of range")),
+        Err(_) => {
+            Err(Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647"))
+        }
+    }
+}
+
+pub(super) fn value_too_long(limit: usize) -> Reply {
+    Reply::error(format!(
+        "ERR string exceeds maximum allowed size ({limit} bytes; see `value_limit` in the daemon's config)"
+    ))
+}
+
+impl Time {
+    fn named(option: &[u8]) -> Option<Self> {
+        match option {
+            b"ex" => Some(Self::Seconds),
+            b"px" => Some(Self::Millis),
+            b"exat" => Some(Self::UnixSeconds),
+            b"pxat" => Some(Self::UnixMillis),
+            _ => None,
+        }
+    }
+
+    const fn unit_ms(self) -> u64 {
+        if matches!(self, Self::Seconds | Self::UnixSeconds) { 1000 } else { 1 }
+    }
+
+    const fn is_absolute(self) -> bool {
+        matches!(self, Self::UnixSeconds | Self::UnixMillis)
+    }
+}
+
+/// The words of a request whose arity is right.
+struct Request<'a> {
+    command: &'static str,
+    words: &'a [Bytes],
+    context: Context,
+}
+
+/// An option of `SET` or `GETEX` about the time to live.
+#[derive(Clone, Copy)]
+enum TtlOption<'a> {
+    Given(Time, &'a Bytes),
+    /// `KEEPTTL` or `PERSIST`.
+    Fixed(Expiry),
+}
+
+impl Name {
+    pub(crate) fn parse(self, command: &'static str, words: &[Bytes], context: Context) -> Result<Op, Reply> {
+        let request = Request { command, words, context };
+        let (key, limit) = (words[1].clone(), context.value_limit);
+        let never = Deadline::Set(Expiry::Never);
+        Ok(match self {
+            Self::Get => Op::Read(key, Read::Value),
+            Self::StrLen => Op::Read(key, Read::Length),
+            Self::GetRange => Op::Read(key, Read::Range(integer(&words[2])?, integer(&words[3])?)),
+            Self::Type => Op::Read(key, Read::Type),
+            Self::Token => Op::Read(key, Read::Token(words[2].clone())),
+            Self::Ttl(time) => {
+                let base_ms = if time.is_absolute() { context.unix_ms } else { 0 };
+                Op::Read(key, Read::Ttl { base_ms, unit_ms: time.unit_ms() })
+            }
+            Self::MGet => Op::MultiGet(words[1..].to_vec()),
+            Self::Exists => Op::Exists(words[1..].to_vec()),
+            Self::Set => request.set()?,
+            Self::SetNx => request.store(2, never, Some(When::Absent), SetReply::OneOrZero)?,
+            Self::GetSet => request.store(2, never, None, SetReply::Previous)?,
+            Self::SetEx(time) => request.store(
+                3,
+                request.deadline(TtlOption::Given(time, &words[2]))?,
+                None,
+                SetReply::OkOrNil,
+            )?,
+            Self::MSet | Self::MSetNx if words.len().is_multiple_of(2) => return Err(wrong_arity(command)),
+            Self::MSet | Self::MSetNx => {
+                let pair = |at: usize| Ok((words[at].clone(), request.value(at + 1)?));
+                let pairs = (1..words.len()).step_by(2).map(pair).collect::<Result<_, Reply>>()?;
+                Op::MultiSet { pairs, only_new: self == Self::MSetNx }
+            }
+            Self::Del => Op::Delete(words[1..].to_vec()),
+            Self::DelIfEq => Op::DeleteIfEqual(key, request.value(2)?),
+            Self::GetDel => Op::GetExpire(key, Deadline::Passed),
+            Self::GetEx => request.get_ex()?,
+            Self::Expire(time) => {
+                let flags = expire_flags(&words[3..])?;
+                Op::Expire { key, ttl_ms: request.ttl_ms(time, integer(&words[2])?)?, flags }
+            }
+            Self::Persist => Op::Persist(key),
+            Self::Incr => Op::Increment(key, 1),
+            Self::Decr => Op::Increment(key, -1),
+            Self::IncrBy => Op::Increment(key, integer(&words[2])?),
+            Self::DecrBy => Op::Increment(
+                key,
+                integer(&words[2])?.checked_neg().ok_or(Reply::error("ERR decrement would overflow"))?,
+            ),
+            Self::IncrByFloat => Op::IncrementFloat(key, Float::parse(&words[2])?),
+            Self::Append => Op::Splice { key, offset: None, value: words[2].clone(), limit },
+            Self::SetRange => {
+                let offset = usize::try_from(integer(&words[2])?)
+                    .map_err(|_| Reply::error("ERR offset is out of range"))?;
+                Op::Splice { key, offset: Some(offset), value: words[3].clone(), limit }
+            }
+            Self::Copy => request.copy()?,
+            Self::Rename | Self::RenameNx => {
+                Op::Rename { from: key, to: words[2].clone(), replaces: self == Self::Rename }
+            }
+        })
+    }
+}
+
+impl<'a> Request<'a> {
+    fn value(&self, at: usize) -> Result<Bytes, Reply> {
+        let (value, limit) = (&self.words[at], self.context.value_limit);
+        if value.len() > limit { Err(value_too_long(limit)) } else { Ok(value.clone()) }
+    }
+
+    fn invalid_time(&self, detail: &str) -> Reply {
+        Reply::error(format!("ERR invalid expire time in '{}' command{detail}", self.command))
+    }
+
+    /// Converts a time argument to milliseconds from now, which may be negative.
+    fn ttl_ms(&self, time: Time, number: i64) -> Result<i64, Reply> {
+        let now = self.context.unix_ms.cast_signed();
+        let ms = number.checked_mul(time.unit_ms().cast_signed());
+        let ms = ms
+            .filter(|ms| time.is_absolute() || ms.checked_add(now).is_some())
+            .ok_or_else(|| self.invalid_time(""))?;
+        match if time.is_absolute() { ms.saturating_sub(now) } else { ms } {
+            ttl_ms if ttl_ms > TTL_MAX_MS.cast_signed() => {
+                Err(self.invalid_time(": the maximum is 10 years from now"))
+            }
+            ttl_ms => Ok(ttl_ms),
+        }
+    }
+
+    fn deadline(&self, option: TtlOption<'_>) -> Result<Deadline, Reply> {
+        match option {
+            TtlOption::Fixed(expiry) => Ok(Deadline::Set(expiry)),
+            TtlOption::Given(time, word) => match integer(word)? {
+                ..=0 => Err(self.invalid_time("")),
+                number => self.ttl_ms(time, number).map(Deadline::after),
+            },
+        }
+    }
+
+    /// Parses a time-to-live option. The same option may be repeated, but different ones cannot be combined.
+    fn ttl_option(
+        option: &[u8],
+        rest: &mut impl Iterator<Item = &'a Bytes>,
+        fixed: (&[u8], Expiry),
+        earlier: Option<TtlOption<'a>>,
+    ) -> Result<TtlOption<'a>, Reply> {
+        match (Time::named(option), earlier) {
+            (Some(time), Some(TtlOption::Given(other, _))) if time != other => Err(SYNTAX),
+            (Some(time), None | Some(TtlOption::Given(..))) => {
+                Ok(TtlOption::Given(time, rest.next().ok_or(SYNTAX)?))
+            }
+            (None, None | Some(TtlOption::Fixed(_))) if option == fixed.0 => Ok(TtlOption::Fixed(fixed.1)),
+            _ => Err(SYNTAX),
+        }
+    }
+
+    fn store(
+        &self,
+        value_at: usize,
+        deadline: Deadline,
+        condition: Option<When>,
+        reply: SetReply,
+    ) -> Result<Op, Reply> {
+        Ok(Op::Set { key: self.words[1].clone(), value: self.value(value_at)?, deadline, condition, reply })
+    }
+
+    fn set(&self) -> Result<Op, Reply> {
+        let (mut condition, mut reply, mut ttl) = (None, SetReply::OkOrNil, None);
+        let mut rest = self.words[3..].iter();
+        while let Some(word) = rest.next() {
+            match (&*lowercase(word), &condition) {
+                (b"nx", None | Some(When::Absent)) => condition = Some(When::Absent),
+                (b"xx", None | Some(When::Present)) => condition = Some(When::Present),
+                (b"ifeq", None) => condition = Some(When::Equal(rest.next().ok_or(SYNTAX)?.clone())),
+                (b"get", _) => reply = SetReply::Previous,
+                (option, _) => {
+                    ttl = Some(Self::ttl_option(option, &mut rest, (b"keepttl", Expiry::Keep), ttl)?)
+                }
+            }
+        }
+        self.store(2, self.deadline(ttl.unwrap_or(TtlOption::Fixed(Expiry::Never)))?, condition, reply)
+    }
+
+    fn get_ex(&self) -> Result<Op, Reply> {
+        let (key, mut rest, mut ttl) = (self.words[1].clone(), self.words[2..].iter(), None);
+        while let Some(word) = rest.next() {
+            ttl = Some(Self::ttl_option(&lowercase(word), &mut rest, (b"persist", Expiry::Never), ttl)?);
+        }
+        Ok(match ttl.map(|ttl| self.deadline(ttl)) {
+            None => Op::Read(key, Read::Value),
+            Some(Ok(deadline)) => Op::GetExpire(key, deadline),
+            Some(Err(error)) => Op::Read(key, Read::Fail(Box::new(error))),
+        })
+    }
+
+    fn copy(&self) -> Result<Op, Reply> {
+        let (mut rest, mut replaces) = (self.words[3..].iter(), false);
+        while let Some(word) = rest.next() {
+            match &*lowercase(word) {
+                b"replace" => replaces = true,
+                b"db" => check_database(rest.next().ok_or(SYNTAX)?)?,
+                _ => return Err(SYNTAX),
+            }
+        }
+        let (from, to) = (self.words[1].clone(), self.words[2].clone());
+        if from == to {
+            return Err(Reply::error("ERR source and destination objects are the same"));
+        }
+        Ok(Op::Copy { from, to, replaces })
+    }
+}
+
+fn expire_flags(options: &[Bytes]) -> Result<ExpireFlags, Reply> {
+    let mut flags = ExpireFlags::default();
+    for option in options {
+        match &*lowercase(option) {
+            b"nx" => flags.nx = true,
+            b"xx" => flags.xx = true,
+            b"gt" => flags.gt = true,
+            b"lt" => flags.lt = true,
+            _ => return Err(Reply::error(format!("ERR Unsupported option {}", echoed(option)))),
+        }
+    }
+    if flags.nx && (flags.xx || flags.gt || flags.lt) {
+        return Err(Reply::error("ERR NX and XX, GT or LT options at the same time are not compatible"));
+    }
+    if flags.gt && flags.lt {
+        return Err(Reply::error("ERR GT and LT options at the same time are not compatible"));
+    }
+    Ok(flags)
+}

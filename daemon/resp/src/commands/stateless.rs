@@ -1,0 +1,19 @@
+//! The commands that need neither keys nor a connection, which scripts may call too.
+
+use bytes::Bytes;
+
+use super::op::check_database;
+use super::table::Local;
+use crate::protocol::reply::{OK, Reply, wrong_arity};
+
+pub(crate) fn answer(local: Local, words: &[Bytes], unix_ms: u64) -> Result<Reply, Reply> {
+    match (local, &words[1..]) {
+        (Local::Ping, []) => Ok(Reply::Status("PONG".into())),
+        (Local::Ping | Local::Echo, [text]) => Ok(Reply::Bulk(text.clone())),
+        (Local::Select, [index]) => check_database(index).map(|()| OK),
+        (Local::Time, _) => Ok(Reply::Array(
+            [unix_ms / 1000, unix_ms % 1000 * 1000].map(|part| Reply::bulk(part.to_string())).into(),
+        )),
+        _ => Err(wrong_arity("ping")),
+    }
+}

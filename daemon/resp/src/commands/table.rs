@@ -1,0 +1,331 @@
+//! The command table. docs/reference/redis.md lists the same commands.
+
+use bytes::Bytes;
+
+use super::op::{Name, Time, integer};
+use crate::protocol::reply::{Reply, echoed, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// Bytes of its arguments that the error about an unknown command repeats, as in Redis.
+const ECHOED_ARGUMENT_BYTES: usize = 128;
+
+#[derive(Debug)]
+pub(crate) struct Command {
+    pub(crate) name: &'static str,
+    /// The exact number of words in a request. If negative, its absolute value is the minimum number.
+    arity: i32,
+    pub(crate) kind: Kind,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Data(Name),
+    Eval {
+        by_hash: bool,
+        is_read_only: bool,
+    },
+    /// Answered by the gateway alone, also within a transaction.
+    Local(Local),
+    /// Not allowed within a transaction or a script.
+    Alone(Alone),
+    Multi,
+    Exec,
+    Discard,
+    Watch,
+    Quit,
+    Reset,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Local {
+    Acl,
+    Client,
+    Cluster,
+    Command,
+    Config,
+    Echo,
+    Function,
+    Info,
+    /// A command that cluster clients send as a routing hint. It has no effect here.
+    Hint,
+    Ping,
+    Role,
+    Select,
+    Time,
+    Unwatch,
+    Wait,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Alone {
+    Auth,
+    DbSize,
+    Flush,
+    Hello,
+    Keys,
+    Resolve,
+    Scan,
+    Script,
+}
+
+const fn command(name: &'static str, arity: i32, kind: Kind) -> Command {
+    Command { name, arity, kind }
+}
+
+const fn data(name: &'static str, arity: i32, data: Name) -> Command {
+    command(name, arity, Kind::Data(data))
+}
+
+const fn local(name: &'static str, arity: i32, local: Local) -> Command {
+    command(name, arity, Kind::Local(local))
+}
+
+const fn alone(name: &'static str, arity: i32, alone: Alone) -> Command {
+    command(name, arity, Kind::Alone(alone))
+}
+
+/// All supported commands, in alphabetical order.
+pub(crate) static COMMANDS: &[Command] = &[
+    local("acl", -2, Local::Acl),
+    data("append", 3, Name::Append),
+    local("asking", 1, Local::Hint),
+    alone("auth", -2, Alone::Auth),
+    local("client", -2, Local::Client),
+    local("cluster", -2, Local::Cluster),
+    local("command", -1, Local::Command),
+    local("config", -2, Local::Config),
+    data("copy", -3, Name::Copy),
+    alone("dbsize", 1, Alone::DbSize),
+    data("decr", 2, Name::Decr),
+    data("decrby", 3, Name::DecrBy),
+    data("del", -2, Name::Del),
+    data("delifeq", 3, Name::DelIfEq),
+    command("discard", 1, Kind::Discard),
+    local("echo", 2, Local::Echo),
+    command("eval", -3, Kind::Eval { by_hash: false, is_read_only: false }),
+    command("eval_ro", -3, Kind::Eval { by_hash: false, is_read_only: true }),
+    command("evalsha", -3, Kind::Eval { by_hash: true, is_read_only: false }),
+    command("evalsha_ro", -3, Kind::Eval { by_hash: true, is_read_only: true }),
+    command("exec", 1, Kind::Exec),
+    data("exists", -2, Name::Exists),
+    data("expire", -3, Name::Expire(Time::Seconds)),
+    data("expireat", -3, Name::Expire(Time::UnixSeconds)),
+    data("expiretime", 2, Name::Ttl(Time::UnixSeconds)),
+    alone("flushall", -1, Alone::Flush),
+    alone("flushdb", -1, Alone::Flush),
+    local("function", -2, Local::Function),
+    data("get", 2, Name::Get),
+    data("getdel", 2, Name::GetDel),
+    data("getex", -2, Name::GetEx),
+    data("getrange", 4, Name::GetRange),
+    data("getset", 3, Name::GetSet),
+    alone("haystack.resolve", 2, Alone::Resolve),
+    data("haystack.token", 3, Name::Token),
+    alone("hello", -1, Alone::Hello),
+    data("incr", 2, Name::Incr),
+    data("incrby", 3, Name::IncrBy),
+    data("incrbyfloat", 3, Name::IncrByFloat),
+    local("info", -1, Local::Info),
+    alone("keys", 2, Alone::Keys),
+    data("mget", -2, Name::MGet),
+    data("mset", -3, Name::MSet),
+    data("msetnx", -3, Name::MSetNx),
+    command("multi", 1, Kind::Multi),
+    data("persist", 2, Name::Persist),
+    data("pexpire", -3, Name::Expire(Time::Millis)),
+    data("pexpireat", -3, Name::Expire(Time::UnixMillis)),
+    data("pexpiretime", 2, Name::Ttl(Time::UnixMillis)),
+    local("ping", -1, Local::Ping),
+    data("psetex", 4, Name::SetEx(Time::Millis)),
+    data("pttl", 2, Name::Ttl(Time::Millis)),
+    command("quit", -1, Kind::Quit),
+    local("readonly", 1, Local::Hint),
+    local("readwrite", 1, Local::Hint),
+    data("rename", 3, Name::Rename),
+    data("renamenx", 3, Name::RenameNx),
+    command("reset", 1, Kind::Reset),
+    local("role", 1, Local::Role),
+    alone("scan", -2, Alone::Scan),
+    alone("script", -2, Alone::Script),
+    local("select", 2, Local::Select),
+    data("set", -3, Name::Set),
+    data("setex", 4, Name::SetEx(Time::Seconds)),
+    data("setnx", 3, Name::SetNx),
+    data("setrange", 4, Name::SetRange),
+    data("strlen", 2, Name::StrLen),
+    data("substr", 4, Name::GetRange),
+    local("time", 1, Local::Time),
+    data("touch", -2, Name::Exists),
+    data("ttl", 2, Name::Ttl(Time::Seconds)),
+    data("type", 2, Name::Type),
+    data("unlink", -2, Name::Del),
+    local("unwatch", 1, Local::Unwatch),
+    local("wait", 3, Local::Wait),
+    command("watch", -2, Kind::Watch),
+];
+
+/// Features of Redis that are missing, and their common commands.
+const UNSUPPORTED: [(&str, &str); 10] = [
+    (
+        "hashes",
+        "hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals",
+    ),
+    (
+        "lists",
+        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
+    ),
+    (
+        "sets",
+        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop srandmember srem sscan sunion sunionstore",
+    ),
+    (
+        "sorted sets",
+        "bzpopmax bzpopmin zadd zcard zcount zincrby zinterstore zmscore zpopmax zpopmin zrange zrangebylex zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrangebyscore zrevrank zscan zscore zunionstore",
+    ),
+    (
+        "streams",
+        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xtrim",
+    ),
+    (
+        "pub/sub",
+        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
+    ),
+    ("bitmaps", "bitcount bitfield bitop bitpos getbit setbit"),
+    ("HyperLogLog", "pfadd pfcount pfmerge"),
+    ("geospatial indexes", "geoadd geodist geohash geopos georadius geosearch"),
+    ("functions", "fcall fcall_ro"),
+];
+
+/// Redis's administrative commands, by what replaces them.
+const REPLACED: [(&str, &str); 4] = [
+    ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave save"),
+    ("use `systemctl stop haystackd`", "shutdown"),
+    ("the cluster manages its replicas; see `haystackctl status`", "failover replicaof slaveof"),
+    ("see `haystackctl status` and the daemon's metrics", "latency memory monitor object slowlog"),
+];
+
+/// The names of all commands, in lowercase and in alphabetical order.
+pub fn command_names() -> impl Iterator<Item = &'static str> {
+    COMMANDS.iter().map(|command| command.name)
+}
+
+/// The error for a command of a feature that is missing.
+pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
+    let (name, lower) = (echoed(name), lowercase(name));
+    let lists = |names: &str| names.split(' ').any(|name| *name.as_bytes() == *lower);
+    if let Some((remedy, _)) = REPLACED.iter().find(|(_, names)| lists(names)) {
+        return Some(Reply::error(format!("ERR unknown command '{name}': {remedy}")));
+    }
+    let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| lists(names))?;
+    Some(Reply::error(format!(
+        "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
+    )))
+}
+
+/// The keys and the other arguments of `EVAL`.
+pub(crate) fn split_arguments(words: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), Reply> {
+    let count = usize::try_from(integer(&words[2])?)
+        .map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
+    words[3..]
+        .split_at_checked(count)
+        .ok_or(Reply::error("ERR Number of keys can't be greater than number of args"))
+}
+
+fn unknown(words: &[Bytes]) -> Reply {
+    let (name, mut arguments) = (echoed(&words[0]), String::new());
+    for word in &words[1..] {
+        let Some(room @ 1..) = ECHOED_ARGUMENT_BYTES.checked_sub(arguments.len()) else { break };
+        arguments += &format!("'{}' ", echoed(&word[..word.len().min(room)]));
+    }
+    Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
+}
+
+impl Command {
+    pub(crate) fn named(name: &[u8]) -> Option<&'static Self> {
+        let name = lowercase(name);
+        COMMANDS
+            .binary_search_by(|command| command.name.bytes().cmp(name.iter().copied()))
+            .ok()
+            .map(|at| &COMMANDS[at])
+    }
+
+    /// Looks up a request's command, and checks the number of arguments.
+    pub(crate) fn of(words: &[Bytes]) -> Result<&'static Self, Reply> {
+        let command =
+            Self::named(&words[0]).ok_or_else(|| unsupported(&words[0]).unwrap_or_else(|| unknown(words)))?;
+        let least = command.arity.unsigned_abs() as usize;
+        let fits = words.len() == least || command.arity < 0 && words.len() > least;
+        if fits { Ok(command) } else { Err(wrong_arity(command.name)) }
+    }
+
+    /// The positions of the first and the last key, and the step between keys, as `COMMAND` reports them.
+    const fn key_range(&self) -> [i64; 3] {
+        match self.kind {
+            Kind::Data(Name::MSet | Name::MSetNx) => [1, -1, 2],
+            Kind::Data(Name::Del | Name::Exists | Name::MGet) | Kind::Watch => [1, -1, 1],
+            Kind::Data(Name::Copy | Name::Rename | Name::RenameNx) => [1, 2, 1],
+            Kind::Data(_) => [1, 1, 1],
+            _ => [0; 3],
+        }
+    }
+
+    /// The keys among the words of a request. A script call with an invalid key count has none.
+    pub(crate) fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let (keys, step) = match (self.kind, self.key_range()) {
+            (Kind::Eval { .. }, _) => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
+            (_, [0, ..]) => (&[][..], 1),
+            (_, [_, -1, step]) => (&words[1..], step as usize),
+            (_, [_, last, _]) => (&words[1..=last as usize], 1),
+        };
+        keys.iter().step_by(step)
+    }
+
+    /// The command's flags, as `COMMAND` reports them.
+    pub(crate) const fn flags(&self) -> &'static [&'static str] {
+        use Name::{Exists, Get, GetRange, MGet, StrLen, Token, Ttl, Type};
+        match self.kind {
+            Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
+            | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::Scan) => &["readonly"],
+            Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],
+            Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
+            Kind::Eval { .. } => &["noscript", "movablekeys"],
+            _ => &[],
+        }
+    }
+
+    /// The command's entry in the reply to `COMMAND`.
+    pub(crate) fn describe(&self) -> Reply {
+        let flags = Reply::Set(self.flags().iter().map(|flag| Reply::Status((*flag).into())).collect());
+        let mut fields = vec![Reply::bulk(self.name), Reply::Integer(self.arity.into()), flags];
+        fields.extend(self.key_range().map(Reply::Integer));
+        // Categories, tips, key specifications and subcommands.
+        fields.extend(std::iter::repeat_n(Reply::Array(Vec::new()), 4));
+        Reply::Array(fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_command_is_found_in_any_case() {
+        for name in command_names() {
+            assert_eq!(Command::named(name.to_uppercase().as_bytes()).unwrap().name, name);
+        }
+    }
+
+    #[test]
+    fn the_reference_lists_exactly_these_commands() {
+        let page = include_str!("../../../../docs/reference/redis.md");
+        let section = page.split("\n## ").find(|section| section.starts_with("Commands")).unwrap();
+        let cells = section.lines().filter_map(|row| row.strip_prefix('|')?.split('|').next());
+        let quoted = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
+        let mut listed: Vec<String> = quoted.map(str::to_lowercase).collect();
+        listed.sort();
+        assert_eq!(listed, command_names().collect::<Vec<_>>());
+        for (feature, _) in UNSUPPORTED {
+            assert!(page.to_lowercase().contains(&feature.to_lowercase()), "{feature}");
+        }
+    }
+}

@@ -1,0 +1,323 @@
+//! A connection's buffers and lifecycle. It runs one command at a time, which preserves their order.
+
+use std::net::SocketAddr;
+
+use haystack_wire::Instant;
+
+use super::pipeline::Run;
+use super::session::Session;
+use super::shared::{Port, Shared};
+use super::stats::Stats;
+use super::work::Awaited;
+use crate::execution::backend::{ConnectionId, Doubt};
+use crate::limits::{ARGUMENTS_MAX, CONNECTION_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::parser::{Parsed, Parser, ProtocolError};
+use crate::protocol::reply::Reply;
+use crate::protocol::words::size_of_words;
+
+/// Commands that one connection may begin before the others get their turn.
+const COMMANDS_BUDGET: usize = 64;
+/// Commands pause at this many unsent bytes, unless the input buffer is full.
+const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
+/// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
+const READ_AHEAD_BYTES: usize = 256 << 10;
+/// An empty output buffer keeps this much memory.
+const KEPT_BYTES: usize = 4096;
+/// Connections with less than this are never evicted, since that would free nothing.
+const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
+
+/// A request that was taken from the input.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) parsed: Result<Parsed, ProtocolError>,
+    /// The request's byte offset in the input stream.
+    pub(super) position: u64,
+    /// Whether the request is being dispatched again after waiting for the partition map or a script's source.
+    pub(super) is_resumed: bool,
+}
+
+#[derive(Debug, Default)]
+enum Life {
+    #[default]
+    Open,
+    /// The client has closed its sending side. Commands already received still run.
+    Ended,
+    /// No further command starts. The error, if any, is sent after the reply to the running command.
+    Closing(Option<Reply>),
+    /// No further output is sent to the client.
+    Dropped,
+    Disconnected,
+}
+
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) id: ConnectionId,
+    pub(super) port: Port,
+    /// The local and the remote address.
+    pub(super) addresses: (SocketAddr, SocketAddr),
+    pub(super) session: Session,
+    life: Life,
+    parser: Parser,
+    /// Whether the input holds no complete request.
+    is_starved: bool,
+    pub(super) held: Option<Request>,
+    pub(super) run: Run,
+    pub(super) awaited: Option<Awaited>,
+    pub(super) deadline: Instant,
+    /// Bytes of the running command.
+    pub(super) running_bytes: usize,
+    /// The connection's writes of unknown outcome, at most one per partition.
+    pub(super) doubts: Vec<Doubt>,
+    /// Commands that start before this stream offset were queued behind a failed command, and are refused.
+    pub(super) refused_below: u64,
+    output: Vec<u8>,
+    sent: usize,
+    /// Whether the driver has stopped reading.
+    is_paused: bool,
+    pub(super) is_runnable: bool,
+    /// The bytes charged to [`Stats`] for the buffers and for the running command.
+    charged: [u64; 2],
+}
+
+impl Connection {
+    pub(super) fn new(
+        id: ConnectionId,
+        port: Port,
+        addresses: (SocketAddr, SocketAddr),
+        shared: &Shared,
+    ) -> Self {
+        Self {
+            id,
+            port,
+            addresses,
+            session: Session::new(shared.default_user()),
+            life: Life::Open,
+            parser: Parser::default(),
+            is_starved: true,
+            held: None,
+            run: Run::default(),
+            awaited: None,
+            deadline: shared.now,
+            running_bytes: 0,
+            doubts: Vec::new(),
+            refused_below: 0,
+            output: Vec::new(),
+            sent: 0,
+            is_paused: false,
+            is_runnable: false,
+            charged: [0; 2],
+        }
+    }
+
+    pub(super) const fn is_anonymous(&self) -> bool {
+        self.session.user.is_none() && self.awaited.is_none()
+    }
+
+    const fn is_serving(&self) -> bool {
+        matches!(self.life, Life::Open | Life::Ended)
+    }
+
+    /// The bytes that may be buffered in each direction. The limit is lower before authentication.
+    const fn buffer_limit(&self) -> usize {
+        if self.session.user.is_some() { CONNECTION_BYTES_MAX } else { READ_AHEAD_BYTES }
+    }
+
+    pub(super) fn wants_input(&self) -> bool {
+        // A client that does not read yet may be blocked in writing its pipeline.
+        let limit = if self.is_blocked() { self.buffer_limit() } else { READ_AHEAD_BYTES };
+        matches!(self.life, Life::Open) && (self.is_starved || self.parser.buffered() < limit)
+    }
+
+    fn is_blocked(&self) -> bool {
+        self.output().len() >= OUTPUT_PAUSE_BYTES.min(self.buffer_limit())
+    }
+
+    pub(super) fn handle_input(&mut self, bytes: &[u8]) {
+        match (&self.life, bytes) {
+            (Life::Open, []) => self.life = Life::Ended,
+            (Life::Open, _) => self.parser.push(bytes),
+            _ => return,
+        }
+        self.is_starved = false;
+        self.is_paused = !self.wants_input();
+    }
+
+    /// The position in the stream up to which bytes have arrived.
+    pub(super) const fn received(&self) -> u64 {
+        self.parser.position() + self.parser.buffered() as u64
+    }
+
+    pub(super) fn output(&self) -> &[u8] {
+        &self.output[self.sent..]
+    }
+
+    pub(super) fn handle_sent(&mut self, bytes: usize) {
+        self.sent += bytes;
+        if self.sent > self.output.len() / 2 {
+            self.output.drain(..std::mem::take(&mut self.sent));
+            self.output.shrink_to(KEPT_BYTES.max(2 * self.output.len()));
+        }
+        self.is_paused |= !self.wants_input();
+    }
+
+    pub(super) fn reply(&mut self, reply: &Reply) {
+        if !self.is_abandoned() {
+            reply.encode(self.session.protocol, &mut self.output);
+        }
+    }
+
+    /// Starts no further command, and closes the connection once the running command is answered.
+    pub(super) fn close(&mut self, error: Option<Reply>) {
+        if self.is_serving() {
+            self.life = Life::Closing(error);
+        }
+        (self.parser, self.held) = (Parser::default(), None);
+        self.run.clear();
+        self.session.end_transaction();
+    }
+
+    fn drop_output(&mut self, life: Life) {
+        self.close(None);
+        (self.life, self.output, self.sent) = (life, Vec::new(), 0);
+    }
+
+    pub(super) fn disconnect(&mut self) {
+        self.drop_output(Life::Disconnected);
+    }
+
+    /// Frees the buffers. A client that reads still gets the reply to its running command, and the reason.
+    pub(super) fn evict(&mut self, shared: &mut Shared) {
+        shared.stats.evicted += 1;
+        if self.output.capacity() >= EVICTABLE_BYTES_MIN {
+            self.drop_output(Life::Dropped);
+        } else {
+            self.close(Some(Reply::error(
+                "ERR the buffers of this daemon's connections are full; send less at a time",
+            )));
+        }
+    }
+
+    pub(super) fn renew_user(&mut self, shared: &mut Shared) {
+        let Some(old) = self.session.user.take() else { return };
+        self.session.user = shared.config.users.as_ref().and_then(|users| users.renew(&old));
+        match &self.session.user {
+            None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
+            Some(new) if *new != old => self.session.abort_transaction(),
+            Some(_) => {}
+        }
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        match self.life {
+            Life::Open | Life::Ended | Life::Closing(Some(_)) => false,
+            Life::Closing(None) => self.awaited.is_none() && self.output().is_empty(),
+            Life::Dropped | Life::Disconnected => true,
+        }
+    }
+
+    /// Whether no reply can reach the client.
+    pub(super) const fn is_abandoned(&self) -> bool {
+        matches!(self.life, Life::Dropped | Life::Disconnected)
+    }
+
+    pub(super) const fn is_gone(&self) -> bool {
+        matches!(self.life, Life::Disconnected) && self.awaited.is_none()
+    }
+
+    const fn freeable_bytes(&self) -> usize {
+        self.parser.memory() + self.output.capacity() + self.session.bytes() + self.run.bytes()
+    }
+
+    pub(super) const fn evictable_bytes(&self) -> usize {
+        if self.freeable_bytes() < 2 * EVICTABLE_BYTES_MIN { 0 } else { self.freeable_bytes() }
+    }
+
+    pub(super) fn charge(&mut self, stats: &mut Stats) {
+        let running = if self.awaited.is_some() { self.running_bytes } else { 0 };
+        let charges =
+            [if self.is_gone() { 0 } else { self.freeable_bytes() }, running].map(|bytes| bytes as u64);
+        let [buffered, running] = std::mem::replace(&mut self.charged, charges);
+        stats.buffered_bytes = stats.buffered_bytes + charges[0] - buffered;
+        stats.running_bytes = stats.running_bytes + charges[1] - running;
+    }
+
+    /// Whether [`Self::advance`] can make progress, or the driver needs a notification.
+    pub(super) fn needs_turn(&self, shared: &Shared) -> bool {
+        let has_work =
+            !self.is_starved || self.held.is_some() || !self.run.is_empty() || shared.stop_at.is_some();
+        has_work || !self.output().is_empty() || !matches!(self.life, Life::Open)
+    }
+
+    pub(super) fn has_news(&mut self) -> bool {
+        let wants_input = self.wants_input();
+        std::mem::replace(&mut self.is_paused, !wants_input) && wants_input
+            || !self.output().is_empty()
+            || self.is_finished()
+    }
+
+    pub(super) fn next_request(&mut self, stats: &mut Stats) -> Option<Request> {
+        if self.held.is_some() || self.is_starved {
+            return self.held.take();
+        }
+        let position = self.parser.position();
+        let parsed = self.parser.next(self.session.user.is_none()).transpose();
+        self.is_starved = parsed.is_none() || self.parser.buffered() == 0;
+        stats.commands += u64::from(parsed.is_some());
+        parsed.map(|parsed| Request { parsed, position, is_resumed: false })
+    }
+
+    /// Begins commands until one must wait. Returns whether it stopped only to let other connections run.
+    pub(super) fn advance(&mut self, shared: &mut Shared) -> bool {
+        for _ in 0..COMMANDS_BUDGET {
+            if self.awaited.is_some() {
+                return false;
+            }
+            if let Life::Closing(error) = &mut self.life {
+                error.take().inspect(|error| self.reply(error));
+            }
+            if !self.is_serving() || self.is_blocked() && self.parser.buffered() < self.buffer_limit() {
+                return false;
+            }
+            if self.output().len() >= self.buffer_limit() {
+                self.evict(shared);
+            } else if !self.run.is_empty() {
+                self.start_run(shared);
+            } else if let Some(request) = self.next_request(&mut shared.stats) {
+                self.handle_request(shared, request);
+            } else {
+                let is_idle = self.parser.buffered() == 0 && !self.session.is_in_transaction();
+                if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {
+                    self.close(None);
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    fn handle_request(&mut self, shared: &mut Shared, Request { parsed, position, is_resumed }: Request) {
+        match parsed {
+            Ok(Parsed::Request(words)) => {
+                if !is_resumed {
+                    self.deadline = shared.now + shared.config.timeout;
+                }
+                self.running_bytes = size_of_words(&words);
+                if let Err(error) = self.dispatch(shared, words, (position, is_resumed)) {
+                    self.reply(&error);
+                }
+            }
+            Ok(Parsed::TooLarge) => {
+                self.session.abort_transaction();
+                self.reply(&Reply::error(format!(
+                    "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes in {ARGUMENTS_MAX} arguments, \
+                     and {} bytes for a value",
+                    shared.config.value_limit
+                )));
+            }
+            Err(ProtocolError(problem)) => {
+                shared.stats.protocol_errors += 1;
+                self.close(Some(Reply::error(format!("ERR Protocol error: {problem}"))));
+            }
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! Decides what a request needs: checks it, answers it, queues it, or begins work on the store.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::connection::{Connection, Request};
+use super::pipeline::Run;
+use super::session::{Multi, Session};
+use super::shared::{Port, Shared};
+use super::users::User;
+use super::work::{Form, Work};
+use crate::commands::op::{Op, integer};
+use crate::commands::script::{self, Call, RESERVED_PREFIX, Scope};
+use crate::commands::table::{Alone, Command, Kind, Local, split_arguments};
+use crate::commands::view::View;
+use crate::execution::backend::Failure;
+use crate::execution::scan::{Goal, Walk};
+use crate::execution::unit::{Step, Unit};
+use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::parser::Parsed;
+use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::{lowercase, size_of_words};
+
+/// Digits of a script's hash.
+const HASH_BYTES: usize = 40;
+
+/// The position of a request in the stream, and whether it was [resumed](Request::is_resumed).
+type Origin = (u64, bool);
+
+fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
+    user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
+}
+
+/// The script hashes among a command's arguments.
+fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
+    match command.kind {
+        Kind::Eval { by_hash: true, .. } => &words[1..2],
+        Kind::Alone(Alone::Script) if words[1].eq_ignore_ascii_case(b"exists") => &words[2..],
+        _ => &[],
+    }
+}
+
+fn canonical(hash: &[u8]) -> Bytes {
+    hash.to_ascii_lowercase().into()
+}
+
+/// `ASYNC` and `SYNC` mean the same here.
+fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
+    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
+    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
+}
+
+impl Connection {
+    /// Handles one request. An `Err` is sent to the client as the reply.
+    pub(super) fn dispatch(
+        &mut self,
+        shared: &mut Shared,
+        words: Vec<Bytes>,
+        origin: Origin,
+    ) -> Result<(), Reply> {
+        if words.len() > 1 && words[0].eq_ignore_ascii_case(b"exec") {
+            self.session.end_transaction();
+            return Err(Reply::error(
+                "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
+            ));
+        }
+        let command = self.admit(&words).inspect_err(|_| self.session.abort_transaction())?;
+        let is_control = matches!(
+            command.kind,
+            Kind::Multi | Kind::Exec | Kind::Discard | Kind::Watch | Kind::Quit | Kind::Reset
+        );
+        if self.session.is_in_transaction() && !is_control {
+            self.queue(shared, command, words).inspect_err(|_| self.session.abort_transaction())?;
+            self.reply(&Reply::Status("QUEUED".into()));
+            return Ok(());
+        }
+        if !origin.1
+            && let Some(work) = self.prerequisite(shared, command, &words, origin.0)
+        {
+            self.begin(shared, work, origin.0);
+            return Ok(());
+        }
+        let reply = match command.kind {
+            Kind::Data(name) => {
+                let op = name.parse(command.name, &words, shared.context())?;
+                check_op(&*self.user()?, command, &op)?;
+                self.begin_run(shared, op, origin.0);
+                return Ok(());
+            }
+            Kind::Local(local) => self.local(shared, local, &words)?,
+            Kind::Alone(Alone::Auth) => self.auth(shared, &words)?,
+            Kind::Alone(Alone::Hello) => self.hello(shared, &words)?,
+            Kind::Multi if self.session.is_in_transaction() => {
+                return Err(Reply::error("ERR MULTI calls can not be nested"));
+            }
+            Kind::Multi => {
+                self.session.begin_transaction();
+                OK
+            }
+            Kind::Discard if !self.session.is_in_transaction() => {
+                return Err(Reply::error("ERR DISCARD without MULTI"));
+            }
+            Kind::Discard => {
+                self.session.end_transaction();
+                OK
+            }
+            Kind::Reset => {
+                let library = std::mem::take(&mut self.session.library);
+                self.session = Session::new(shared.default_user());
+                self.session.library = library;
+                Reply::Status("RESET".into())
+            }
+            Kind::Quit => {
+                self.close(None);
+                OK
+            }
+            Kind::Eval { .. } | Kind::Alone(_) | Kind::Exec | Kind::Watch => {
+                let work = self.work(shared, command, &words)?;
+                self.begin(shared, work, origin.0);
+                return Ok(());
+            }
+        };
+        self.reply(&reply);
+        Ok(())
+    }
+
+    fn user(&self) -> Result<Arc<User>, Reply> {
+        self.session.user.clone().ok_or(Reply::error("NOAUTH Authentication required."))
+    }
+
+    /// Looks up a request's command, and checks that the connection may run it on the request's keys.
+    fn admit(&self, words: &[Bytes]) -> Result<&'static Command, Reply> {
+        let command = Command::of(words)?;
+        if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
+            let user = self.user()?;
+            command.keys(words).try_for_each(|key| user.check_key(key))?;
+        }
+        Ok(command)
+    }
+
+    /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
+    fn queue(&mut self, shared: &Shared, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
+        match command.kind {
+            Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
+            Kind::Data(name) => {
+                if let Ok(op) = name.parse(command.name, &words, shared.context()) {
+                    check_op(&*self.user()?, command, &op)?;
+                }
+            }
+            _ => {}
+        }
+        self.session.queue(command, words)
+    }
+
+    /// Starts a run of pipelined commands with `op`, and adds the commands that follow it in the input.
+    fn begin_run(&mut self, shared: &mut Shared, op: Op, position: u64) {
+        if let Some(failure) = self.refusal(shared, position) {
+            return self.fail(shared, &Form::Single, &failure);
+        }
+        self.run.push(op, self.running_bytes);
+        while self.run.has_room()
+            && let Some(request) = self.next_request(&mut shared.stats)
+        {
+            match self.shared_op(shared, &request) {
+                Some((op, bytes)) => self.run.push(op, bytes),
+                None => return self.held = Some(request),
+            }
+        }
+    }
+
+    fn shared_op(&self, shared: &Shared, request: &Request) -> Option<(Op, usize)> {
+        let Ok(Parsed::Request(words)) = &request.parsed else { return None };
+        let command = self.admit(words).ok()?;
+        let Kind::Data(name) = command.kind else { return None };
+        let op = name.parse(command.name, words, shared.context()).ok().filter(Run::may_share)?;
+        check_op(self.session.user.as_ref()?, command, &op).ok()?;
+        Some((op, size_of_words(words)))
+    }
+
+    /// The work that fetches the partition map or script sources, if the request needs them first.
+    fn prerequisite(
+        &self,
+        shared: &Shared,
+        command: &Command,
+        words: &[Bytes],
+        position: u64,
+    ) -> Option<Work> {
+        let resumed = || Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
+        let named: Vec<&Bytes> = match command.kind {
+            Kind::Data(_) => return None,
+            Kind::Local(Local::Cluster) if self.port == Port::Standalone => return None,
+            Kind::Local(Local::Cluster)
+            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => {
+                return shared.topology().is_none().then(|| Work::Map(resumed()));
+            }
+            Kind::Exec => self
+                .session
+                .multi()?
+                .queued
+                .iter()
+                .flat_map(|(command, words)| hashes(command, words))
+                .collect(),
+            _ => hashes(command, words).iter().collect(),
+        };
+        let named = named.into_iter().filter(|hash| hash.len() == HASH_BYTES).map(|hash| canonical(hash));
+        let missing: Vec<Bytes> = named.filter(|hash| shared.scripts.get(hash).is_none()).collect();
+        if missing.is_empty() {
+            return None;
+        }
+        let read = Op::MultiGet(missing.iter().map(|hash| script::key_of(hash)).collect());
+        Some(Work::Unit(self.unit(vec![Step::Op(read)]), Form::Lookup(missing, resumed())))
+    }
+
+    pub(super) const fn unit(&self, steps: Vec<Step>) -> Unit {
+        Unit::new(self.id, steps, self.deadline)
+    }
+
+    fn work(&mut self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
+        let user = self.user()?;
+        let walk = |goal, pattern| Walk::new(goal, &user.prefixes, pattern).map(Box::new).map(Work::Walk);
+        match command.kind {
+            Kind::Exec => self.exec(shared),
+            Kind::Watch if self.session.is_in_transaction() => {
+                Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
+            }
+            Kind::Watch => {
+                let mut unit = self.unit(vec![Step::Op(Op::Exists(words[1..].to_vec()))]);
+                unit.is_watch = true;
+                Ok(Work::Unit(unit, Form::Watch))
+            }
+            Kind::Alone(Alone::Script) => self.script(shared, &user, words),
+            Kind::Alone(Alone::Resolve) => {
+                let doubt = integer(&words[1]).ok().and_then(|id| shared.backend.doubt(id.cast_unsigned()));
+                doubt.map(Work::Resolve).ok_or(Reply::error(
+                    "ERR unknown ticket: ask the daemon that issued it, before it restarts",
+                ))
+            }
+            Kind::Alone(Alone::Flush) => {
+                user.check_right(user.rights.admin && user.rights.write, command.name)?;
+                check_flush_mode(&words[1..])?;
+                walk(Goal::Delete, None)
+            }
+            Kind::Alone(listing) => {
+                user.check_right(user.rights.read, command.name)?;
+                match listing {
+                    Alone::Keys => walk(Goal::List, Some(words[1].clone())),
+                    Alone::DbSize => walk(Goal::Count, None),
+                    _ => Walk::scan(words, &user.prefixes, &shared.cursors).map(Box::new).map(Work::Walk),
+                }
+            }
+            _ => Ok(Work::Unit(self.unit(vec![self.eval(shared, command, words)?]), Form::Single)),
+        }
+    }
+
+    fn exec(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
+        self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
+        let (multi, watches) = self.session.end_transaction();
+        let Some(Multi { queued, bytes, is_aborted: false }) = multi else {
+            return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
+        };
+        if watches.is_broken {
+            return Ok(Work::Reply(Reply::NilArray));
+        }
+        self.running_bytes = bytes + watches.bytes;
+        let (user, mut steps, mut reply_bytes) = (self.user()?, Vec::with_capacity(queued.len()), 0);
+        for (command, words) in queued {
+            let step = match command.kind {
+                Kind::Data(name) => name
+                    .parse(command.name, &words, shared.context())
+                    .and_then(|op| check_op(&user, command, &op).map(|()| Step::Op(op))),
+                Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
+                _ => self.eval(shared, command, &words),
+            };
+            let step = step.unwrap_or_else(Step::Reply);
+            reply_bytes += if let Step::Reply(reply) = &step { reply.size() } else { 0 };
+            if reply_bytes > RESULT_BYTES_MAX {
+                return Err(Failure::too_large().reply());
+            }
+            steps.push(step);
+        }
+        self.running_bytes += reply_bytes;
+        let mut unit = self.unit(steps);
+        unit.watches = watches.keys.into_values().collect();
+        Ok(Work::Unit(unit, Form::Exec))
+    }
+
+    fn eval(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
+        let (keys, arguments) = split_arguments(words)?;
+        let mut call = if matches!(command.kind, Kind::Eval { by_hash: true, .. }) {
+            let hash = canonical(&words[1]);
+            let source = shared
+                .scripts
+                .get(&hash)
+                .ok_or(Reply::error("NOSCRIPT No matching script. Please use EVAL."))?;
+            self.call(shared, source.clone(), echoed(&hash).into_owned())?
+        } else {
+            let call = self.call(shared, words[1].clone(), script::hash(&words[1]))?;
+            shared.cache_script(&call.hash, &call.source);
+            call
+        };
+        (call.keys, call.arguments) = (keys.to_vec(), arguments.to_vec());
+        call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
+        Ok(Step::Script(call))
+    }
+
+    fn call(&self, shared: &Shared, source: Bytes, hash: String) -> Result<Box<Call>, Reply> {
+        let (rights, context) = (self.user()?.rights, shared.context());
+        if source.len() > context.value_limit {
+            return Err(Reply::error(format!("ERR the script is longer than {} bytes", context.value_limit)));
+        }
+        let scope = Scope {
+            view: View::default(),
+            context,
+            may_read: rights.read,
+            may_write: rights.write,
+            is_read_only: false,
+        };
+        let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.session.protocol);
+        Ok(Box::new(Call { source, hash, only_compiles: false, keys, arguments, protocol, scope }))
+    }
+
+    fn script(&self, shared: &mut Shared, user: &User, words: &[Bytes]) -> Result<Work, Reply> {
+        match (&*lowercase(&words[1]), &words[2..]) {
+            (b"load", [source]) => {
+                let mut call = self.call(shared, source.clone(), script::hash(source))?;
+                call.only_compiles = true;
+                let form = Form::Compile {
+                    hash: call.hash.clone(),
+                    source: source.clone(),
+                    stores: user.rights.write,
+                };
+                Ok(Work::Unit(self.unit(vec![Step::Script(call)]), form))
+            }
+            (b"exists", hashes @ [_, ..]) => {
+                let exists =
+                    |hash: &Bytes| Reply::Integer(shared.scripts.get(&canonical(hash)).is_some().into());
+                Ok(Work::Reply(Reply::Array(hashes.iter().map(exists).collect())))
+            }
+            (b"flush", options) => {
+                user.check_right(user.rights.admin, "script|flush")?;
+                check_flush_mode(options)
+                    .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+                shared.scripts = Default::default();
+                Walk::new(Goal::Delete, &[RESERVED_PREFIX.into()], None).map(Box::new).map(Work::Walk)
+            }
+            (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
+            (name @ (b"load" | b"exists" | b"kill"), _) => {
+                Err(wrong_arity(&format!("script|{}", echoed(name))))
+            }
+            _ => Err(unknown_subcommand(words, "EXISTS, FLUSH or LOAD")),
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The gateway's interface to its I/O driver.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use haystack_client::Error;
+use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::rng::Rng;
+use haystack_wire::time::earliest;
+
+use super::connection::Connection;
+use super::shared::{Config, Port, Shared};
+use super::stats::Stats;
+use super::topology::Peer;
+use super::users::{User, Users};
+use crate::cache::Cache;
+use crate::commands::script::{Call, CallId, Outcome};
+use crate::execution::backend::{Backend, ConnectionId, Owner};
+use crate::execution::executor::Executor;
+use crate::execution::scan::Cursors;
+use crate::limits::BUFFERED_BYTES_MAX;
+
+/// Connections that one call of [`Gateway::run`] advances.
+const CONNECTIONS_BUDGET: usize = 256;
+
+/// The Redis port of one daemon, without I/O.
+///
+/// In each iteration a driver:
+/// 1. passes datagrams to the [`client`](Self::client), and what has happened to connections and scripts to the `handle_`
+///    methods;
+/// 2. calls [`run`](Self::run);
+/// 3. sends the client's datagrams, starts the scripts of [`poll_script`](Self::poll_script), and serves the connections
+///    of [`poll_ready`](Self::poll_ready);
+/// 4. sleeps until [`poll_timeout`](Self::poll_timeout).
+pub struct Gateway {
+    shared: Shared,
+    connections: BTreeMap<ConnectionId, Box<Connection>>,
+    last_id: u64,
+    runnable: VecDeque<ConnectionId>,
+    ready: VecDeque<ConnectionId>,
+}
+
+impl Gateway {
+    /// A gateway whose native client has this configuration. The gateway sets its limits.
+    ///
+    /// # Errors
+    /// If the client has no address.
+    pub fn new(config: Config, mut client: core::Config, now: Instant, mut rng: Rng) -> Result<Self, Error> {
+        // The per-connection limits already bound the client's operations and bytes.
+        client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
+        let shared = Shared {
+            config,
+            backend: Backend::new(Client::new(client, now, rng.fork())?, rng),
+            executor: Executor::default(),
+            scripts: Cache::default(),
+            cursors: Cursors::default(),
+            peers: Vec::new(),
+            live: BTreeSet::new(),
+            resident_bytes: 0,
+            refused: None,
+            anyone: Arc::new(User::unrestricted()),
+            stats: Stats::default(),
+            started: now,
+            now,
+            unix_ms: 0,
+            stop_at: None,
+        };
+        Ok(Self {
+            shared,
+            connections: BTreeMap::new(),
+            last_id: 0,
+            runnable: VecDeque::new(),
+            ready: VecDeque::new(),
+        })
+    }
+
+    /// The native client, for its datagrams and keys. The gateway fires its timers and takes its completions.
+    pub const fn client(&mut self) -> &mut Client {
+        &mut self.shared.backend.client
+    }
+
+    /// The gateway's counters and gauges.
+    pub fn stats(&self) -> Stats {
+        let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
+        Stats { conflicts: self.shared.executor.conflicts, users, ..self.shared.stats }
+    }
+
+    /// Replaces the users. Open connections get their new rights, and are closed if their token is revoked.
+    pub fn set_users(&mut self, users: Users) {
+        self.shared.config.users = Some(users);
+        self.for_each(Connection::renew_user);
+    }
+
+    /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
+    pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
+        (self.shared.peers, self.shared.live) = (peers, live);
+    }
+
+    /// Sets the memory of the process, which `INFO` reports.
+    pub const fn set_resident_bytes(&mut self, bytes: u64) {
+        self.shared.resident_bytes = bytes;
+    }
+
+    /// Counts a connection that the driver closes for a TLS error.
+    pub const fn handle_tls_failure(&mut self) {
+        self.shared.stats.tls_failures += 1;
+    }
+
+    /// The latest client that has failed to authenticate since the last call.
+    pub const fn poll_refused(&mut self) -> Option<SocketAddr> {
+        self.shared.refused.take()
+    }
+
+    /// Closes each connection once it has answered all that it has received. After one timeout, commands are refused.
+    pub fn stop(&mut self, now: Instant) {
+        self.shared.stop_at.get_or_insert(now + self.shared.config.timeout);
+        self.for_each(|_, _| {});
+    }
+
+    /// Admits a new connection. At the connection limit, an unauthenticated connection is closed to make room.
+    ///
+    /// # Errors
+    /// If the connection is refused: the reply that the driver sends before closing it.
+    pub fn handle_connect(
+        &mut self,
+        port: Port,
+        local: SocketAddr,
+        remote: SocketAddr,
+    ) -> Result<ConnectionId, &'static [u8]> {
+        if self.connections.len() >= self.shared.config.connections {
+            self.shared.stats.rejected += 1;
+            let anonymous = self
+                .shared
+                .config
+                .users
+                .as_ref()
+                .and_then(|_| self.connections.iter().find(|(_, it)| it.is_anonymous()));
+            let Some((&oldest, _)) = anonymous else { return Err(b"-ERR max number of clients reached\r\n") };
+            self.handle_disconnect(oldest);
+            self.ready.push_back(oldest);
+        }
+        self.last_id += 1;
+        let id = ConnectionId(self.last_id);
+        self.connections.insert(id, Box::new(Connection::new(id, port, (local, remote), &self.shared)));
+        self.shared.stats.accepted += 1;
+        self.shared.stats.connections = self.connections.len() as u64;
+        Ok(id)
+    }
+
+    /// Whether the driver should read from a connection.
+    pub fn wants_input(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_some_and(|connection| connection.wants_input())
+    }
+
+    /// Handles received bytes. An empty slice means that the client has half-closed the connection.
+    pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
+        self.update(id, |connection, _| connection.handle_input(bytes));
+        self.enforce_memory_limit();
+    }
+
+    /// The bytes that wait to be sent on a connection.
+    pub fn output(&self, id: ConnectionId) -> &[u8] {
+        self.connections.get(&id).map_or(&[], |connection| connection.output())
+    }
+
+    /// Records that the driver has sent the first `bytes` of the [output](Self::output).
+    pub fn handle_sent(&mut self, id: ConnectionId, bytes: usize) {
+        self.update(id, |connection, _| connection.handle_sent(bytes));
+    }
+
+    /// Whether a connection is to be closed, now that all its output is sent.
+    pub fn is_finished(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_none_or(|connection| connection.is_finished())
+    }
+
+    /// Whether the driver must close the connection at once, discarding buffered output.
+    pub fn is_abandoned(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_none_or(|connection| connection.is_abandoned())
+    }
+
+    /// Handles a closed connection. Its running command counts against the limits until it ends.
+    pub fn handle_disconnect(&mut self, id: ConnectionId) {
+        self.update(id, |connection, _| connection.disconnect());
+    }
+
+    /// A connection that may have output, want input again, or be finished.
+    pub fn poll_ready(&mut self) -> Option<ConnectionId> {
+        self.ready.pop_front()
+    }
+
+    /// The next script to run. Take it only when an interpreter is free.
+    pub fn poll_script(&mut self) -> Option<(CallId, Call)> {
+        self.shared.executor.poll_call()
+    }
+
+    /// Takes a script's outcome, or the reason why it was aborted.
+    pub fn handle_script(&mut self, now: Instant, id: CallId, outcome: Result<Outcome, String>) {
+        self.shared.stats.scripts_aborted += u64::from(outcome.is_err());
+        self.shared.executor.handle_script(now, &mut self.shared.backend, id, outcome);
+    }
+
+    /// The gateway's next deadline, until which the driver may sleep.
+    pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
+        let Shared { backend, executor, .. } = &self.shared;
+        let has_work = !self.runnable.is_empty() || executor.has_done();
+        earliest([has_work.then_some(now), backend.client.poll_wakeup(now), executor.poll_timeout()])
+    }
+
+    /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
+    pub fn run(&mut self, now: Instant, unix_ms: u64) {
+        let shared = &mut self.shared;
+        (shared.now, shared.unix_ms) = (now, unix_ms);
+        if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
+            shared.backend.client.handle_timeout(now);
+        }
+        shared.executor.handle_timeout(now, &mut shared.backend);
+        self.deliver(now);
+        for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
+            let Some(id) = self.runnable.pop_front() else { break };
+            if let Some(connection) = self.connections.get_mut(&id) {
+                let has_more = connection.advance(&mut self.shared);
+                connection.is_runnable = has_more;
+                self.runnable.extend(has_more.then_some(id));
+                if connection.has_news() {
+                    self.ready.push_back(id);
+                }
+                connection.charge(&mut self.shared.stats);
+                self.enforce_memory_limit();
+            }
+        }
+        self.deliver(now);
+    }
+
+    /// Delivers the results of requests and units to their owners.
+    fn deliver(&mut self, now: Instant) {
+        loop {
+            let Shared { backend, executor, .. } = &mut self.shared;
+            if let Some((id, done)) = executor.poll_done() {
+                self.update(id, |connection, shared| connection.handle_done(shared, done));
+            } else {
+                match backend.poll(now) {
+                    Some((Owner::Direct(id), outcome)) => executor.handle_direct(now, backend, id, outcome),
+                    Some((Owner::Job(id, part), outcome)) => {
+                        executor.handle_job(now, backend, (id, part), outcome)
+                    }
+                    Some((Owner::Connection(id), outcome)) => {
+                        self.update(id, |connection, shared| connection.handle_answer(shared, outcome));
+                    }
+                    None => return,
+                }
+            }
+            self.enforce_memory_limit();
+        }
+    }
+
+    /// Changes a connection, and schedules it.
+    fn update(&mut self, id: ConnectionId, change: impl FnOnce(&mut Connection, &mut Shared)) {
+        let Some(connection) = self.connections.get_mut(&id) else { return };
+        change(connection, &mut self.shared);
+        connection.charge(&mut self.shared.stats);
+        if connection.is_gone() {
+            self.connections.remove(&id);
+            self.shared.stats.connections = self.connections.len() as u64;
+        } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
+        {
+            self.runnable.push_back(id);
+        }
+    }
+
+    fn for_each(&mut self, change: impl Fn(&mut Connection, &mut Shared)) {
+        self.connections
+            .keys()
+            .copied()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .for_each(|id| self.update(id, &change));
+    }
+
+    /// Closes the connections with the largest buffers.
+    fn enforce_memory_limit(&mut self) {
+        while self.shared.stats.buffered_bytes > BUFFERED_BYTES_MAX as u64 {
+            let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
+            let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() > 0) else {
+                return;
+            };
+            self.update(id, Connection::evict);
+        }
+    }
+}

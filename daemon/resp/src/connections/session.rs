@@ -1,0 +1,110 @@
+//! A connection's session state: its user, protocol version and open transaction.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::users::User;
+use crate::commands::table::Command;
+use crate::execution::unit::Watch;
+use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::reply::{Protocol, Reply};
+use crate::protocol::words::size_of_words;
+
+#[derive(Debug, Default)]
+pub(super) struct Session {
+    pub(super) user: Option<Arc<User>>,
+    pub(super) protocol: Protocol,
+    pub(super) name: String,
+    /// The name and version of the client's library.
+    pub(super) library: [String; 2],
+    multi: Option<Multi>,
+    watches: Watches,
+}
+
+/// The commands queued since `MULTI`.
+#[derive(Debug, Default)]
+pub(super) struct Multi {
+    pub(super) queued: Vec<(&'static Command, Vec<Bytes>)>,
+    pub(super) bytes: usize,
+    /// Whether a command was refused while queuing, which makes `EXEC` fail.
+    pub(super) is_aborted: bool,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Watches {
+    pub(super) keys: BTreeMap<Bytes, Watch>,
+    pub(super) bytes: usize,
+    /// Whether a `WATCH` has failed. A pipelined `EXEC` must then not run without that check.
+    pub(super) is_broken: bool,
+}
+
+impl Session {
+    pub(super) fn new(user: Option<Arc<User>>) -> Self {
+        Self { user, ..Self::default() }
+    }
+
+    pub(super) const fn bytes(&self) -> usize {
+        self.watches.bytes + if let Some(multi) = &self.multi { multi.bytes } else { 0 }
+    }
+
+    pub(super) const fn is_in_transaction(&self) -> bool {
+        self.multi.is_some()
+    }
+
+    pub(super) fn multi(&self) -> Option<&Multi> {
+        self.multi.as_ref()
+    }
+
+    pub(super) fn begin_transaction(&mut self) {
+        self.multi = Some(Multi::default());
+    }
+
+    pub(super) fn queue(&mut self, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
+        let Some(multi) = self.multi.as_mut().filter(|multi| !multi.is_aborted) else { return Ok(()) };
+        multi.bytes += size_of_words(&words);
+        multi.queued.push((command, words));
+        if multi.bytes > REQUEST_BYTES_MAX || multi.queued.len() > KEYS_MAX {
+            return Err(Reply::error(format!(
+                "ERR the transaction is too large: the maximum is {KEYS_MAX} commands and {REQUEST_BYTES_MAX} bytes"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Makes `EXEC` fail.
+    pub(super) fn abort_transaction(&mut self) {
+        self.multi.iter_mut().for_each(|multi| *multi = Multi { is_aborted: true, ..Multi::default() });
+    }
+
+    pub(super) fn end_transaction(&mut self) -> (Option<Multi>, Watches) {
+        (self.multi.take(), self.unwatch())
+    }
+
+    pub(super) fn unwatch(&mut self) -> Watches {
+        std::mem::take(&mut self.watches)
+    }
+
+    /// A key that is watched already keeps its earlier state.
+    pub(super) fn watch(&mut self, new: Vec<Watch>) -> Result<(), Reply> {
+        let Watches { keys, bytes, .. } = &mut self.watches;
+        for watch in new {
+            keys.entry(watch.key.clone()).or_insert_with(|| {
+                *bytes += size_of::<(Bytes, Watch)>() + watch.key.len();
+                watch
+            });
+        }
+        if keys.len() > KEYS_MAX || *bytes > REQUEST_BYTES_MAX {
+            self.break_watches();
+            return Err(Reply::error(format!(
+                "ERR a connection may watch {KEYS_MAX} keys of {REQUEST_BYTES_MAX} bytes in all"
+            )));
+        }
+        Ok(())
+    }
+
+    pub(super) fn break_watches(&mut self) {
+        self.watches = Watches { is_broken: true, ..Watches::default() };
+    }
+}

@@ -1,0 +1,107 @@
+//! The settings and state that all connections share.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+
+use super::stats::Stats;
+use super::topology::{Peer, Topology};
+use super::users::{User, Users};
+use crate::cache::Cache;
+use crate::commands::op::Context;
+use crate::execution::backend::Backend;
+use crate::execution::executor::Executor;
+use crate::execution::scan::Cursors;
+use crate::limits::{self, CONNECTIONS_MAX};
+
+/// The settings of a gateway.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The time within which a command is answered.
+    pub timeout: Duration,
+    /// The maximum number of open connections.
+    pub connections: usize,
+    /// Longest value, in bytes.
+    pub value_limit: usize,
+    /// The node's memory limit in bytes, reported by `CONFIG GET` and `INFO`.
+    pub memory_limit: u64,
+    /// Whether the node is durable, reported by `CONFIG GET` and `INFO`.
+    pub is_durable: bool,
+    /// Without users, every connection may do everything.
+    pub users: Option<Users>,
+}
+
+impl Default for Config {
+    fn default() -> Self {
+        Self {
+            timeout: limits::TIMEOUT,
+            connections: CONNECTIONS_MAX,
+            value_limit: 1 << 20,
+            memory_limit: 0,
+            is_durable: false,
+            users: None,
+        }
+    }
+}
+
+/// The port on which a connection was accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// Clients see a single Redis server that has all keys.
+    Standalone,
+    /// Clients see one primary of a Redis Cluster.
+    Cluster,
+}
+
+/// State shared by all connections.
+pub(super) struct Shared {
+    pub(super) config: Config,
+    pub(super) backend: Backend,
+    pub(super) executor: Executor,
+    /// Script sources by SHA-1 hash.
+    pub(super) scripts: Cache<Bytes, Bytes>,
+    pub(super) cursors: Cursors,
+    /// The daemons with a cluster port, starting with this one.
+    pub(super) peers: Vec<Peer>,
+    /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
+    pub(super) live: BTreeSet<NodeId>,
+    /// The resident memory of the process, reported by `INFO`.
+    pub(super) resident_bytes: u64,
+    /// The latest client that has failed to authenticate.
+    pub(super) refused: Option<SocketAddr>,
+    /// The unrestricted user, for a port without a users file.
+    pub(super) anyone: Arc<User>,
+    pub(super) stats: Stats,
+    pub(super) started: Instant,
+    pub(super) now: Instant,
+    pub(super) unix_ms: u64,
+    /// Once the gateway is stopping, the time from which it refuses commands.
+    pub(super) stop_at: Option<Instant>,
+}
+
+impl Shared {
+    pub(super) const fn context(&self) -> Context {
+        Context { unix_ms: self.unix_ms, value_limit: self.config.value_limit }
+    }
+
+    pub(super) fn topology(&self) -> Option<Topology<'_>> {
+        self.backend.client.map().map(|map| Topology { map, peers: &self.peers, live: &self.live })
+    }
+
+    /// The user of a connection that has not authenticated.
+    pub(super) fn default_user(&self) -> Option<Arc<User>> {
+        self.config.users.is_none().then(|| Arc::clone(&self.anyone))
+    }
+
+    pub(super) fn cache_script(&mut self, hash: &str, source: &[u8]) {
+        let hash = Bytes::copy_from_slice(hash.as_bytes());
+        if self.scripts.get(&hash).is_none() {
+            self.scripts.insert(hash, Bytes::copy_from_slice(source), source.len());
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The metrics of the Redis port.
+
+use haystack_wire::link::Counter;
+
+/// A gateway's counters and gauges.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stats {
+    pub(super) connections: u64,
+    pub(super) buffered_bytes: u64,
+    /// The memory of running commands, which closing a connection does not free.
+    pub(super) running_bytes: u64,
+    pub(super) accepted: u64,
+    pub(super) rejected: u64,
+    pub(super) evicted: u64,
+    pub(super) commands: u64,
+    pub(super) protocol_errors: u64,
+    pub(super) auth_failures: u64,
+    pub(super) tls_failures: u64,
+    pub(super) users: u64,
+    pub(super) unavailable: u64,
+    pub(super) uncertain: u64,
+    pub(super) conflicts: u64,
+    pub(super) scripts_aborted: u64,
+}
+
+impl Stats {
+    /// The monotonic counters, for export as metrics.
+    pub fn counters(&self) -> impl Iterator<Item = Counter> + use<> {
+        [
+            ("connections_accepted", "Redis connections accepted.", self.accepted),
+            ("connections_rejected", "Redis connections refused at the connection limit.", self.rejected),
+            (
+                "connections_evicted",
+                "Redis connections closed because their buffers were too large.",
+                self.evicted,
+            ),
+            ("commands", "Redis commands received.", self.commands),
+            ("protocol_errors", "Redis connections closed for malformed input.", self.protocol_errors),
+            ("auth_failures", "Failed authentications on the Redis port.", self.auth_failures),
+            ("tls_failures", "Redis connections closed for a TLS error.", self.tls_failures),
+            ("unavailable", "Redis commands answered with TRYAGAIN.", self.unavailable),
+            ("uncertain", "Redis commands answered with UNCERTAIN.", self.uncertain),
+            ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
+            (
+                "scripts_aborted",
+                "Scripts that exceeded a limit or lost their interpreter.",
+                self.scripts_aborted,
+            ),
+        ]
+        .into_iter()
+        .map(|(name, about, count)| Counter { name, about, count })
+    }
+
+    /// The gauges, for export as metrics.
+    pub const fn gauges(&self) -> [Counter; 3] {
+        [
+            Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
+            Counter {
+                name: "buffered_bytes",
+                about: "Memory of the Redis connections' buffers.",
+                count: self.buffered_bytes + self.running_bytes,
+            },
+            Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
+        ]
+    }
+}

@@ -1,0 +1,292 @@
+//! Tracks a connection's command while it waits for the store, and turns its result into replies.
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request as Native};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::Query;
+use haystack_wire::slot::slot_of;
+
+use super::connection::{Connection, Request};
+use super::pipeline::Budget;
+use super::shared::{Port, Shared};
+use crate::commands::op::Op;
+use crate::commands::script;
+use crate::execution::backend::{Doubt, Failure, Owner};
+use crate::execution::scan::Walk;
+use crate::execution::unit::{Done, Step, Unit};
+use crate::limits::BUFFERED_BYTES_MAX;
+use crate::protocol::reply::{OK, Reply};
+
+/// Commands up to this size run however much memory the others hold.
+const SMALL_BYTES_MAX: usize = 16 << 10;
+/// A gateway with fewer requests in flight counts as idle.
+const IDLE_REQUESTS: usize = 16;
+/// A transaction that is made of a pipeline locks at most this many partitions.
+const PIPELINE_PARTITIONS_MAX: usize = 64;
+/// A pipeline's transaction, or one `SCAN`, may use the timeout divided by this.
+const TIMEOUT_SHARE: u32 = 3;
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Reply(Reply),
+    Unit(Unit, Form),
+    Walk(Box<Walk>),
+    Resolve(Doubt),
+    /// The request needs the partition map.
+    Map(Request),
+}
+
+/// The purpose of a unit, which determines how its replies are handled.
+#[derive(Debug)]
+pub(super) enum Form {
+    Single,
+    /// This many commands from the front of the pipeline.
+    Run(usize),
+    Exec,
+    Watch,
+    /// Fetches the sources of the scripts with these hashes, which the request needs.
+    Lookup(Vec<Bytes>, Request),
+    /// The first step of `SCRIPT LOAD` compiles the script. For a user without write access, it is only cached locally.
+    Compile {
+        hash: String,
+        source: Bytes,
+        stores: bool,
+    },
+    /// The second step of `SCRIPT LOAD` stores the script in the cluster.
+    Store(String),
+}
+
+#[derive(Debug)]
+pub(super) enum Awaited {
+    Unit(Form),
+    Walk(Box<Walk>),
+    Resolve,
+    Map(Request),
+    /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
+    Fence(u64, Box<Work>),
+}
+
+impl Work {
+    fn into_form(self) -> Form {
+        if let Self::Unit(_, form) = self { form } else { Form::Single }
+    }
+}
+
+impl Connection {
+    /// The reason, if any, why the command at this stream offset must not use the store.
+    pub(super) fn refusal(&self, shared: &Shared, position: u64) -> Option<Failure> {
+        if position < self.refused_below {
+            return Some(Failure::Skipped);
+        }
+        if self.is_too_costly(shared) {
+            return Some(Failure::busy());
+        }
+        shared.stop_at.filter(|at| *at <= shared.now).map(|_| Failure::timeout("the daemon is stopping"))
+    }
+
+    const fn is_too_costly(&self, shared: &Shared) -> bool {
+        self.running_bytes > SMALL_BYTES_MAX && shared.stats.running_bytes > BUFFERED_BYTES_MAX as u64
+    }
+
+    pub(super) fn begin(&mut self, shared: &mut Shared, work: Work, position: u64) {
+        match self.refusal(shared, position) {
+            Some(failure) if !matches!(work, Work::Reply(_)) => {
+                self.fail(shared, &work.into_form(), &failure)
+            }
+            _ => self.start(shared, work),
+        }
+    }
+
+    pub(super) fn start_run(&mut self, shared: &mut Shared) {
+        let (client, timeout) = (&shared.backend.client, shared.config.timeout);
+        let rounds =
+            (timeout / TIMEOUT_SHARE).as_micros() / client.answer_time().smoothed().as_micros().max(1);
+        let budget = Budget {
+            partitions: (rounds as usize).clamp(1, PIPELINE_PARTITIONS_MAX),
+            is_idle: shared.backend.in_flight() < IDLE_REQUESTS,
+        };
+        let steps: Vec<Step> = self.run.next_unit(client.map(), budget).cloned().map(Step::Op).collect();
+        (self.deadline, self.running_bytes) = (shared.now + timeout, self.run.bytes());
+        let form = Form::Run(steps.len());
+        self.begin(shared, Work::Unit(self.unit(steps), form), u64::MAX);
+    }
+
+    /// A write of unknown outcome that could still be applied after this work.
+    fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
+        let group = |key: &Bytes| shared.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        self.doubts.iter().find(|doubt| match work {
+            Work::Unit(unit, _) => {
+                let (home, mut is_shared) = (group(&doubt.ticket.key), false);
+                unit.for_each_key(|key, _| is_shared |= group(key) == home);
+                is_shared
+            }
+            Work::Walk(_) => true,
+            Work::Reply(_) | Work::Resolve(_) | Work::Map(_) => false,
+        })
+    }
+
+    fn start(&mut self, shared: &mut Shared, work: Work) {
+        let (now, owner) = (shared.now, Owner::Connection(self.id));
+        if let Some(doubt) = self.obstacle(shared, &work).cloned() {
+            self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
+            return shared.backend.resolve(now, owner, doubt, self.deadline);
+        }
+        self.awaited = Some(match work {
+            Work::Reply(reply) => return self.reply(&reply),
+            Work::Walk(walk) => return self.walk(shared, walk),
+            Work::Unit(unit, form) => {
+                shared.executor.submit(now, &mut shared.backend, unit);
+                Awaited::Unit(form)
+            }
+            Work::Resolve(doubt) => {
+                shared.backend.resolve(now, owner, doubt, self.deadline);
+                Awaited::Resolve
+            }
+            // The native client fetches the partition map before any request, so an arbitrary one will do.
+            Work::Map(request) => {
+                let query = Query::Count {
+                    slots: SlotRange { first: Slot(0), last: Slot(haystack_wire::slot::SLOTS - 1) },
+                };
+                shared.backend.submit(now, owner, Native::Query(query), self.deadline);
+                Awaited::Map(request)
+            }
+        });
+    }
+
+    /// Each request of a walk has its own timeout, since their number grows with the data.
+    fn walk(&mut self, shared: &mut Shared, mut walk: Box<Walk>) {
+        let Some(topology) = shared.topology() else {
+            return self.fail(shared, &Form::Single, &Failure::no_map());
+        };
+        let is_partial = self.port == Port::Cluster && !walk.is_of_scripts();
+        match walk.next_request(topology.map, |partition| !is_partial || topology.owns(partition)) {
+            Some(request) => {
+                shared.backend.submit(
+                    shared.now,
+                    Owner::Connection(self.id),
+                    request,
+                    shared.now + shared.config.timeout,
+                );
+                self.running_bytes = walk.bytes;
+                self.awaited = Some(Awaited::Walk(walk));
+            }
+            None => self.reply(&walk.finish(&mut shared.cursors)),
+        }
+    }
+
+    /// Handles the result of a request that bypassed the executor.
+    pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
+        match (self.awaited.take(), outcome) {
+            (Some(Awaited::Walk(mut walk)), outcome) => {
+                let spare = self.deadline.saturating_since(shared.now);
+                // A scan that ended before its first page would return the cursor 0, which means that it is complete.
+                let is_late = spare < shared.config.timeout - shared.config.timeout / TIMEOUT_SHARE
+                    && !matches!(outcome, Err(Failure::Split));
+                let handled = walk
+                    .handle_answer(outcome)
+                    .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
+                match handled {
+                    Err(failure) if walk.has_deleted() => {
+                        // Give the client no ticket, since it would resolve only the write of the last page.
+                        if let Failure::Uncertain(doubt) = failure {
+                            self.doubts.extend(doubt);
+                        }
+                        self.fail(shared, &Form::Single, &Failure::Uncertain(None));
+                    }
+                    Err(failure) => self.fail(shared, &Form::Single, &failure),
+                    Ok(()) if self.is_too_costly(shared) && !walk.writes() => {
+                        self.fail(shared, &Form::Single, &Failure::busy())
+                    }
+                    Ok(()) if self.is_abandoned() && !walk.writes() => {}
+                    Ok(()) => self.walk(shared, walk),
+                }
+            }
+            (Some(Awaited::Fence(id, work)), Ok(_)) => {
+                self.doubts.retain(|doubt| doubt.id != id);
+                self.start(shared, *work);
+            }
+            (Some(Awaited::Fence(_, work)), Err(_)) => {
+                let failure = Failure::timeout(
+                    "an earlier write of this connection to the partition is still uncertain",
+                );
+                self.fail(shared, &work.into_form(), &failure);
+            }
+            (Some(Awaited::Map(request)), _) if shared.topology().is_some() => self.held = Some(request),
+            (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
+            (_, Ok(Answer::Executed { .. })) => self.reply(&Reply::Integer(1)),
+            (_, Ok(Answer::NeverApplies)) => self.reply(&Reply::Integer(0)),
+            (_, Ok(_)) => self.reply(&Failure::Uncertain(None).reply()),
+            (_, Err(failure)) => self.fail(shared, &Form::Single, &failure),
+        }
+    }
+
+    /// Handles the result of a unit.
+    pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
+        let Some(Awaited::Unit(form)) = self.awaited.take() else { return };
+        match (form, done) {
+            (Form::Run(2..), Err(Failure::Refused(_))) if !self.run.is_empty() => self.run.divide(),
+            (form, Err(failure)) => self.fail(shared, &form, &failure),
+            (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
+            (_, Ok(Done::Watches(watches))) => {
+                let reply = self.session.watch(watches).err().unwrap_or(OK);
+                self.reply(&reply);
+            }
+            (Form::Exec, Ok(Done::Replies(replies))) => self.reply(&Reply::Array(replies)),
+            (Form::Lookup(hashes, request), Ok(Done::Replies(replies))) => {
+                let sources = if let [Reply::Array(sources)] = &replies[..] { &sources[..] } else { &[] };
+                for (hash, source) in hashes.iter().zip(sources) {
+                    // Verify the source against its hash, since native clients can write script keys too.
+                    if let Reply::Bulk(source) = source
+                        && let actual = script::hash(source)
+                        && actual.as_bytes() == hash
+                    {
+                        shared.cache_script(&actual, source);
+                    }
+                }
+                self.held = Some(request);
+            }
+            (Form::Compile { hash, source, stores }, Ok(Done::Replies(replies))) if matches!(&replies[..], [Reply::Encoded(reply)] if !reply.starts_with(b"-")) =>
+            {
+                shared.cache_script(&hash, &source);
+                if !stores {
+                    return self.reply(&Reply::bulk(hash));
+                }
+                let store =
+                    Op::MultiSet { pairs: vec![(script::key_of(hash.as_bytes()), source)], only_new: false };
+                self.start(shared, Work::Unit(self.unit(vec![Step::Op(store)]), Form::Store(hash)));
+            }
+            (Form::Store(hash), Ok(Done::Replies(_))) => self.reply(&Reply::bulk(hash)),
+            (form, Ok(Done::Replies(replies))) => {
+                replies.iter().for_each(|reply| self.reply(reply));
+                if let Form::Run(count) = form {
+                    self.run.remove(count);
+                }
+            }
+        }
+    }
+
+    /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
+    pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
+        let count = if let Form::Run(count) = form { *count } else { 1 };
+        match form {
+            Form::Run(_) => self.run.remove(count),
+            Form::Watch => self.session.break_watches(),
+            Form::Lookup(..) if self.session.is_in_transaction() => drop(self.session.end_transaction()),
+            _ => {}
+        }
+        let reply = failure.reply();
+        (0..count).for_each(|_| self.reply(&reply));
+        match failure {
+            Failure::Refused(_) => return,
+            Failure::Skipped => return shared.stats.unavailable += count as u64,
+            Failure::Unavailable(_) | Failure::Split => shared.stats.unavailable += count as u64,
+            Failure::Uncertain(doubt) => {
+                shared.stats.uncertain += count as u64;
+                self.doubts.extend(doubt.clone());
+            }
+        }
+        self.refused_below = self.received();
+        self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
+    }
+}

@@ -1,0 +1,8 @@
+//! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
+
+pub(crate) mod backend;
+pub(crate) mod executor;
+mod job;
+pub(crate) mod scan;
+mod snapshot;
+pub(crate) mod unit;

@@ -1,0 +1,283 @@
+//! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::{self, Client, OpId, Operation};
+use haystack_client::{ClientError, Error, Ticket, Usage};
+use haystack_wire::Instant;
+use haystack_wire::message::client::{Refusal, Versioned};
+use haystack_wire::message::data::{
+    Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, UNCOMMITTED, Verdict,
+};
+use haystack_wire::rng::Rng;
+
+use crate::cache::Cache;
+use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::reply::Reply;
+
+/// A write's timeout divided by this is reserved for resolving its outcome.
+const RESOLVE_SHARE: u32 = 6;
+
+/// A connection's ID, as `CLIENT ID` reports it. IDs start at 1 and are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ConnectionId(pub u64);
+
+/// The recipient of a request's result.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Owner {
+    Connection(ConnectionId),
+    /// The connection's commands, as one native transaction.
+    Direct(ConnectionId),
+    /// An optimistic job's ID, and the index of the request within that job.
+    Job(u64, usize),
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// Nothing was applied, and a later attempt may succeed.
+    Unavailable(String),
+    /// Nothing was applied, and an equal attempt would fail too.
+    Refused(Reply),
+    /// The write may have been applied. If there is a [`Doubt`], it may also apply later, and its outcome can be
+    /// resolved.
+    Uncertain(Option<Doubt>),
+    /// The keys of a query no longer lie in one partition.
+    Split,
+    /// The command did not run, because it was queued behind one that failed.
+    Skipped,
+}
+
+/// A write of unknown outcome.
+#[derive(Clone, Debug)]
+pub(crate) struct Doubt {
+    /// Random, since resolving a guessed ticket would cancel another connection's write.
+    pub(crate) id: u64,
+    pub(crate) ticket: Ticket,
+}
+
+#[derive(Debug)]
+enum Purpose {
+    Read,
+    Write,
+    /// A final attempt to learn a write's outcome before the client is answered.
+    Settle(Ticket),
+    Resolve(Doubt),
+}
+
+#[derive(Debug)]
+struct Flight {
+    owner: Owner,
+    purpose: Purpose,
+    deadline: Instant,
+}
+
+pub(crate) struct Backend {
+    pub(crate) client: Client,
+    rng: Rng,
+    flights: BTreeMap<OpId, Flight>,
+    ended: VecDeque<(Owner, Result<Answer, Failure>)>,
+    /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
+    doubts: Cache<u64, (Ticket, Option<Answer>)>,
+}
+
+impl Failure {
+    pub(crate) fn timeout(reason: &str) -> Self {
+        Self::Unavailable(reason.to_owned())
+    }
+
+    pub(crate) fn too_large() -> Self {
+        Self::Refused(Reply::error(format!(
+            "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes, and read \
+             that much per partition and {RESULT_BYTES_MAX} bytes in all; split it"
+        )))
+    }
+
+    pub(crate) fn busy() -> Self {
+        Self::timeout("the commands that run on this daemon hold too much data")
+    }
+
+    pub(crate) fn no_map() -> Self {
+        Self::timeout("this daemon has not joined a cluster yet; see `haystackctl status`")
+    }
+
+    pub(crate) fn unexpected() -> Self {
+        Self::Unavailable("a daemon sent an unexpected response".to_owned())
+    }
+
+    /// Converts the error of a request that definitely wrote nothing.
+    fn definite(error: Error) -> Self {
+        let refused = |text: String| Self::Refused(Reply::error(text));
+        match error {
+            Error::Usage(Usage::NoPartition { .. }) => Self::Split,
+            Error::Refused(Refusal::Full) => refused(format!(
+                "OOM command not allowed when used memory > 'maxmemory'. The write was {error}"
+            )),
+            Error::Refused(Refusal::Malformed) => refused(format!("ERR {}", ClientError::FeatureLevel)),
+            Error::Refused(Refusal::TooLarge { .. } | Refusal::Forbidden)
+            | Error::Usage(_)
+            | Error::Io { .. } => refused(format!("ERR {error}")),
+            _ => Self::Unavailable(error.to_string()),
+        }
+    }
+
+    pub(crate) fn reply(&self) -> Reply {
+        match self {
+            Self::Unavailable(reason) => {
+                Reply::error(format!("TRYAGAIN the command had no effect: {reason}"))
+            }
+            Self::Split => Self::timeout("a partition was split").reply(),
+            Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply(),
+            Self::Refused(reply) => reply.clone(),
+            Self::Uncertain(None) => {
+                Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
+            }
+            Self::Uncertain(Some(Doubt { id, .. })) => Reply::error(format!(
+                "UNCERTAIN the command may have been applied, or may still be; to find out, send this daemon \
+                 HAYSTACK.RESOLVE {id}"
+            )),
+        }
+    }
+}
+
+/// A plain PUT or GET is cheaper than the equivalent transaction, and needs no feature level.
+fn plain(request: &Request) -> Option<Operation> {
+    let Request::Transaction(transaction) = request else { return None };
+    match transaction.as_single()? {
+        Op { key, action: Action::Put { value, expiry: Expiry::Never } } => {
+            Some(Operation::put(key.clone(), value.clone()))
+        }
+        Op { key, action: Action::Get } => Some(Operation::get(key.clone())),
+        _ => None,
+    }
+}
+
+/// Converts a plain PUT or GET answer to a transaction's answer. It lacks the PUT's previous version and the GET's time
+/// to live.
+fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
+    let item = |Versioned { value, version }| Item { value, version, ttl_ms: None };
+    let result = match answer {
+        core::Answer::Applied { .. } => OpResult::Done { previous: None },
+        core::Answer::Read { found, .. } => OpResult::Got(found.map(item)),
+        _ => return Err(Error::Protocol("not the answer to a PUT or GET".to_owned())),
+    };
+    Ok(Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(vec![result]) })
+}
+
+impl Backend {
+    pub(crate) fn new(client: Client, rng: Rng) -> Self {
+        Self { client, rng, flights: BTreeMap::new(), ended: VecDeque::new(), doubts: Cache::default() }
+    }
+
+    pub(crate) fn in_flight(&self) -> usize {
+        self.flights.len()
+    }
+
+    pub(crate) fn submit(&mut self, now: Instant, owner: Owner, request: Request, deadline: Instant) {
+        let (purpose, until) = match &request {
+            Request::Transaction(transaction) if !transaction.is_read_only() => {
+                (Purpose::Write, deadline - deadline.saturating_since(now) / RESOLVE_SHARE)
+            }
+            _ => (Purpose::Read, deadline),
+        };
+        let submitted = match plain(&request) {
+            Some(operation) => self.client.submit(now, operation, until),
+            None => self.client.submit_data(now, request, until),
+        };
+        match submitted {
+            Ok(op) => drop(self.flights.insert(op, Flight { owner, purpose, deadline })),
+            Err(error) => self.ended.push_back((owner, Err(Failure::definite(error)))),
+        }
+    }
+
+    pub(crate) fn doubt(&self, id: u64) -> Option<Doubt> {
+        self.doubts.get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone() })
+    }
+
+    /// Makes sure that a write has been applied or never will be. The answer has no results.
+    pub(crate) fn resolve(&mut self, now: Instant, owner: Owner, doubt: Doubt, deadline: Instant) {
+        match self.doubts.get(&doubt.id) {
+            Some((_, Some(answer))) => self.ended.push_back((owner, Ok(answer.clone()))),
+            _ => self.fence(
+                now,
+                doubt.ticket.clone(),
+                Flight { owner, purpose: Purpose::Resolve(doubt), deadline },
+            ),
+        }
+    }
+
+    fn fence(&mut self, now: Instant, ticket: Ticket, flight: Flight) {
+        match self.client.submit_data(now, Request::Resolve(ticket), flight.deadline) {
+            Ok(op) => drop(self.flights.insert(op, flight)),
+            Err(error) => self.end(now, flight, Err(error)),
+        }
+    }
+
+    /// Returns the result of a finished request.
+    pub(crate) fn poll(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
+        while self.ended.is_empty() {
+            let (op, outcome) = match self.client.poll_completion() {
+                Some(completion) => (completion.op, completion.outcome.and_then(from_plain)),
+                None => self
+                    .client
+                    .poll_data_completion()
+                    .map(|completion| (completion.op, completion.outcome))?,
+            };
+            if let Some(flight) = self.flights.remove(&op) {
+                self.end(now, flight, outcome);
+            }
+        }
+        self.ended.pop_front()
+    }
+
+    fn end(
+        &mut self,
+        now: Instant,
+        Flight { owner, purpose, deadline }: Flight,
+        outcome: Result<Answer, Error>,
+    ) {
+        let outcome = match (purpose, outcome) {
+            (Purpose::Write, Err(Error::Unknown(ticket))) => {
+                return self.fence(
+                    now,
+                    ticket.clone(),
+                    Flight { owner, purpose: Purpose::Settle(ticket), deadline },
+                );
+            }
+            (Purpose::Write, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),
+            (Purpose::Settle(_), Ok(Answer::NeverApplies)) => {
+                Err(Failure::timeout("its partition did not answer in time"))
+            }
+            (Purpose::Settle(_), Ok(Answer::Expired)) => Err(Failure::Uncertain(None)),
+            (Purpose::Settle(ticket), Err(_)) => {
+                let ticket = Ticket { key: Bytes::copy_from_slice(&ticket.key), ..ticket };
+                let id = self.rng.below(1 << 53);
+                self.doubts.insert(id, (ticket.clone(), None), ticket.key.len());
+                Err(Failure::Uncertain(Some(Doubt { id, ticket })))
+            }
+            (Purpose::Resolve(doubt), Ok(answer)) => Ok(self.remember(doubt, answer)),
+            // A write of an earlier history cannot be applied any more.
+            (Purpose::Resolve(doubt), Err(Error::HistoryForked { .. })) => {
+                Ok(self.remember(doubt, Answer::Expired))
+            }
+            (_, outcome) => outcome.map_err(Failure::definite),
+        };
+        self.ended.push_back((owner, outcome));
+    }
+
+    fn remember(&mut self, Doubt { id, ticket }: Doubt, answer: Answer) -> Answer {
+        let answer = match (self.doubts.get(&id), answer) {
+            (Some((_, Some(known))), _) => known.clone(),
+            (_, Answer::Executed { at, verdict: Verdict::Then(_) }) => {
+                Answer::Executed { at, verdict: Verdict::Then(Vec::new()) }
+            }
+            // The gateway never writes in the other branch.
+            (_, Answer::Executed { .. }) => Answer::NeverApplies,
+            (_, answer) => answer,
+        };
+        let bytes = ticket.key.len();
+        self.doubts.insert(id, (ticket, Some(answer.clone())), bytes);
+        answer
+    }
+}

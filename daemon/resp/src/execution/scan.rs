@@ -1,0 +1,286 @@
+//! `SCAN`, `KEYS`, `DBSIZE` and `FLUSHDB`, which walk the partitions one page at a time.
+//!
+//! A cursor must be a number that JavaScript keeps exact, so it cannot hold a key. It holds the first slot of a partition,
+//! and a hash of the last key returned. A daemon that does not remember the key searches the partition for it, and starts
+//! the partition again if the key is gone: `SCAN` may repeat keys.
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction};
+use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::slot::{SLOTS, slot_of};
+use ring::digest::{SHA256, digest};
+
+use super::backend::Failure;
+use crate::cache::Cache;
+use crate::commands::glob;
+use crate::commands::op::integer;
+use crate::commands::script::RESERVED_PREFIX;
+use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::protocol::reply::{OK, Reply, SYNTAX};
+use crate::protocol::words::lowercase;
+
+const SLOT_BITS: u32 = SLOTS.trailing_zeros();
+const CURSOR_BITS: u32 = 53;
+/// The size of a page, small enough that one transaction can delete all its keys.
+const PAGE_BYTES: usize = 64 << 10;
+/// The estimated bytes per key in a page.
+const KEY_BYTES: usize = 64;
+const DEFAULT_COUNT: usize = 10;
+
+/// The last key of each cursor that was handed out.
+pub(crate) type Cursors = Cache<u64, Bytes>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Goal {
+    /// `SCAN`, with the approximate number of keys still to examine.
+    Scan(usize),
+    List,
+    Count,
+    Delete,
+}
+
+#[derive(Debug)]
+pub(crate) struct Walk {
+    goal: Goal,
+    /// The key prefixes to walk, disjoint and sorted.
+    prefixes: Vec<Bytes>,
+    pattern: Option<Bytes>,
+    /// The first slot of the current partition, and its slots as last requested.
+    slot: u16,
+    slots: SlotRange,
+    /// The current index into `prefixes`.
+    prefix: usize,
+    after: Option<Bytes>,
+    /// A cursor that is not cached, while the walk searches the partition for its last key.
+    seeking: Option<u64>,
+    /// Whether the current partition has reported its size.
+    is_counted: bool,
+    /// Whether a partition was split while it was being walked.
+    was_split: bool,
+    keys: Vec<Bytes>,
+    pub(crate) bytes: usize,
+    count: i64,
+}
+
+fn cursor(slot: u16, after: Option<&Bytes>) -> u64 {
+    let hash = |key: &Bytes| {
+        digest(&SHA256, key).as_ref()[..8].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))
+    };
+    after.map_or(0, |key| (hash(key) >> (u64::BITS - CURSOR_BITS + SLOT_BITS)).max(1)) << SLOT_BITS
+        | u64::from(slot)
+}
+
+fn is_reserved(key: &[u8]) -> bool {
+    key.starts_with(RESERVED_PREFIX.as_bytes())
+}
+
+impl Walk {
+    /// A walk over the keys that have one of these prefixes and match the pattern.
+    pub(crate) fn new(goal: Goal, prefixes: &[Bytes], pattern: Option<Bytes>) -> Result<Self, Reply> {
+        if pattern.as_ref().is_some_and(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
+            return Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")));
+        }
+        let literal = Bytes::from(pattern.as_deref().map(glob::prefix).unwrap_or_default());
+        let overlapping =
+            prefixes.iter().filter(|prefix| prefix.starts_with(&literal) || literal.starts_with(prefix));
+        Ok(Self {
+            goal,
+            prefixes: overlapping.map(|prefix| prefix.max(&literal).clone()).collect(),
+            pattern,
+            slot: 0,
+            slots: SlotRange { first: Slot(0), last: Slot(0) },
+            prefix: 0,
+            after: None,
+            seeking: None,
+            is_counted: false,
+            was_split: false,
+            keys: Vec::new(),
+            bytes: 0,
+            count: 0,
+        })
+    }
+
+    pub(crate) fn scan(words: &[Bytes], prefixes: &[Bytes], cursors: &Cursors) -> Result<Self, Reply> {
+        // Any slot is valid: the cursor may come from a daemon that knows of a later split.
+        let is_valid = |cursor: &u64| cursor >> CURSOR_BITS == 0;
+        let cursor = str::from_utf8(&words[1]).ok().and_then(|text| text.parse().ok());
+        let cursor = cursor.filter(is_valid).ok_or(Reply::error("ERR invalid cursor"))?;
+        let (mut count, mut pattern, mut prefixes) = (DEFAULT_COUNT, None, prefixes);
+        for option in words[2..].chunks(2) {
+            let [name, value] = option else { return Err(SYNTAX) };
+            match &*lowercase(name) {
+                b"count" => {
+                    count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?
+                }
+                b"match" => pattern = Some(value.clone()),
+                b"type" if value.eq_ignore_ascii_case(b"string") => {}
+                b"type" => prefixes = &[],
+                _ => return Err(SYNTAX),
+            }
+        }
+        let mut walk = Self::new(Goal::Scan(count), prefixes, pattern)?;
+        walk.slot = (cursor % u64::from(SLOTS)) as u16;
+        walk.after = cursors.get(&cursor).cloned();
+        walk.seeking = (walk.after.is_none() && cursor >> SLOT_BITS != 0).then_some(cursor);
+        Ok(walk)
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        self.goal == Goal::Delete
+    }
+
+    /// Whether the walk implements `SCRIPT FLUSH`.
+    pub(crate) fn is_of_scripts(&self) -> bool {
+        self.writes() && self.prefixes.iter().any(|prefix| prefix == RESERVED_PREFIX)
+    }
+
+    /// Whether the walk is a flush that may already have deleted keys.
+    pub(crate) fn has_deleted(&self) -> bool {
+        self.writes() && self.count > 0
+    }
+
+    /// Whether partitions report their sizes, so that only the reserved keys need to be listed.
+    fn counts_whole(&self) -> bool {
+        self.goal == Goal::Count && self.prefixes == [Bytes::new()]
+    }
+
+    /// The next request, or `None` if the walk is over. It covers the partitions that `includes` accepts.
+    pub(crate) fn next_request(
+        &mut self,
+        map: &PartitionMap,
+        includes: impl Fn(&Partition) -> bool,
+    ) -> Option<Request> {
+        if self.goal == Goal::Delete && !self.keys.is_empty() {
+            let then = self.keys.drain(..).map(|key| Op { key, action: Action::Delete }).collect();
+            self.bytes = 0;
+            return Some(Request::Transaction(Transaction { then, ..Transaction::default() }));
+        }
+        loop {
+            let partition = map.partition_of(Slot(self.slot))?;
+            // After a split, the upper half is walked from its start again. Only a scan or a flush tolerates the
+            // repeated keys.
+            self.was_split |=
+                self.slots.first == partition.first && self.slots != partition.slots() && self.has_begun();
+            self.slots = partition.slots();
+            let query = self.query().filter(|_| includes(partition));
+            if let Some(query) = query {
+                return (self.goal != Goal::Scan(0)).then_some(Request::Query(query));
+            }
+            if self.seeking.take().is_none() {
+                self.slot = partition.last.0 + 1;
+            }
+            (self.prefix, self.after, self.is_counted) = (0, None, false);
+        }
+    }
+
+    const fn has_begun(&self) -> bool {
+        self.after.is_some() || self.prefix > 0 || self.is_counted
+    }
+
+    /// The next query of the current partition.
+    fn query(&self) -> Option<Query> {
+        let (slots, mut prefix) = (self.slots, self.prefixes.get(self.prefix)?.clone());
+        if self.counts_whole() {
+            if !self.is_counted {
+                return Some(Query::Count { slots });
+            }
+            prefix = Bytes::from(RESERVED_PREFIX);
+        }
+        if is_reserved(&prefix) && !(slots.first..=slots.last).contains(&slot_of(&prefix)) {
+            return None;
+        }
+        let limit = match self.goal {
+            Goal::Scan(count) if self.seeking.is_none() => count.saturating_mul(KEY_BYTES).min(PAGE_BYTES),
+            _ => PAGE_BYTES,
+        };
+        Some(Query::List { slots, prefix, after: self.after.clone(), limit: limit as u32, values: false })
+    }
+
+    pub(crate) fn handle_answer(&mut self, outcome: Result<Answer, Failure>) -> Result<(), Failure> {
+        match outcome {
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(entries, more),
+            Ok(Answer::Response(Response::Skipped(key))) => self.after = Some(key),
+            Ok(Answer::Response(Response::Count(count))) => {
+                (self.count, self.is_counted) = (self.count.saturating_add_unsigned(count), true);
+            }
+            Ok(Answer::Executed { .. }) | Err(Failure::Split) => {}
+            Ok(_) => return Err(Failure::unexpected()),
+            Err(failure) => return Err(failure),
+        }
+        match self.goal {
+            Goal::List | Goal::Count if self.was_split => return Err(Failure::Split),
+            _ if self.bytes <= RESULT_BYTES_MAX / 2 => {}
+            Goal::Scan(_) => self.goal = Goal::Scan(0),
+            _ if self.bytes <= RESULT_BYTES_MAX => {}
+            _ => {
+                return Err(Failure::Refused(Reply::error(format!(
+                    "ERR the keys exceed {RESULT_BYTES_MAX} bytes; use SCAN"
+                ))));
+            }
+        }
+        Ok(())
+    }
+
+    fn on_page(&mut self, entries: Vec<Listed>, more: bool) {
+        let (counts_whole, shows_reserved) = (self.counts_whole(), self.is_of_scripts());
+        for Listed { key, .. } in entries {
+            match &mut self.goal {
+                Goal::Scan(0) => return,
+                Goal::Scan(_) if self.seeking.is_some() => {
+                    self.seeking.take_if(|seeking| *seeking == cursor(self.slot, Some(&key)));
+                    self.after = Some(key);
+                    continue;
+                }
+                Goal::Scan(count) => *count -= 1,
+                Goal::List | Goal::Count | Goal::Delete => {}
+            }
+            let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key));
+            if counts_whole {
+                self.count -= 1;
+            } else if matches && (shows_reserved || !is_reserved(&key)) {
+                self.count += 1;
+                if self.goal != Goal::Count {
+                    self.bytes += size_of::<Bytes>() + key.len();
+                    self.keys.push(Bytes::copy_from_slice(&key));
+                }
+            }
+            self.after = Some(key);
+        }
+        self.prefix += usize::from(!more);
+    }
+
+    /// Ends a scan that has taken long enough.
+    pub(crate) fn cut_short(&mut self) -> Result<(), Failure> {
+        if self.seeking.is_some() {
+            return Err(Failure::timeout(
+                "the cursor is old or from another daemon, and searching for its key took too long",
+            ));
+        }
+        // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
+        if let Goal::Scan(count) = &mut self.goal
+            && cursor(self.slot, self.after.as_ref()) != 0
+        {
+            *count = 0;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(self, cursors: &mut Cursors) -> Reply {
+        let keys = Reply::Array(self.keys.into_iter().map(Reply::Bulk).collect());
+        match self.goal {
+            Goal::List => keys,
+            Goal::Count => Reply::Integer(self.count.max(0)),
+            Goal::Delete => OK,
+            Goal::Scan(_) => {
+                let cursor = if self.slot == SLOTS { 0 } else { cursor(self.slot, self.after.as_ref()) };
+                if let Some(key) = self.after {
+                    cursors.insert(cursor, Bytes::copy_from_slice(&key), key.len());
+                }
+                Reply::Array(vec![Reply::bulk(cursor.to_string()), keys])
+            }
+        }
+    }
+}

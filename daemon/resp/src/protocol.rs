@@ -1,0 +1,5 @@
+//! Layer 1: the RESP encoding of requests and replies.
+
+pub(crate) mod parser;
+pub(crate) mod reply;
+pub(crate) mod words;

@@ -1,0 +1,190 @@
+//! Replies, and their encodings in RESP2 and RESP3.
+
+use std::borrow::Cow;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// Most bytes of a client's word that an error repeats.
+const ECHOED_BYTES_MAX: usize = 128;
+/// An upper bound on the framing bytes of one value.
+const FRAMING_BYTES: usize = 32;
+
+/// The version of the protocol that a connection has chosen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Protocol {
+    /// RESP2.
+    #[default]
+    V2,
+    /// RESP3.
+    V3,
+}
+
+/// A reply. RESP2 gets the nearest equivalent of the types that it lacks.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Reply {
+    /// A line of text. Line breaks in it become spaces.
+    Status(Cow<'static, str>),
+    /// An error line, which begins with its code. Line breaks become spaces.
+    Error(Cow<'static, str>),
+    /// A number.
+    Integer(i64),
+    /// A string.
+    Bulk(Bytes),
+    /// Human-readable text.
+    Text(String),
+    /// A null value.
+    Nil,
+    /// A null array.
+    NilArray,
+    /// A truth value.
+    Boolean(bool),
+    /// A floating-point number.
+    Double(f64),
+    /// The digits of an integer of any size.
+    BigNumber(String),
+    /// A list.
+    Array(Vec<Reply>),
+    /// A set.
+    Set(Vec<Reply>),
+    /// Pairs of key and value.
+    Map(Vec<(Reply, Reply)>),
+    /// A reply that is already encoded for its connection.
+    Encoded(Bytes),
+}
+
+pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
+pub(crate) const SYNTAX: Reply = Reply::Error(Cow::Borrowed("ERR syntax error"));
+pub(crate) const NOT_AN_INTEGER: Reply =
+    Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
+
+/// Truncates a client's argument for quoting in an error message.
+pub(crate) fn echoed(word: &[u8]) -> Cow<'_, str> {
+    String::from_utf8_lossy(&word[..word.len().min(ECHOED_BYTES_MAX)])
+}
+
+pub(crate) fn wrong_arity(command: &str) -> Reply {
+    Reply::error(format!("ERR wrong number of arguments for '{command}' command"))
+}
+
+pub(crate) fn unknown_subcommand(words: &[Bytes], supported: &str) -> Reply {
+    Reply::error(format!("ERR unknown subcommand '{}'. Supported here: {supported}", echoed(&words[1])))
+}
+
+impl Reply {
+    /// An error reply with this text.
+    pub fn error(text: impl Into<Cow<'static, str>>) -> Self {
+        Self::Error(text.into())
+    }
+
+    pub(crate) fn bulk(bytes: impl Into<Bytes>) -> Self {
+        Self::Bulk(bytes.into())
+    }
+
+    pub(crate) fn count(count: usize) -> Self {
+        Self::Integer(count as i64)
+    }
+
+    pub(crate) fn fields<const N: usize>(fields: [(&'static str, Self); N]) -> Self {
+        Self::Map(fields.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
+    }
+
+    /// The shortest text of a number, with an exponent if it is very large or very small.
+    pub fn digits(number: f64) -> String {
+        match number.abs() {
+            1e19.. => format!("{number:e}").replace('e', "e+"),
+            small if small > 0.0 && small < 1e-6 => format!("{number:e}"),
+            _ => number.to_string().to_lowercase(),
+        }
+    }
+
+    /// An upper bound of the encoded length.
+    pub(crate) fn size(&self) -> usize {
+        FRAMING_BYTES
+            + match self {
+                Self::Status(text) | Self::Error(text) => text.len(),
+                Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
+                Self::Text(text) | Self::BigNumber(text) => text.len(),
+                Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
+                Self::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
+                Self::Integer(_) | Self::Nil | Self::NilArray | Self::Boolean(_) | Self::Double(_) => 0,
+            }
+    }
+
+    /// Appends the encoded reply to `out`.
+    pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
+        let is_v3 = protocol == Protocol::V3;
+        match self {
+            Self::Status(text) => put_line(out, b'+', text),
+            Self::Error(text) => put_line(out, b'-', text),
+            Self::Integer(number) => put_number(out, b':', *number),
+            Self::Bulk(bytes) => put_string(out, b'$', bytes),
+            Self::Text(text) if is_v3 => put_string(out, b'=', format!("txt:{text}").as_bytes()),
+            Self::BigNumber(digits) if is_v3 => put_line(out, b'(', digits),
+            Self::Text(text) | Self::BigNumber(text) => put_string(out, b'$', text.as_bytes()),
+            Self::Nil | Self::NilArray if is_v3 => put_line(out, b'_', ""),
+            Self::Nil => put_number(out, b'$', -1),
+            Self::NilArray => put_number(out, b'*', -1),
+            Self::Boolean(truth) if is_v3 => put_line(out, b'#', if *truth { "t" } else { "f" }),
+            Self::Boolean(truth) => put_number(out, b':', i64::from(*truth)),
+            Self::Double(number) if is_v3 => put_line(out, b',', &Self::digits(*number)),
+            Self::Double(number) => put_string(out, b'$', Self::digits(*number).as_bytes()),
+            Self::Array(items) | Self::Set(items) => {
+                put_number(out, if is_v3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len());
+                items.iter().for_each(|item| item.encode(protocol, out));
+            }
+            Self::Map(pairs) => {
+                let (kind, len) = if is_v3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
+                put_number(out, kind, len);
+                pairs
+                    .iter()
+                    .flat_map(|(key, value)| [key, value])
+                    .for_each(|item| item.encode(protocol, out));
+            }
+            Self::Encoded(bytes) => out.extend_from_slice(bytes),
+        }
+    }
+}
+
+/// Appends a line with its line breaks replaced, so that text cannot inject a second reply.
+fn put_line(out: &mut Vec<u8>, kind: u8, text: &str) {
+    out.push(kind);
+    out.extend(text.bytes().map(|byte| if matches!(byte, b'\r' | b'\n' | 0) { b' ' } else { byte }));
+    out.extend_from_slice(b"\r\n");
+}
+
+fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
+    put_line(out, kind, itoa::Buffer::new().format(number));
+}
+
+fn put_string(out: &mut Vec<u8>, kind: u8, bytes: &[u8]) {
+    put_number(out, kind, bytes.len());
+    out.extend_from_slice(bytes);
+    out.extend_from_slice(b"\r\n");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replies_encode_per_protocol_version_without_embedded_line_breaks() {
+        for (reply, v2, v3) in [
+            (Reply::error("ERR a\r\n+OK"), "-ERR a  +OK\r\n", "-ERR a  +OK\r\n"),
+            (Reply::Nil, "$-1\r\n", "_\r\n"),
+            (Reply::NilArray, "*-1\r\n", "_\r\n"),
+            (Reply::Text("a".to_owned()), "$1\r\na\r\n", "=5\r\ntxt:a\r\n"),
+            (Reply::Double(1.5), "$3\r\n1.5\r\n", ",1.5\r\n"),
+            (Reply::Double(-1e300), "$7\r\n-1e+300\r\n", ",-1e+300\r\n"),
+            (Reply::Set(vec![Reply::Boolean(true)]), "*1\r\n:1\r\n", "~1\r\n#t\r\n"),
+            (Reply::fields([("a", OK)]), "*2\r\n$1\r\na\r\n+OK\r\n", "%1\r\n$1\r\na\r\n+OK\r\n"),
+        ] {
+            for (protocol, expected) in [(Protocol::V2, v2), (Protocol::V3, v3)] {
+                let mut out = Vec::new();
+                reply.encode(protocol, &mut out);
+                assert_eq!(out, expected.as_bytes());
+                assert!(out.len() <= reply.size());
+            }
+        }
+    }
+}
