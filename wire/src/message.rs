@@ -14,6 +14,7 @@ pub mod membership;
 pub mod memory;
 pub mod plan;
 pub mod snapshot;
+pub mod turn;
 pub mod view;
 
 use core::net::SocketAddr;

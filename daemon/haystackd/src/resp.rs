@@ -147,6 +147,7 @@ impl Listeners {
             value_limit: node.value_limit,
             memory_limit: node.memory_limit,
             is_durable,
+            batches: true,
             users: config.users.clone(),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));

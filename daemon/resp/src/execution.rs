@@ -1,8 +1,11 @@
 //! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
 
 pub(crate) mod backend;
+mod evaluation;
 pub(crate) mod executor;
 mod job;
+mod queues;
 pub(crate) mod scan;
 mod snapshot;
+pub(crate) mod span;
 pub(crate) mod unit;

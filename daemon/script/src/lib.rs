@@ -9,4 +9,4 @@ mod values;
 mod worker;
 
 pub use interpreter::Interpreter;
-pub use worker::{decode_outcome, encode_call, explain_exit, serve};
+pub use worker::{decode_outcome, encode_batch, explain_exit, serve};

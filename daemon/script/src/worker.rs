@@ -8,7 +8,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
 
 use haystack_resp::limits::SCRIPT_TIME_MAX;
-use haystack_resp::script::{Call, Outcome};
+use haystack_resp::script::{Batch, Outcomes};
 use nix::libc;
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
@@ -52,8 +52,8 @@ fn frame(message: &impl Serialize) -> Vec<u8> {
     frame
 }
 
-/// Encodes a call as a length-prefixed frame for a worker's standard input.
-pub fn encode_call(call: &Call) -> Vec<u8> {
+/// Encodes a batch as a length-prefixed frame for a worker's standard input.
+pub fn encode_batch(call: &Batch) -> Vec<u8> {
     frame(call)
 }
 
@@ -61,7 +61,7 @@ pub fn encode_call(call: &Call) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are not an outcome. The worker must not be used again.
-pub fn decode_outcome(bytes: &[u8]) -> io::Result<Option<Result<Outcome, String>>> {
+pub fn decode_outcome(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, String>>> {
     let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*len) as usize {
         len if len > OUTCOME_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
@@ -113,10 +113,12 @@ pub fn serve(seed: i32) -> io::Result<()> {
     while input.read_exact(&mut len).is_ok() {
         let mut body = vec![0; u32::from_be_bytes(len) as usize];
         input.read_exact(&mut body)?;
-        let call = postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData)?;
+        let batch: Batch = postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData)?;
         set_timer(SCRIPT_TIME_MAX)?;
-        let outcome =
-            interpreter.as_mut().map_err(|error| error.clone()).and_then(|interpreter| interpreter.run(call));
+        let outcome = interpreter
+            .as_mut()
+            .map_err(|error| error.clone())
+            .map(|interpreter| batch.run(|call| Some(interpreter.run(call))));
         set_timer(std::time::Duration::ZERO)?;
         output.write_all(&frame(&outcome))?;
         interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));

@@ -7,10 +7,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// The only permitted cycle: these modules of `daemon/resp` import each other.
-const REDIS_CYCLE: &[&str] =
-    &["backend", "command", "executor", "gateway", "op", "scan", "script", "topology", "users"];
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
@@ -123,11 +119,11 @@ fn modules_have_no_import_cycles() {
     let members = manifest["workspace"]["members"].as_array().unwrap();
     let crates = members.iter().map(|dir| (dir.as_str().unwrap(), &[][..]));
     let nested = [&["node"][..], &["node", "control"], &["directory"]].map(|scope| ("daemon/core", scope));
+    let layers = [&["protocol"][..], &["commands"], &["execution"]].map(|scope| ("daemon/resp", scope));
     let mut found = Vec::new();
-    for (dir, scope) in crates.chain(nested) {
+    for (dir, scope) in crates.chain(nested).chain(layers) {
         let graph = cycles(&modules(&root().join(dir).join("src"), &[]), scope);
-        let expected = if dir == "daemon/resp" { REDIS_CYCLE } else { &[] };
-        if !graph.keys().eq(expected) {
+        if !graph.is_empty() {
             found.push(format!("{dir} {scope:?}: {graph:?}"));
         }
     }

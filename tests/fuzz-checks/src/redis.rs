@@ -74,7 +74,7 @@ fn scope() -> Scope {
         "c": cell(json!({ "value": "text", "ttl_ms": 5_000, "token": 2 })),
     });
     let scope = json!({
-        "view": { "cells": cells, "written_bytes": 0, "writes": 0 },
+        "view": { "cells": cells, "written_bytes": 0, "writes": 0, "lacks_token": false },
         "context": { "unix_ms": UNIX_MS, "value_limit": VALUE_LIMIT },
         "may_read": true,
         "may_write": true,
@@ -100,9 +100,12 @@ fn converse(data: &[u8]) -> Vec<u8> {
         gateway.run(now, UNIX_MS);
         while gateway.client().poll_transmit(now, &mut datagram).is_some() {}
         // No Lua runs here: treat every script as if it passed its arguments to `redis.pcall`.
-        while let Some((script, mut call)) = gateway.poll_script() {
-            let reply = call.scope.call(&call.arguments);
-            gateway.handle_script(now, script, Ok(call.scope.finish(&reply, call.protocol)));
+        while let Some((id, batch)) = gateway.poll_scripts() {
+            let outcomes = batch.run(|mut call| {
+                let reply = call.scope.call(&call.arguments);
+                Some(Ok(call.scope.finish(&reply, call.protocol)))
+            });
+            gateway.handle_scripts(now, id, Ok(outcomes));
         }
         while gateway.poll_ready().is_some() {
             output.extend_from_slice(gateway.output(id));

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use haystack_resp::Gateway;
-use haystack_resp::script::{CallId, Outcome};
+use haystack_resp::script::{BatchId, Outcomes};
 use haystack_wire::Instant;
 use mio::net::UnixStream;
 use mio::{Interest, Registry, Token};
@@ -22,7 +22,7 @@ struct Worker {
     process: Child,
     socket: UnixStream,
     /// The running script, and the deadline at which it is aborted.
-    call: Option<(CallId, Instant)>,
+    call: Option<(BatchId, Instant)>,
     request: Vec<u8>,
     sent: usize,
     response: Vec<u8>,
@@ -50,7 +50,7 @@ impl Worker {
 
     /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcome once it is
     /// complete. After an error the worker must be discarded.
-    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcome, String>>> {
+    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcomes, String>>> {
         while self.sent < self.request.len() {
             match self.socket.write(&self.request[self.sent..]) {
                 Ok(len) => self.sent += len,
@@ -111,7 +111,7 @@ impl Workers {
             Ok(None) | Err(_) => (Err(worker.end()), true),
         };
         if let Some((id, _)) = worker.call.take() {
-            gateway.handle_script(now, id, outcome);
+            gateway.handle_scripts(now, id, outcome);
         }
         self.slots[at].take_if(|_| has_ended);
     }
@@ -123,18 +123,18 @@ impl Workers {
                 self.serve(now, at, true, gateway);
             }
             while self.slots[at].as_ref().is_none_or(|worker| worker.call.is_none())
-                && let Some((id, call)) = gateway.poll_script()
+                && let Some((id, call)) = gateway.poll_scripts()
             {
                 let start = || Worker::start(&self.registry, Token(self.first_token + at));
                 match self.slots[at].take().map_or_else(start, Ok) {
                     Ok(worker) => {
                         let worker = self.slots[at].insert(worker);
                         (worker.call, worker.request) =
-                            (Some((id, now + STALL_MAX)), haystack_script::encode_call(&call));
+                            (Some((id, now + STALL_MAX)), haystack_script::encode_batch(&call));
                         self.serve(now, at, false, gateway);
                     }
                     Err(error) => {
-                        gateway.handle_script(now, id, Err(format!("cannot start an interpreter: {error}")))
+                        gateway.handle_scripts(now, id, Err(format!("cannot start an interpreter: {error}")))
                     }
                 }
             }

@@ -254,7 +254,9 @@ impl Read {
         matches!(self, Self::Value | Self::Length | Self::Range(..) | Self::Token(_))
     }
 
-    fn execute(&self, view: &View, key: &Bytes) -> Reply {
+    fn execute(&self, view: &mut View, key: &Bytes) -> Reply {
+        view.lacks_token |=
+            matches!(self, Self::Token(_)) && view.get(key).is_some_and(|entry| entry.token.is_none());
         match (self, view.get(key)) {
             (Self::Value, Some(entry)) => Reply::Bulk(entry.value.clone()),
             (Self::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),

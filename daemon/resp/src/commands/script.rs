@@ -3,6 +3,8 @@
 //! A script runs on a copy of its declared keys, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde::{Deserialize, Serialize};
@@ -16,11 +18,14 @@ use crate::protocol::words;
 
 /// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
 pub(crate) const RESERVED_PREFIX: &str = "{haystack}.script.";
+/// A batch stops growing at this size, and stops running once its outcomes have this size.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 
 /// A script to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Call {
     /// The Lua source.
+    #[serde(skip)]
     pub source: Bytes,
     /// The source's SHA-1 hash, in lowercase hexadecimal.
     pub hash: String,
@@ -55,9 +60,77 @@ pub struct Outcome {
     pub(crate) written: View,
 }
 
-/// Names a [`Call`] until its outcome is reported.
+/// For the first scripts of a [`Batch`], in order: the outcome, or the reason why the script was aborted.
+pub type Outcomes = Vec<Result<Outcome, String>>;
+
+/// Identifies a [`Batch`] until its outcomes are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CallId(pub(crate) u64);
+pub struct BatchId(pub(crate) u64);
+
+/// Scripts that travel to an interpreter together.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Batch {
+    /// The sources by hash. The calls travel without them.
+    sources: BTreeMap<String, Bytes>,
+    /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
+    /// calls in its sequence.
+    sequences: Vec<(View, Vec<Call>)>,
+    bytes: usize,
+}
+
+impl Batch {
+    pub(crate) const fn has_room(&self) -> bool {
+        self.bytes < BATCH_BYTES_MAX
+    }
+
+    /// Adds a sequence of as many of the calls as fit, and returns their number.
+    pub(crate) fn add<'a>(&mut self, view: &View, mut calls: impl Iterator<Item = &'a Call>) -> usize {
+        let (mut part, mut added) = (View::default(), Vec::new());
+        while self.has_room()
+            && let Some(call) = calls.next()
+        {
+            if !self.sources.contains_key(&call.hash) {
+                self.sources.insert(call.hash.clone(), call.source.clone());
+                self.bytes += call.source.len();
+            }
+            for key in &call.keys {
+                let entry = view.get(key);
+                self.bytes += entry.map_or(0, |entry| entry.value.len());
+                part.load(key, entry.cloned());
+            }
+            self.bytes +=
+                size_of::<Call>() + words::size_of_words(&call.keys) + words::size_of_words(&call.arguments);
+            added.push(call.clone());
+        }
+        let count = added.len();
+        self.sequences.push((part, added));
+        count
+    }
+
+    /// Runs the scripts in order. It stops early once their outcomes are large, or `run` returns `None`, which it must
+    /// not do for the first script.
+    pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, String>>) -> Outcomes {
+        let (mut outcomes, mut bytes) = (Vec::new(), 0);
+        for (mut view, calls) in self.sequences {
+            for (following, mut call) in (0..calls.len()).rev().zip(calls) {
+                call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
+                call.scope.view = view.part(&call.keys);
+                let keys = (following > 0).then(|| call.keys.clone());
+                let Some(outcome) = (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) else {
+                    return outcomes;
+                };
+                if let Ok(Outcome { reply, written }) = &outcome {
+                    bytes += reply.len() + written.written_bytes();
+                    if let Some(keys) = keys {
+                        view.merge(written.clone(), &keys);
+                    }
+                }
+                outcomes.push(outcome);
+            }
+        }
+        outcomes
+    }
+}
 
 /// The SHA-1 hash that identifies a script, in lowercase hexadecimal.
 pub fn hash(source: &[u8]) -> String {
@@ -69,6 +142,10 @@ pub(crate) fn key_of(hash: &[u8]) -> Bytes {
 }
 
 impl Scope {
+    pub(crate) const fn writes(&self) -> bool {
+        self.may_write && !self.is_read_only
+    }
+
     /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
     pub fn call(&mut self, words: &[Bytes]) -> Reply {
         self.try_call(words).unwrap_or_else(|error| error)

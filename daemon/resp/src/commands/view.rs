@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Action, Expiry, Item, UNCOMMITTED};
+use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::reply::Reply;
@@ -39,6 +39,8 @@ pub(crate) struct View {
     cells: BTreeMap<Bytes, Cell>,
     written_bytes: usize,
     writes: u64,
+    /// Whether a command has asked for the fencing token of an uncommitted write.
+    pub(crate) lacks_token: bool,
 }
 
 impl View {
@@ -112,6 +114,7 @@ impl View {
     /// Applies the writes to `keys` that were made in a [partial copy](Self::part).
     pub(crate) fn merge(&mut self, mut part: Self, keys: &[Bytes]) {
         self.written_bytes = self.written_bytes.saturating_add(part.written_bytes.min(WRITTEN_BYTES_MAX + 1));
+        self.lacks_token |= part.lacks_token;
         for key in keys {
             if let (Some(new), Some(cell)) = (part.cells.remove(key), self.cells.get_mut(key)) {
                 self.writes += 1;
@@ -121,17 +124,26 @@ impl View {
     }
 
     /// The net changes. A new expiry is written with the value, so that it changes the version.
-    pub(crate) fn changes(&self) -> impl Iterator<Item = (&Bytes, Action)> {
-        self.cells.iter().filter(|(_, cell)| cell.is_written).map(|(key, cell)| {
-            let action = cell.entry.as_ref().map_or(Action::Delete, |Entry { value, ttl_ms, .. }| {
-                let expiry = if cell.keeps_deadline {
-                    Expiry::Keep
-                } else {
-                    ttl_ms.map_or(Expiry::Never, Expiry::After)
-                };
-                Action::Put { value: value.clone(), expiry }
-            });
-            (key, action)
-        })
+    pub(crate) fn changes(&self, existed: impl Fn(&Bytes) -> bool) -> Vec<Op> {
+        let mut ops = Vec::new();
+        for (key, cell) in self.cells.iter().filter(|(_, cell)| cell.is_written) {
+            let mut push = |action| ops.push(Op { key: key.clone(), action });
+            match &cell.entry {
+                Some(Entry { value, ttl_ms, .. }) => {
+                    let expiry = if cell.keeps_deadline {
+                        Expiry::Keep
+                    } else {
+                        ttl_ms.map_or(Expiry::Never, Expiry::After)
+                    };
+                    push(Action::Put { value: value.clone(), expiry });
+                }
+                None if existed(key) => push(Action::Delete),
+                // `WATCH` must notice a key that was created and deleted again.
+                None => [Action::Put { value: Bytes::new(), expiry: Expiry::Never }, Action::Delete]
+                    .into_iter()
+                    .for_each(push),
+            }
+        }
+        ops
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::connection::{Connection, Request};
-use super::pipeline::Run;
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
@@ -82,10 +81,9 @@ impl Connection {
             return Ok(());
         }
         let reply = match command.kind {
-            Kind::Data(name) => {
-                let op = name.parse(command.name, &words, shared.context())?;
-                check_op(&*self.user()?, command, &op)?;
-                self.begin_run(shared, op, origin.0);
+            Kind::Data(_) | Kind::Eval { .. } => {
+                let step = self.step(shared, command, &words)?;
+                self.begin_run(shared, step, origin.0);
                 return Ok(());
             }
             Kind::Local(local) => self.local(shared, local, &words)?,
@@ -115,7 +113,7 @@ impl Connection {
                 self.close(None);
                 OK
             }
-            Kind::Eval { .. } | Kind::Alone(_) | Kind::Exec | Kind::Watch => {
+            Kind::Alone(_) | Kind::Exec | Kind::Watch => {
                 let work = self.work(shared, command, &words)?;
                 self.begin(shared, work, origin.0);
                 return Ok(());
@@ -153,29 +151,36 @@ impl Connection {
         self.session.queue(command, words)
     }
 
-    /// Starts a run of pipelined commands with `op`, and adds the commands that follow it in the input.
-    fn begin_run(&mut self, shared: &mut Shared, op: Op, position: u64) {
+    /// Starts a run of pipelined commands with `step`, and adds the commands that follow it in the input.
+    fn begin_run(&mut self, shared: &mut Shared, step: Step, position: u64) {
         if let Some(failure) = self.refusal(shared, position) {
             return self.fail(shared, &Form::Single, &failure);
         }
-        self.run.push(op, self.running_bytes);
+        self.run.push(step, self.running_bytes);
+        self.run.has_deadline = true;
         while self.run.has_room()
             && let Some(request) = self.next_request(&mut shared.stats)
         {
-            match self.shared_op(shared, &request) {
-                Some((op, bytes)) => self.run.push(op, bytes),
+            match self.following_step(shared, &request) {
+                Some((step, bytes)) => self.run.push(step, bytes),
                 None => return self.held = Some(request),
             }
         }
     }
 
-    fn shared_op(&self, shared: &Shared, request: &Request) -> Option<(Op, usize)> {
+    /// The step and the size of a request, if it is valid and can join a run.
+    fn following_step(&self, shared: &mut Shared, request: &Request) -> Option<(Step, usize)> {
         let Ok(Parsed::Request(words)) = &request.parsed else { return None };
-        let command = self.admit(words).ok()?;
-        let Kind::Data(name) = command.kind else { return None };
-        let op = name.parse(command.name, words, shared.context()).ok().filter(Run::may_share)?;
-        check_op(self.session.user.as_ref()?, command, &op).ok()?;
-        Some((op, size_of_words(words)))
+        let command =
+            self.admit(words).ok().filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
+        Some((self.step(shared, command, words).ok()?, size_of_words(words)))
+    }
+
+    /// Parses a command on keys, or a script call.
+    fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
+        let Kind::Data(name) = command.kind else { return self.eval(shared, command, words) };
+        let op = name.parse(command.name, words, shared.context())?;
+        check_op(&*self.user()?, command, &op).map(|()| Step::Op(op))
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
@@ -220,7 +225,6 @@ impl Connection {
         let user = self.user()?;
         let walk = |goal, pattern| Walk::new(goal, &user.prefixes, pattern).map(Box::new).map(Work::Walk);
         match command.kind {
-            Kind::Exec => self.exec(shared),
             Kind::Watch if self.session.is_in_transaction() => {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
             }
@@ -249,7 +253,7 @@ impl Connection {
                     _ => Walk::scan(words, &user.prefixes, &shared.cursors).map(Box::new).map(Work::Walk),
                 }
             }
-            _ => Ok(Work::Unit(self.unit(vec![self.eval(shared, command, words)?]), Form::Single)),
+            _ => self.exec(shared),
         }
     }
 
@@ -263,14 +267,11 @@ impl Connection {
             return Ok(Work::Reply(Reply::NilArray));
         }
         self.running_bytes = bytes + watches.bytes;
-        let (user, mut steps, mut reply_bytes) = (self.user()?, Vec::with_capacity(queued.len()), 0);
+        let (mut steps, mut reply_bytes) = (Vec::with_capacity(queued.len()), 0);
         for (command, words) in queued {
             let step = match command.kind {
-                Kind::Data(name) => name
-                    .parse(command.name, &words, shared.context())
-                    .and_then(|op| check_op(&user, command, &op).map(|()| Step::Op(op))),
                 Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
-                _ => self.eval(shared, command, &words),
+                _ => self.step(shared, command, &words),
             };
             let step = step.unwrap_or_else(Step::Reply);
             reply_bytes += if let Step::Reply(reply) = &step { reply.size() } else { 0 };

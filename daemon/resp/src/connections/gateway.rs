@@ -17,7 +17,7 @@ use super::stats::Stats;
 use super::topology::Peer;
 use super::users::{User, Users};
 use crate::cache::Cache;
-use crate::commands::script::{Call, CallId, Outcome};
+use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::execution::backend::{Backend, ConnectionId, Owner};
 use crate::execution::executor::Executor;
 use crate::execution::scan::Cursors;
@@ -32,7 +32,7 @@ const CONNECTIONS_BUDGET: usize = 256;
 /// 1. passes datagrams to the [`client`](Self::client), and what has happened to connections and scripts to the `handle_`
 ///    methods;
 /// 2. calls [`run`](Self::run);
-/// 3. sends the client's datagrams, starts the scripts of [`poll_script`](Self::poll_script), and serves the connections
+/// 3. sends the client's datagrams, starts the scripts of [`poll_scripts`](Self::poll_scripts), and serves the connections
 ///    of [`poll_ready`](Self::poll_ready);
 /// 4. sleeps until [`poll_timeout`](Self::poll_timeout).
 pub struct Gateway {
@@ -85,7 +85,8 @@ impl Gateway {
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
-        Stats { conflicts: self.shared.executor.conflicts, users, ..self.shared.stats }
+        let Executor { conflicts, scripts_aborted, .. } = self.shared.executor;
+        Stats { conflicts, scripts_aborted, users, ..self.shared.stats }
     }
 
     /// Replaces the users. Open connections get their new rights, and are closed if their token is revoked.
@@ -191,21 +192,20 @@ impl Gateway {
         self.ready.pop_front()
     }
 
-    /// The next script to run. Take it only when an interpreter is free.
-    pub fn poll_script(&mut self) -> Option<(CallId, Call)> {
-        self.shared.executor.poll_call()
+    /// The next scripts to run. Take them only when an interpreter is free.
+    pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
+        self.shared.executor.poll_scripts()
     }
 
-    /// Takes a script's outcome, or the reason why it was aborted.
-    pub fn handle_script(&mut self, now: Instant, id: CallId, outcome: Result<Outcome, String>) {
-        self.shared.stats.scripts_aborted += u64::from(outcome.is_err());
-        self.shared.executor.handle_script(now, &mut self.shared.backend, id, outcome);
+    /// Takes the outcomes of a batch, or the reason why its interpreter ended.
+    pub fn handle_scripts(&mut self, now: Instant, id: BatchId, outcomes: Result<Outcomes, String>) {
+        self.shared.executor.handle_scripts(now, &mut self.shared.backend, id, outcomes);
     }
 
     /// The gateway's next deadline, until which the driver may sleep.
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let Shared { backend, executor, .. } = &self.shared;
-        let has_work = !self.runnable.is_empty() || executor.has_done();
+        let has_work = !self.runnable.is_empty() || executor.has_done() || backend.has_results();
         earliest([has_work.then_some(now), backend.client.poll_wakeup(now), executor.poll_timeout()])
     }
 

@@ -1,54 +1,59 @@
-//! Consecutive commands of a pipeline, and how many of them run as one unit.
+//! Consecutive commands of a pipeline, and how many of them run as one unit (docs/internals/redis.md#pipelines).
 //!
 //! A connection has one unit in flight, so no retry can reorder its commands. A longer unit saves round trips.
 
 use std::collections::{BTreeSet, VecDeque};
 
-use haystack_wire::ids::GroupId;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::slot::slot_of;
 
-use crate::commands::op::{Op, Plan};
+use crate::execution::span::Span;
+use crate::execution::unit::Step;
 
 /// A run of pipelined commands stops growing at these key and byte limits.
 const KEYS_MAX: usize = 1000;
 const BYTES_MAX: usize = 512 << 10;
-/// The fewest reads worth combining across partitions, since such a unit takes two read rounds.
-const SPANNING_READS_MIN: usize = 3;
+/// The fewest switches between partitions at which merging saves time: for reads, and for writes.
+const READ_SWITCHES_MIN: usize = 2;
+const WRITE_SWITCHES_MIN: usize = 6;
+/// From this many switches on, writes are merged even across partitions that can fail separately. One commit per switch
+/// would take so long that clients time out and send the pipeline again.
+const BULK_SWITCHES_MIN: usize = 256;
+/// After a unit of up to this many commands has failed, they run one by one. A longer one is divided by this.
+const DIVISOR: usize = 8;
 
-/// How the rest of a run is divided into units.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Division {
-    #[default]
-    Undecided,
-    ByPartition,
-    ByCommand,
-}
-
-/// The work budget of a unit.
+/// The state of the gateway that limits a unit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Budget {
-    /// The most partitions per unit. A transaction locks them one by one, and must end well within the timeout.
-    pub(super) partitions: usize,
-    /// Whether the gateway has time to read every key twice.
+    pub(super) merges_writes: bool,
+    /// Whether the gateway can afford more requests to save round trips.
     pub(super) is_idle: bool,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Run {
-    ops: VecDeque<Op>,
+    steps: VecDeque<Step>,
     keys: usize,
     bytes: usize,
-    division: Division,
+    /// Whether merging across partitions was found not to pay for this run.
+    is_by_partition: bool,
+    /// For each failed unit that is being retried in parts, innermost last: how many commands of the run follow it, and
+    /// the length of its parts.
+    divisions: Vec<(usize, usize)>,
+    /// Whether the first command's timeout is already running.
+    pub(super) has_deadline: bool,
 }
 
 impl Run {
     pub(super) fn is_empty(&self) -> bool {
-        self.ops.is_empty()
+        self.steps.is_empty()
     }
 
     pub(super) fn len(&self) -> usize {
-        self.ops.len()
+        self.steps.len()
+    }
+
+    pub(super) fn get(&self, at: usize) -> Option<&Step> {
+        self.steps.get(at)
     }
 
     pub(super) const fn bytes(&self) -> usize {
@@ -56,17 +61,13 @@ impl Run {
     }
 
     pub(super) fn has_room(&self) -> bool {
-        self.keys < KEYS_MAX && self.bytes < BYTES_MAX && self.ops.back().is_none_or(Self::may_share)
+        self.keys.max(self.len()) < KEYS_MAX && self.bytes < BYTES_MAX
     }
 
-    pub(super) fn may_share(op: &Op) -> bool {
-        op.plan() == Plan::Unconditional
-    }
-
-    pub(super) fn push(&mut self, op: Op, bytes: usize) {
-        op.for_each_key(|_, _| self.keys += 1);
+    pub(super) fn push(&mut self, step: Step, bytes: usize) {
+        step.for_each_key(|_, _| self.keys += 1);
         self.bytes += bytes;
-        self.ops.push_back(op);
+        self.steps.push_back(step);
     }
 
     pub(super) fn clear(&mut self) {
@@ -75,16 +76,21 @@ impl Run {
 
     /// Removes commands that have been answered.
     pub(super) fn remove(&mut self, count: usize) {
-        self.ops.drain(..count.min(self.ops.len()));
-        if self.ops.is_empty() {
-            (self.keys, self.bytes, self.division) = (0, 0, Division::Undecided);
-            self.ops.shrink_to(1);
+        self.steps.drain(..count.min(self.len()));
+        self.divisions.retain(|(following, _)| *following < self.steps.len());
+        self.has_deadline = false;
+        if self.is_empty() {
+            (self.keys, self.bytes, self.is_by_partition) = (0, 0, false);
+            self.steps.shrink_to(1);
         }
     }
 
-    /// Uses smaller units after a refusal, which a single command may have caused.
-    pub(super) const fn divide(&mut self) {
-        self.division = Division::ByCommand;
+    /// Retries the first `count` commands in smaller units, since one of them may have made the others fail. After a
+    /// timeout, the first command has no time for several attempts, and runs alone.
+    pub(super) fn divide(&mut self, count: usize, is_timeout: bool) {
+        self.divisions.push((self.len() - count, count.div_ceil(DIVISOR)));
+        self.divisions.extend(is_timeout.then_some((self.steps.len() - 1, 1)));
+        self.has_deadline = true;
     }
 
     /// The commands of the next unit.
@@ -92,33 +98,46 @@ impl Run {
         &mut self,
         map: Option<&PartitionMap>,
         budget: Budget,
-    ) -> impl Iterator<Item = &Op> {
-        let count = match map {
-            Some(map) if self.ops.len() > 1 && self.division != Division::ByCommand => {
-                self.unit_len(map, budget)
-            }
-            _ => 1,
-        };
-        self.ops.iter().take(count)
+    ) -> impl Iterator<Item = &Step> {
+        let mut limit =
+            self.divisions.last().map_or(self.len(), |(following, len)| (self.len() - following).min(*len));
+        if !budget.merges_writes {
+            limit = self.steps.range(..limit).take_while(|step| !step.writes()).count();
+        }
+        let count = map.filter(|_| limit > 1).map_or(1, |map| self.unit_len(map, limit, budget));
+        self.steps.range(..count)
     }
 
-    fn unit_len(&mut self, map: &PartitionMap, budget: Budget) -> usize {
-        let mut partitions: BTreeSet<Option<GroupId>> = BTreeSet::new();
-        let mut add = |op: &Op| {
-            op.for_each_key(|key, _| partitions.extend([map.group_of(slot_of(key))]));
-            partitions.len()
+    fn unit_len(&mut self, map: &PartitionMap, limit: usize, budget: Budget) -> usize {
+        self.is_by_partition = self.is_by_partition || !self.is_worth_merging(map, limit, budget);
+        if !self.is_by_partition {
+            return limit;
+        }
+        let mut span = Span::default();
+        let stays = |step: &&Step| {
+            step.for_each_key(|key, _| span.add(map, key));
+            span.switches == 0
         };
-        if self.division == Division::ByPartition {
-            return self.ops.iter().take_while(|op| add(op) == 1).count().max(1);
+        self.steps.range(..limit).take_while(stays).count().max(1)
+    }
+
+    /// Whether the first `count` commands should form one unit, whatever their partitions.
+    fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget) -> bool {
+        let (mut span, mut partitions, mut writes) = (Span::default(), BTreeSet::new(), false);
+        for step in self.steps.range(..count) {
+            writes |= step.writes();
+            step.for_each_key(|key, _| {
+                span.add(map, key);
+                partitions.extend(span.last.map(|partition| partition.group));
+            });
         }
-        let (len, partitions) = (self.ops.len(), self.ops.iter().map(add).last().unwrap_or(0));
-        let only_reads = !self.ops.iter().any(Op::writes);
-        // A transaction costs two log entries per partition.
-        let is_cheaper = len >= 2 * partitions && (only_reads || partitions <= budget.partitions);
-        if is_cheaper || only_reads && budget.is_idle && len >= SPANNING_READS_MIN {
-            return len;
+        // A write across partitions locks its keys until its home partition has decided it.
+        if writes && span.can_fail_separately {
+            return span.switches.min(count) >= BULK_SWITCHES_MIN;
         }
-        self.division = Division::ByPartition;
-        self.unit_len(map, budget)
+        // A merged unit costs two requests per partition, and separate ones cost a request per switch.
+        let is_cheaper = span.switches == 0 || span.switches >= 2 * partitions.len();
+        is_cheaper
+            || budget.is_idle && span.switches >= if writes { WRITE_SWITCHES_MIN } else { READ_SWITCHES_MIN }
     }
 }

@@ -32,6 +32,8 @@ pub struct Config {
     pub memory_limit: u64,
     /// Whether the node is durable, reported by `CONFIG GET` and `INFO`.
     pub is_durable: bool,
+    /// Whether independent commands may share a request. Tests turn this off to check that it changes no result.
+    pub batches: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
 }
@@ -44,6 +46,7 @@ impl Default for Config {
             value_limit: 1 << 20,
             memory_limit: 0,
             is_durable: false,
+            batches: true,
             users: None,
         }
     }

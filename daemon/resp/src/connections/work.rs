@@ -22,9 +22,7 @@ use crate::protocol::reply::{OK, Reply};
 const SMALL_BYTES_MAX: usize = 16 << 10;
 /// A gateway with fewer requests in flight counts as idle.
 const IDLE_REQUESTS: usize = 16;
-/// A transaction that is made of a pipeline locks at most this many partitions.
-const PIPELINE_PARTITIONS_MAX: usize = 64;
-/// A pipeline's transaction, or one `SCAN`, may use the timeout divided by this.
+/// One `SCAN` may use the timeout divided by this.
 const TIMEOUT_SHARE: u32 = 3;
 
 #[derive(Debug)]
@@ -99,17 +97,20 @@ impl Connection {
     }
 
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
-        let (client, timeout) = (&shared.backend.client, shared.config.timeout);
-        let rounds =
-            (timeout / TIMEOUT_SHARE).as_micros() / client.answer_time().smoothed().as_micros().max(1);
+        let Shared { backend, config, now, .. } = &*shared;
         let budget = Budget {
-            partitions: (rounds as usize).clamp(1, PIPELINE_PARTITIONS_MAX),
-            is_idle: shared.backend.in_flight() < IDLE_REQUESTS,
+            merges_writes: !backend.has_old_leaders(*now),
+            is_idle: backend.in_flight() < IDLE_REQUESTS,
         };
-        let steps: Vec<Step> = self.run.next_unit(client.map(), budget).cloned().map(Step::Op).collect();
-        (self.deadline, self.running_bytes) = (shared.now + timeout, self.run.bytes());
-        let form = Form::Run(steps.len());
-        self.begin(shared, Work::Unit(self.unit(steps), form), u64::MAX);
+        let map = backend.client.map().filter(|_| config.batches);
+        let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();
+        if !self.run.has_deadline {
+            self.deadline = *now + config.timeout;
+        }
+        self.running_bytes = self.run.bytes();
+        let (count, mut unit) = (steps.len(), self.unit(steps));
+        unit.is_pipeline = count > 1;
+        self.begin(shared, Work::Unit(unit, Form::Run(count)), u64::MAX);
     }
 
     /// A write of unknown outcome that could still be applied after this work.
@@ -135,7 +136,8 @@ impl Connection {
         self.awaited = Some(match work {
             Work::Reply(reply) => return self.reply(&reply),
             Work::Walk(walk) => return self.walk(shared, walk),
-            Work::Unit(unit, form) => {
+            Work::Unit(mut unit, form) => {
+                unit.is_solo = !shared.config.batches;
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
             }
@@ -225,7 +227,11 @@ impl Connection {
     pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
         let Some(Awaited::Unit(form)) = self.awaited.take() else { return };
         match (form, done) {
-            (Form::Run(2..), Err(Failure::Refused(_))) if !self.run.is_empty() => self.run.divide(),
+            (Form::Run(count @ 2..), Err(failure))
+                if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>
+            {
+                self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
+            }
             (form, Err(failure)) => self.fail(shared, &form, &failure),
             (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
             (_, Ok(Done::Watches(watches))) => {
@@ -259,8 +265,8 @@ impl Connection {
             (Form::Store(hash), Ok(Done::Replies(_))) => self.reply(&Reply::bulk(hash)),
             (form, Ok(Done::Replies(replies))) => {
                 replies.iter().for_each(|reply| self.reply(reply));
-                if let Form::Run(count) = form {
-                    self.run.remove(count);
+                if let Form::Run(_) = form {
+                    self.run.remove(replies.len());
                 }
             }
         }
@@ -269,18 +275,30 @@ impl Connection {
     /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         let count = if let Form::Run(count) = form { *count } else { 1 };
+        let reply = failure.reply();
+        for at in 0..count {
+            // A shared ticket cannot tell a conditional command whether its own condition held.
+            if count > 1
+                && matches!(failure, Failure::Uncertain(_))
+                && !self.run.get(at).is_some_and(Step::is_unconditional)
+            {
+                self.reply(&Failure::Uncertain(None).reply());
+            } else {
+                self.reply(&reply);
+            }
+        }
         match form {
             Form::Run(_) => self.run.remove(count),
             Form::Watch => self.session.break_watches(),
             Form::Lookup(..) if self.session.is_in_transaction() => drop(self.session.end_transaction()),
             _ => {}
         }
-        let reply = failure.reply();
-        (0..count).for_each(|_| self.reply(&reply));
         match failure {
             Failure::Refused(_) => return,
             Failure::Skipped => return shared.stats.unavailable += count as u64,
-            Failure::Unavailable(_) | Failure::Split => shared.stats.unavailable += count as u64,
+            Failure::Unavailable(_) | Failure::Split | Failure::OldLeader | Failure::Unmergeable => {
+                shared.stats.unavailable += count as u64
+            }
             Failure::Uncertain(doubt) => {
                 shared.stats.uncertain += count as u64;
                 self.doubts.extend(doubt.clone());

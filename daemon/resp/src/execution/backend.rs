@@ -1,17 +1,21 @@
 //! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_client::core::{self, Client, OpId, Operation};
 use haystack_client::{ClientError, Error, Ticket, Usage};
 use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
-    Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, UNCOMMITTED, Verdict,
+    Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
+use haystack_wire::slot::slot_of;
 
 use crate::cache::Cache;
 use crate::limits::RESULT_BYTES_MAX;
@@ -19,6 +23,33 @@ use crate::protocol::reply::Reply;
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
+/// A partition counts as available for this long after its majority has answered a request.
+const AVAILABLE_TIME: Duration = Duration::from_millis(100);
+/// After a leader of version 0.1.0 has refused a newer request, the gateway sends none for this long.
+const OLD_LEADER_TIME: Duration = Duration::from_secs(10);
+
+/// The time limits of a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Deadline {
+    /// When to stop trying.
+    pub(super) attempt: Instant,
+    /// When to stop resolving the outcome of a write.
+    outcome: Instant,
+}
+
+impl Deadline {
+    /// The limits for commands that must be answered by `end`. Merged commands get half the time, which leaves the other
+    /// half for trying them separately.
+    pub(super) fn new(now: Instant, end: Instant, is_merged: bool) -> Self {
+        Self { attempt: if is_merged { end - end.saturating_since(now) / 2 } else { end }, outcome: end }
+    }
+}
+
+impl From<Instant> for Deadline {
+    fn from(end: Instant) -> Self {
+        Self { attempt: end, outcome: end }
+    }
+}
 
 /// A connection's ID, as `CLIENT ID` reports it. IDs start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +76,10 @@ pub(crate) enum Failure {
     Uncertain(Option<Doubt>),
     /// The keys of a query no longer lie in one partition.
     Split,
+    /// Nothing was applied, because a leader of version 0.1.0 did not understand the request.
+    OldLeader,
+    /// Nothing was applied, and the merged commands must run separately.
+    Unmergeable,
     /// The command did not run, because it was queued behind one that failed.
     Skipped,
 }
@@ -60,6 +95,8 @@ pub(crate) struct Doubt {
 #[derive(Debug)]
 enum Purpose {
     Read,
+    /// A read that does not show whether the partition has a majority.
+    Peek,
     Write,
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
@@ -70,12 +107,17 @@ enum Purpose {
 struct Flight {
     owner: Owner,
     purpose: Purpose,
+    /// Whether version 0.1.0 lacks this kind of request.
+    is_new: bool,
     deadline: Instant,
 }
 
 pub(crate) struct Backend {
     pub(crate) client: Client,
-    rng: Rng,
+    pub(super) rng: Rng,
+    /// When each partition last proved that it has a majority.
+    answered: BTreeMap<GroupId, Instant>,
+    old_leaders_until: Instant,
     flights: BTreeMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
@@ -128,6 +170,7 @@ impl Failure {
                 Reply::error(format!("TRYAGAIN the command had no effect: {reason}"))
             }
             Self::Split => Self::timeout("a partition was split").reply(),
+            Self::OldLeader | Self::Unmergeable => Self::timeout("its batch could not be retried").reply(),
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply(),
             Self::Refused(reply) => reply.clone(),
             Self::Uncertain(None) => {
@@ -167,26 +210,79 @@ fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
 
 impl Backend {
     pub(crate) fn new(client: Client, rng: Rng) -> Self {
-        Self { client, rng, flights: BTreeMap::new(), ended: VecDeque::new(), doubts: Cache::default() }
+        Self {
+            client,
+            rng,
+            answered: BTreeMap::new(),
+            old_leaders_until: Instant::ZERO,
+            flights: BTreeMap::new(),
+            ended: VecDeque::new(),
+            doubts: Cache::default(),
+        }
+    }
+
+    pub(crate) fn has_results(&self) -> bool {
+        !self.ended.is_empty()
     }
 
     pub(crate) fn in_flight(&self) -> usize {
         self.flights.len()
     }
 
-    pub(crate) fn submit(&mut self, now: Instant, owner: Owner, request: Request, deadline: Instant) {
+    /// Whether the cluster is being upgraded from version 0.1.0, so that turns and merged writes are unavailable.
+    pub(crate) fn has_old_leaders(&self, now: Instant) -> bool {
+        now < self.old_leaders_until
+    }
+
+    /// The key's partition, unless it has recently proved that it is available.
+    pub(super) fn silent_partition(&self, now: Instant, key: &[u8]) -> Option<GroupId> {
+        let group = self.client.map()?.group_of(slot_of(key))?;
+        self.answered.get(&group).is_none_or(|at| *at + AVAILABLE_TIME <= now).then_some(group)
+    }
+
+    pub(super) fn commit(
+        &mut self,
+        now: Instant,
+        owner: Owner,
+        transaction: Transaction,
+        options: CommitOptions,
+        deadline: Deadline,
+    ) {
+        let is_plain = options == CommitOptions::default();
+        let request =
+            if is_plain { Request::Transaction(transaction) } else { Request::Commit(transaction, options) };
+        self.submit(now, owner, request, deadline);
+    }
+
+    pub(crate) fn submit(
+        &mut self,
+        now: Instant,
+        owner: Owner,
+        request: Request,
+        deadline: impl Into<Deadline>,
+    ) {
+        let Deadline { attempt, outcome: deadline } = deadline.into();
+        if attempt <= now {
+            return self
+                .ended
+                .push_back((owner, Err(Failure::timeout("its keys were busy or unavailable for too long"))));
+        }
         let (purpose, until) = match &request {
-            Request::Transaction(transaction) if !transaction.is_read_only() => {
-                (Purpose::Write, deadline - deadline.saturating_since(now) / RESOLVE_SHARE)
+            Request::Transaction(transaction) | Request::Commit(transaction, _)
+                if !transaction.is_read_only() =>
+            {
+                (Purpose::Write, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
-            _ => (Purpose::Read, deadline),
+            Request::Turn(TurnRequest::Peek { .. }) => (Purpose::Peek, attempt),
+            _ => (Purpose::Read, attempt),
         };
+        let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
         let submitted = match plain(&request) {
             Some(operation) => self.client.submit(now, operation, until),
             None => self.client.submit_data(now, request, until),
         };
         match submitted {
-            Ok(op) => drop(self.flights.insert(op, Flight { owner, purpose, deadline })),
+            Ok(op) => drop(self.flights.insert(op, Flight { owner, purpose, is_new, deadline })),
             Err(error) => self.ended.push_back((owner, Err(Failure::definite(error)))),
         }
     }
@@ -202,7 +298,7 @@ impl Backend {
             _ => self.fence(
                 now,
                 doubt.ticket.clone(),
-                Flight { owner, purpose: Purpose::Resolve(doubt), deadline },
+                Flight { owner, purpose: Purpose::Resolve(doubt), is_new: false, deadline },
             ),
         }
     }
@@ -217,14 +313,19 @@ impl Backend {
     /// Returns the result of a finished request.
     pub(crate) fn poll(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
         while self.ended.is_empty() {
-            let (op, outcome) = match self.client.poll_completion() {
-                Some(completion) => (completion.op, completion.outcome.and_then(from_plain)),
+            let (op, group, outcome) = match self.client.poll_completion() {
+                Some(completion) => {
+                    (completion.op, completion.group, completion.outcome.and_then(from_plain))
+                }
                 None => self
                     .client
                     .poll_data_completion()
-                    .map(|completion| (completion.op, completion.outcome))?,
+                    .map(|completion| (completion.op, completion.group, completion.outcome))?,
             };
             if let Some(flight) = self.flights.remove(&op) {
+                if outcome.is_ok() && !matches!(flight.purpose, Purpose::Peek) {
+                    self.answered.insert(group, now);
+                }
                 self.end(now, flight, outcome);
             }
         }
@@ -234,15 +335,19 @@ impl Backend {
     fn end(
         &mut self,
         now: Instant,
-        Flight { owner, purpose, deadline }: Flight,
+        Flight { owner, purpose, is_new, deadline }: Flight,
         outcome: Result<Answer, Error>,
     ) {
         let outcome = match (purpose, outcome) {
+            (_, Err(Error::Refused(Refusal::Malformed))) if is_new => {
+                self.old_leaders_until = now + OLD_LEADER_TIME;
+                Err(Failure::OldLeader)
+            }
             (Purpose::Write, Err(Error::Unknown(ticket))) => {
                 return self.fence(
                     now,
                     ticket.clone(),
-                    Flight { owner, purpose: Purpose::Settle(ticket), deadline },
+                    Flight { owner, purpose: Purpose::Settle(ticket), is_new: false, deadline },
                 );
             }
             (Purpose::Write, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),

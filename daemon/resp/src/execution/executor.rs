@@ -1,76 +1,156 @@
-//! Runs units of commands atomically (docs/internals/redis.md#executing-commands).
+//! Schedules units, and reports their results (docs/internals/redis.md#executing-commands).
 //!
-//! A unit becomes one native transaction if it can. Otherwise a [`Job`] reads its keys, evaluates it, and commits on
-//! condition that they are unchanged. Writes to a job's keys queue behind it and then share the next job, so that this
-//! gateway never conflicts with itself.
+//! A unit becomes one native transaction if it can, and otherwise runs in a [`Job`]. Writes that can conflict queue by key
+//! and then share a job, so that a key has at most one such writer per gateway.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{self, Verdict};
+use haystack_wire::message::data::{self, Transaction, Verdict, Wanted};
+use haystack_wire::message::turn::CommitOptions;
 
-use super::backend::ConnectionId;
-use super::backend::{Backend, Failure, Owner};
-use super::job::{Job, Progress};
+use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use super::evaluation::Evaluation;
+use super::job::{Context, Job, Progress};
+use super::queues::Queues;
+use super::snapshot::{Mode, Round};
+use super::span::Span;
 use super::unit::{Done, Unit};
-use crate::commands::script::{Call, CallId, Outcome};
+use crate::cache::Cache;
+use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::limits::BUFFERED_BYTES_MAX;
 
-/// The maximum number of units in one job.
-const BATCH_MAX: usize = 256;
+/// The maximum number of units in one job, and of uses of keys by those units.
+const BATCH_UNITS_MAX: usize = 256;
+const BATCH_KEYS_MAX: usize = 2048;
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
+    /// Units that wait for their partitions to answer a read before they queue. Their IDs are job IDs.
+    probing: BTreeMap<u64, (Unit, Round)>,
+    queues: Queues,
     direct: BTreeMap<ConnectionId, Unit>,
     jobs: BTreeMap<u64, Box<Job>>,
-    next_job: u64,
-    /// The keys of the jobs that may write, each with the units that wait for it.
-    busy: BTreeMap<Bytes, VecDeque<Unit>>,
-    /// Jobs whose script no interpreter has taken.
+    last_id: u64,
+    contended: Cache<Bytes, Instant>,
+    /// Jobs whose scripts no interpreter has taken.
     calls: VecDeque<u64>,
+    /// For each batch that an interpreter has taken, its jobs and their numbers of scripts.
+    interpreting: BTreeMap<u64, Vec<(u64, usize)>>,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
     /// The memory of all jobs' reads, writes and replies.
     bytes: usize,
     next_sweep: Instant,
     /// The number of commits that failed because a key had changed.
     pub(crate) conflicts: u64,
+    pub(crate) scripts_aborted: u64,
 }
 
 impl Executor {
+    const fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
+    }
+
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if let Some(key) = self.obstacle(&unit) {
-            self.busy.entry(key).or_default().push_back(unit);
-        } else if let Some(transaction) = unit.transaction() {
-            backend.submit(now, Owner::Direct(unit.owner), Request::Transaction(transaction), unit.deadline);
-            self.direct.insert(unit.owner, unit);
-        } else {
-            self.start(now, backend, Job::new(unit));
+        self.admit(now, backend, unit);
+        self.resume(now, backend);
+    }
+
+    fn admit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if !unit.writes() {
+            return self.start(now, backend, unit);
+        }
+        let mut silent = BTreeMap::new();
+        if backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
+            unit.for_each_key(|key, _| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
+        } else if unit.is_direct() && !backend.has_old_leaders(now) {
+            // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
+            return self.start(now, backend, unit);
+        }
+        if silent.is_empty() {
+            return self.enqueue(now, backend, unit);
+        }
+        // A write that involves an unavailable partition must hold no key of the others, in the queues or as a lock.
+        let keys = silent.into_values().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+        let (id, deadline) = (self.next_id(), Deadline::new(now, unit.deadline, unit.is_pipeline));
+        self.probing.insert(id, (unit, Round::start(now, backend, id, Mode::Confirmed, keys, deadline)));
+    }
+
+    fn enqueue(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if let Some(unit) = self.queues.enter(unit) {
+            self.start(now, backend, unit);
         }
     }
 
-    /// A key that `unit` must wait for because a job holds it. Reads never wait.
-    fn obstacle(&self, unit: &Unit) -> Option<Bytes> {
-        let mut found = None;
-        if !self.busy.is_empty() && unit.writes() {
-            unit.for_each_key(|key, _| found = found.or_else(|| self.busy.contains_key(key).then_some(key)));
+    /// Starts the waiting units whose keys have become free.
+    fn resume(&mut self, now: Instant, backend: &mut Backend) {
+        while let Some(units) = self.next_batch(now, backend) {
+            match <[Unit; 1]>::try_from(units) {
+                Ok([unit]) => self.start(now, backend, unit),
+                Err(units) => self.start_job(now, backend, units),
+            }
         }
-        found.cloned()
     }
 
-    fn start(&mut self, now: Instant, backend: &mut Backend, job: Job) {
-        self.next_job += 1;
-        for key in job.held_keys() {
-            // Copy the key, since the queue may outlive the request's buffer.
-            self.busy.entry(Bytes::copy_from_slice(key)).or_default();
+    /// A unit may bring new keys into a batch only if all the batch's partitions fail together. Otherwise its partition
+    /// could make the other units fail.
+    fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
+        let map = backend.client.map().filter(|_| !backend.has_old_leaders(now));
+        let (mut first_keys, mut span, mut uses) = (BTreeSet::new(), Span::default(), 0);
+        self.queues.next_batch(|batch, unit| {
+            let Some(map) = map.filter(|_| !unit.is_solo && !batch[0].is_solo) else { return false };
+            if uses == 0 {
+                batch[0].for_each_key(|key, _| {
+                    first_keys.insert(key.clone());
+                    span.add(map, key);
+                    uses += 1;
+                });
+            }
+            let (mut joint, mut has_new_keys) = (span, false);
+            unit.for_each_key(|key, _| {
+                has_new_keys |= !first_keys.contains(key);
+                joint.add(map, key);
+                uses += 1;
+            });
+            batch.len() < BATCH_UNITS_MAX
+                && uses <= BATCH_KEYS_MAX
+                && !(has_new_keys && joint.can_fail_separately)
+        })
+    }
+
+    fn start(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if !unit.is_direct() {
+            return self.start_job(now, backend, vec![unit]);
         }
-        let id = self.next_job;
-        self.jobs.insert(id, Box::new(job));
-        self.advance(now, backend, id, |job, backend| job.start(now, backend, id));
+        let mut transaction = Transaction::default();
+        unit.ops().for_each(|op| op.add_to(&mut transaction));
+        let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
+        let (options, deadline) =
+            (CommitOptions { turn: None, is_merged }, Deadline::new(now, unit.deadline, unit.is_pipeline));
+        backend.commit(now, Owner::Direct(unit.owner), transaction, options, deadline);
+        self.direct.insert(unit.owner, unit);
+    }
+
+    fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
+        let id = self.next_id();
+        self.jobs.insert(id, Box::new(Job::new(id, now, units)));
+        self.advance(now, backend, id, Job::start);
+    }
+
+    /// Runs a unit again that has had no effect.
+    fn retry(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+        if unit.is_queued { self.queues.put_back(unit) } else { self.admit(now, backend, unit) }
+    }
+
+    fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
+        self.queues.leave(unit);
+        self.done.push_back((unit.owner, done));
     }
 
     pub(crate) fn handle_direct(
@@ -80,24 +160,19 @@ impl Executor {
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
     ) {
-        let Some(mut unit) = self.direct.remove(&owner) else { return };
-        let done = match outcome {
-            Ok(Answer::Executed { verdict: Verdict::Then(results), .. }) => Ok(unit.replies(true, &results)),
-            Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
-                Ok(unit.replies(false, &results))
-            }
-            Ok(Answer::Executed { verdict: Verdict::Failed(data::Failure::TooLarge), .. }) => {
-                Err(Failure::too_large())
-            }
-            // A failed increment has discarded the whole transaction, but in Redis the other commands take effect.
-            Ok(Answer::Executed { .. }) => {
-                unit.must_read = true;
-                return self.submit(now, backend, unit);
-            }
-            Ok(_) => Err(Failure::Uncertain(None)),
-            Err(failure) => Err(failure),
-        };
-        self.done.push_back((owner, done));
+        let Some(unit) = self.direct.remove(&owner) else { return };
+        match outcome {
+            Ok(Answer::Executed { verdict, .. }) => match verdict {
+                Verdict::Then(results) => self.finish(&unit, Ok(unit.replies(true, &results))),
+                Verdict::Otherwise(results) => self.finish(&unit, Ok(unit.replies(false, &results))),
+                Verdict::Failed(data::Failure::TooLarge) => self.finish(&unit, Err(Failure::too_large())),
+                // A failed increment has discarded the whole transaction, but in Redis the other commands take effect.
+                Verdict::Failed(_) => self.retry(now, backend, Unit { must_read: true, ..unit }),
+            },
+            Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
+            Err(failure) => self.finish(&unit, Err(failure)),
+        }
+        self.resume(now, backend);
     }
 
     pub(crate) fn handle_job(
@@ -107,7 +182,15 @@ impl Executor {
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
     ) {
-        self.advance(now, backend, id, |job, backend| job.handle_answer(now, backend, part, outcome));
+        match self.probing.remove(&id) {
+            None => self.advance(now, backend, id, |job, cx| job.handle_answer(cx, part, outcome)),
+            Some((unit, mut round)) => match round.handle_answer(now, backend, part, outcome) {
+                Err(failure) => self.finish(&unit, Err(failure)),
+                Ok(()) if round.is_complete() => self.enqueue(now, backend, unit),
+                Ok(()) => drop(self.probing.insert(id, (unit, round))),
+            },
+        }
+        self.resume(now, backend);
     }
 
     /// Lets a job take a step, unless the jobs hold too much memory already.
@@ -116,31 +199,94 @@ impl Executor {
         now: Instant,
         backend: &mut Backend,
         id: u64,
-        step: impl FnOnce(&mut Job, &mut Backend) -> Progress,
+        step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (bytes, conflicts) = (job.bytes(), job.conflicts());
+        let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
         let is_refused = self.bytes > BUFFERED_BYTES_MAX && job.may_abandon();
-        let progress = if is_refused { Progress::Failed(Failure::busy()) } else { step(job, backend) };
+        let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
-        self.conflicts += job.conflicts() - conflicts;
-        self.handle_progress(now, backend, id, progress);
+        self.conflicts += std::mem::take(&mut job.conflicts);
+        match progress {
+            Ok(Progress::Waits) => {}
+            // Other gateways wait for a job that has a turn, so its scripts run first.
+            Ok(Progress::Calls) if job.has_turn() => self.calls.push_front(id),
+            Ok(Progress::Calls) => self.calls.push_back(id),
+            ended => self.end_job(now, backend, id, ended.err()),
+        }
     }
 
-    /// The next script to run.
-    pub(crate) fn poll_call(&mut self) -> Option<(CallId, Call)> {
-        std::iter::from_fn(|| self.calls.pop_front())
-            .find_map(|id| Some((CallId(id), self.jobs.get(&id)?.call()?)))
+    fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
+        let Some(job) = self.jobs.remove(&id) else { return };
+        self.bytes -= job.bytes();
+        let (units, Evaluation { results, writers, .. }) =
+            job.end(&mut Context { now, backend, contended: &mut self.contended });
+        let (is_shared, mut results) = (units.len() > 1, results.into_iter());
+        for (at, unit) in units.into_iter().enumerate() {
+            match (&failure, results.next()) {
+                (None, Some(done)) => self.finish(&unit, Ok(done)),
+                (None, None) => self.retry(now, backend, unit),
+                // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
+                // for its own success.
+                (Some(failure @ Failure::Uncertain(_)), _) if writers.contains(&at) => {
+                    self.finish(&unit, Err(failure.clone()))
+                }
+                (Some(Failure::OldLeader), _) if !unit.is_pipeline => self.retry(now, backend, unit),
+                // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
+                (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
+                (Some(failure), _) => self.finish(&unit, Err(failure.clone())),
+            }
+        }
     }
 
-    pub(crate) fn handle_script(
+    /// The next scripts to run.
+    pub(crate) fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
+        let (mut batch, mut parts) = (Batch::default(), Vec::new());
+        while batch.has_room()
+            && let Some(id) = self.calls.pop_front()
+        {
+            let Some(job) = self.jobs.get(&id) else { continue };
+            if job.is_suspect && !parts.is_empty() {
+                self.calls.push_front(id);
+            } else {
+                parts.push((id, job.add_scripts(&mut batch)));
+            }
+            if job.is_suspect {
+                break;
+            }
+        }
+        let id = (!parts.is_empty()).then(|| self.next_id())?;
+        self.interpreting.insert(id, parts);
+        Some((BatchId(id), batch))
+    }
+
+    pub(crate) fn handle_scripts(
         &mut self,
         now: Instant,
         backend: &mut Backend,
-        CallId(id): CallId,
-        outcome: Result<Outcome, String>,
+        BatchId(id): BatchId,
+        outcomes: Result<Outcomes, String>,
     ) {
-        self.advance(now, backend, id, |job, backend| job.handle_script(now, backend, outcome));
+        let Some(parts) = self.interpreting.remove(&id) else { return };
+        let (outcomes, is_suspect) = match outcomes {
+            Ok(outcomes) => (outcomes, false),
+            Err(reason) if matches!(parts[..], [(_, 1)]) => (vec![Err(reason)], false),
+            // Any of the scripts may have ended the interpreter, so each runs again alone.
+            Err(_) => (Vec::new(), true),
+        };
+        self.scripts_aborted += outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
+        let (mut outcomes, mut unstarted) = (outcomes.into_iter(), Vec::new());
+        for (id, count) in parts {
+            let own: Vec<_> = outcomes.by_ref().take(count).collect();
+            if !own.is_empty() {
+                self.advance(now, backend, id, |job, cx| job.handle_scripts(cx, own));
+            } else if let Some(job) = self.jobs.get_mut(&id) {
+                job.is_suspect |= is_suspect;
+                unstarted.push(id);
+            }
+        }
+        unstarted.into_iter().rev().for_each(|id| self.calls.push_front(id));
+        self.resume(now, backend);
     }
 
     pub(crate) fn has_done(&self) -> bool {
@@ -152,7 +298,7 @@ impl Executor {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.jobs.is_empty()).then_some(self.next_sweep)
+        (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep)
     }
 
     /// Fails overdue work that has no request in flight. Requests have their own timeouts.
@@ -161,73 +307,19 @@ impl Executor {
             return;
         }
         self.next_sweep = now + SWEEP_PERIOD;
-        for queue in self.busy.values_mut() {
-            let overdue = queue.iter().filter(|unit| unit.deadline <= now);
-            self.done.extend(
-                overdue.map(|unit| (unit.owner, Err(Failure::timeout("it waited too long for a busy key")))),
-            );
-            queue.retain(|unit| unit.deadline > now);
-        }
-        let overdue = self.jobs.iter().filter(|(_, job)| job.is_evaluating() && job.deadline() <= now);
+        let overdue = self.jobs.iter().filter(|(_, job)| job.is_overdue(now));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let failure = Failure::timeout("it waited too long for scripts to finish");
-            self.handle_progress(now, backend, id, Progress::Failed(failure));
+            self.end_job(
+                now,
+                backend,
+                id,
+                Some(Failure::timeout("it waited too long for scripts to finish")),
+            );
+        }
+        for unit in self.queues.take_overdue(now) {
+            self.finish(&unit, Err(Failure::timeout("it waited too long for a busy key")));
         }
         self.calls.retain(|id| self.jobs.contains_key(id));
-    }
-
-    fn handle_progress(&mut self, now: Instant, backend: &mut Backend, id: u64, progress: Progress) {
-        let outcome = match progress {
-            Progress::Waits => return,
-            Progress::Calls => return self.calls.push_back(id),
-            Progress::Done(results) => Ok(results),
-            Progress::Failed(failure) => Err(failure),
-        };
-        let Some(job) = self.jobs.remove(&id) else { return };
-        self.bytes -= job.bytes();
-        let queues: Vec<_> = job.held_keys().filter_map(|key| self.busy.remove(key)).collect();
-        let (is_overdue, (units, writers)) = (job.deadline() <= now, job.into_units());
-        let mut again = VecDeque::new();
-        match outcome {
-            Ok(results) => {
-                self.done.extend(units.iter().zip(results).map(|(unit, done)| (unit.owner, Ok(done))))
-            }
-            // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
-            Err(Failure::Refused(_)) if units.len() > 1 => {
-                again.extend(units.into_iter().map(|unit| Unit { is_solo: true, ..unit }));
-            }
-            Err(failure) => {
-                for (at, unit) in units.into_iter().enumerate() {
-                    // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's
-                    // commit for its own success.
-                    if matches!(failure, Failure::Uncertain(_)) && !writers.contains(&at) {
-                        let failure = Failure::timeout("an earlier write to its keys is uncertain");
-                        self.done.push_back((unit.owner, Err(failure)));
-                    } else if matches!(failure, Failure::Unavailable(_)) && is_overdue && now < unit.deadline
-                    {
-                        again.push_back(unit);
-                    } else {
-                        self.done.push_back((unit.owner, Err(failure.clone())));
-                    }
-                }
-            }
-        }
-        [again].into_iter().chain(queues).for_each(|queue| self.resume(now, backend, queue));
-    }
-
-    /// Starts the units that have waited for a key, in order.
-    fn resume(&mut self, now: Instant, backend: &mut Backend, mut queue: VecDeque<Unit>) {
-        while let Some(unit) = queue.pop_front() {
-            if self.obstacle(&unit).is_some() || unit.transaction().is_some() {
-                self.submit(now, backend, unit);
-                continue;
-            }
-            let mut job = Job::new(unit);
-            for _ in 1..BATCH_MAX {
-                let Some(unit) = queue.pop_front_if(|unit| job.has_room_for(unit)) else { break };
-                job.add(unit);
-            }
-            self.start(now, backend, job);
-        }
+        self.resume(now, backend);
     }
 }

@@ -1,42 +1,54 @@
-//! Optimistic execution of some units on the same keys: read, evaluate, then commit or validate.
+//! Optimistic execution of a batch of units: read, evaluate, then commit or validate.
 //!
-//! No reply leaves a job before the values that it was computed from are known to have existed together.
+//! No reply leaves a job before the values that it was computed from are known to have existed together. After a
+//! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{
-    Action, Condition, Item, OPERATIONS_MAX, Op, OpResult, Test, Transaction, Verdict, Wanted,
+    Action, Condition, Item, Op, OpResult, Test, Transaction, Verdict, Wanted,
 };
+use haystack_wire::message::turn::CommitOptions;
 
-use super::backend::{Backend, Failure, Owner};
-use super::snapshot::{Round, Seen};
-use super::unit::{Done, Step, Unit, Watch};
-use crate::commands::script::{Call, Outcome};
-use crate::commands::view::{Entry, View};
+use super::backend::{Backend, Deadline, Failure, Owner};
+use super::evaluation::Evaluation;
+use super::snapshot::{Mode, Round, Seen, release_turn};
+use super::unit::{Done, Unit, Watch};
+use crate::cache::Cache;
+use crate::commands::script::{Batch, Outcome};
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
-/// A failed commit returns the current values if the earlier ones were this small. That saves a round, and so lets the loser
-/// of a conflict commit before the winner's next job.
-const REFRESH_BYTES_MAX: usize = 64 << 10;
+/// After a conflict on a key, jobs that use it take a turn at once for this long.
+const CONTENDED_TIME: Duration = Duration::from_secs(1);
+/// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
+const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
+
+/// The state that jobs share.
+pub(super) struct Context<'a> {
+    pub(super) now: Instant,
+    pub(super) backend: &'a mut Backend,
+    /// The keys that caused conflicts, each with the time until which it counts as contended.
+    pub(super) contended: &'a mut Cache<Bytes, Instant>,
+}
 
 #[derive(Debug)]
 pub(super) enum Progress {
     Waits,
-    /// The job is waiting for the script returned by [`Job::call`].
+    /// The job waits for the scripts of [`Job::add_scripts`].
     Calls,
-    /// The job has finished, with one result per unit.
-    Done(Vec<Done>),
-    Failed(Failure),
+    /// The job has finished. Units without a result had no effect, and must run again.
+    Done,
 }
 
 #[derive(Debug, Default)]
 enum Phase {
     Reading(Round),
-    /// A key changed between the two read rounds, so the job reads all keys in a locking transaction.
+    /// A validation failed and the cluster has no turns, so the job reads all keys in a locking transaction.
     Locking,
     #[default]
     Evaluating,
@@ -46,75 +58,55 @@ enum Phase {
 }
 
 #[derive(Debug, Default)]
-struct Evaluation {
-    view: View,
-    /// The results of the finished units.
-    results: Vec<Done>,
-    /// The replies of the current unit's finished steps.
-    replies: Vec<Reply>,
-    reply_bytes: usize,
-    /// The positions of the units that have written.
-    writers: Vec<usize>,
-    /// The view's count of writes when the current unit began.
-    writes_before: u64,
-}
-
-#[derive(Debug, Default)]
 pub(super) struct Job {
     id: u64,
     units: Vec<Unit>,
     /// Each key, and whether its value is needed.
     keys: BTreeMap<Bytes, bool>,
-    writes: bool,
-    deadline: Instant,
+    deadline: Deadline,
     phase: Phase,
-    seen: BTreeMap<Bytes, Seen>,
-    /// Whether `seen` is an atomic snapshot of all keys.
+    /// The turn that the job holds or waits for.
+    turn: Option<u64>,
+    /// The number of turns taken so far. Each is held longer than the one before.
+    turns: u32,
+    /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
-    bytes: usize,
+    read_bytes: usize,
     evaluation: Evaluation,
-    conflicts: u64,
+    evaluation_start: Instant,
+    /// Whether the next script must run alone, because an interpreter died during a batch that held it.
+    pub(super) is_suspect: bool,
+    pub(super) conflicts: u64,
 }
 
 impl Job {
-    pub(super) fn new(unit: Unit) -> Self {
-        let mut job = Self { writes: unit.writes(), deadline: unit.deadline, ..Self::default() };
-        job.add(unit);
-        job
+    pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>) -> Self {
+        let mut keys = BTreeMap::new();
+        for unit in &units {
+            unit.for_each_key(|key, needs_value| *keys.entry(key.clone()).or_default() |= needs_value);
+        }
+        let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
+        let job = Self { id, units, keys, ..Self::default() };
+        Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 
-    pub(super) fn has_room_for(&self, unit: &Unit) -> bool {
-        let mut has_keys = !unit.is_solo && !self.units[0].is_solo;
-        unit.for_each_key(|key, _| has_keys &= self.keys.contains_key(key));
-        has_keys
-    }
-
-    pub(super) fn add(&mut self, unit: Unit) {
-        unit.for_each_key(|key, needs_value| *self.keys.entry(key.clone()).or_default() |= needs_value);
-        self.deadline = self.deadline.min(unit.deadline);
-        self.units.push(unit);
-    }
-
-    /// The keys that this job holds. Other writes to them wait until it ends.
-    pub(super) fn held_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.keys().filter(|_| self.writes)
-    }
-
-    pub(super) const fn deadline(&self) -> Instant {
-        self.deadline
+    /// Whether the job holds independent commands.
+    fn is_merged(&self) -> bool {
+        self.units.len() > 1 || self.units[0].is_pipeline
     }
 
     /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) const fn bytes(&self) -> usize {
-        self.bytes + self.evaluation.view.written_bytes() + self.evaluation.reply_bytes
+        self.read_bytes + self.evaluation.bytes()
     }
 
-    pub(super) const fn conflicts(&self) -> u64 {
-        self.conflicts
+    pub(super) const fn has_turn(&self) -> bool {
+        self.turn.is_some()
     }
 
-    pub(super) const fn is_evaluating(&self) -> bool {
-        matches!(self.phase, Phase::Evaluating)
+    /// Whether the job has waited too long for an interpreter. In the other phases, its requests time out.
+    pub(super) fn is_overdue(&self, now: Instant) -> bool {
+        matches!(self.phase, Phase::Evaluating) && self.deadline.attempt <= now
     }
 
     /// Whether no write of this job can still be applied.
@@ -122,247 +114,225 @@ impl Job {
         !matches!(self.phase, Phase::Committing)
     }
 
-    /// Returns the units, and the indexes of those that wrote in the last evaluation.
-    pub(super) fn into_units(self) -> (Vec<Unit>, Vec<usize>) {
-        (self.units, self.evaluation.writers)
+    /// Releases the job's turn, and returns its units and their last evaluation.
+    pub(super) fn end(mut self, cx: &mut Context<'_>) -> (Vec<Unit>, Evaluation) {
+        self.release(cx);
+        (self.units, self.evaluation)
     }
 
-    pub(super) fn start(&mut self, now: Instant, backend: &mut Backend, id: u64) -> Progress {
-        self.id = id;
-        match self.keys.len() {
-            0 => self.begin_evaluation(now, backend, Vec::new(), true),
-            1..=KEYS_MAX => self.read(now, backend),
-            count => Progress::Failed(Failure::Refused(Reply::error(format!(
-                "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
-            )))),
+    fn release(&mut self, cx: &mut Context<'_>) {
+        if let Some(turn) = self.turn.take() {
+            release_turn(cx.now, cx.backend, turn, self.keys.keys());
         }
     }
 
-    fn round(&self, now: Instant, backend: &mut Backend, with_values: bool) -> Round {
+    pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        let is_contended = |key| cx.contended.get(key).is_some_and(|until| cx.now < *until);
+        let may_write = self.units[0].writes();
+        match self.keys.len() {
+            0 => self.begin_evaluation(cx, Vec::new(), true),
+            count if count > KEYS_MAX => Err(Failure::Refused(Reply::error(format!(
+                "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
+            )))),
+            _ if (may_write || self.units[0].has_script()) && self.keys.keys().any(is_contended) => {
+                Ok(self.take_turn(cx))
+            }
+            // A commit cannot validate that a watched key was absent throughout, so `WATCH` needs a current read.
+            _ if may_write && self.units.iter().all(|unit| unit.watches.is_empty()) => {
+                Ok(self.read(cx, Mode::Peek))
+            }
+            _ => Ok(self.read(cx, Mode::Confirmed)),
+        }
+    }
+
+    fn round(&self, cx: &mut Context<'_>, mode: Mode, with_values: bool) -> Round {
         let wanted =
             |(key, needs): (&Bytes, &bool)| Wanted { key: key.clone(), needs_value: *needs && with_values };
-        Round::start(now, backend, self.id, self.keys.iter().map(wanted).collect(), self.deadline)
+        Round::start(cx.now, cx.backend, self.id, mode, self.keys.iter().map(wanted).collect(), self.deadline)
     }
 
-    fn read(&mut self, now: Instant, backend: &mut Backend) -> Progress {
-        self.phase = Phase::Reading(self.round(now, backend, true));
+    fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
+        let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { mode };
+        self.turn = if let Mode::Turn { turn, .. } = mode { Some(turn) } else { None };
+        self.phase = Phase::Reading(self.round(cx, mode, true));
         Progress::Waits
     }
 
-    fn reads(&self) -> Vec<Op> {
-        let read = |(key, needs): (&Bytes, &bool)| Op {
-            key: key.clone(),
-            action: if *needs { Action::Get } else { Action::Inspect },
-        };
-        self.keys.iter().map(read).collect()
-    }
-
-    fn submit(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        phase: Phase,
-        transaction: Transaction,
-    ) -> Progress {
-        backend.submit(now, Owner::Job(self.id, 0), Request::Transaction(transaction), self.deadline);
-        self.phase = phase;
-        Progress::Waits
+    fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
+        self.release(cx);
+        let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turns };
+        self.turns += 1;
+        self.read(cx, mode)
     }
 
     pub(super) fn handle_answer(
         &mut self,
-        now: Instant,
-        backend: &mut Backend,
+        cx: &mut Context<'_>,
         part: usize,
         outcome: Result<Answer, Failure>,
-    ) -> Progress {
-        let progress = match std::mem::take(&mut self.phase) {
+    ) -> Result<Progress, Failure> {
+        match std::mem::take(&mut self.phase) {
             Phase::Reading(mut round) => {
-                round.handle_answer(now, backend, part, outcome).map(|()| self.on_read(now, backend, round))
+                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                self.on_read(cx, round)
             }
-            Phase::Validating(mut round) => round
-                .handle_answer(now, backend, part, outcome)
-                .map(|()| self.on_validated(now, backend, round)),
-            phase => outcome.map(|answer| self.on_executed(now, backend, &phase, answer)),
-        };
-        progress.unwrap_or_else(|failure| {
-            Progress::Failed(match failure {
-                Failure::Unavailable(reason) if self.conflicts > 0 => {
-                    Failure::Unavailable(format!("other clients kept changing its keys; {reason}"))
-                }
-                failure => failure,
-            })
-        })
+            Phase::Validating(mut round) => {
+                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                self.on_validated(cx, round)
+            }
+            Phase::Locking => self.on_locked_read(cx, outcome?),
+            Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome?),
+        }
     }
 
-    fn on_read(&mut self, now: Instant, backend: &mut Backend, round: Round) -> Progress {
-        self.bytes = round.bytes;
-        if self.bytes > RESULT_BYTES_MAX {
-            Progress::Failed(Failure::too_large())
+    /// Marks the keys that changed since the last evaluation as contended, and returns whether there are any.
+    fn note_changes(&self, cx: &mut Context<'_>, round: &Round) -> bool {
+        let mut has_changes = false;
+        for ((key, old), new) in self.evaluation.seen.iter().zip(&round.seen) {
+            if !new.is_unchanged_since(old) {
+                cx.contended.insert(Bytes::copy_from_slice(key), cx.now + CONTENDED_TIME, key.len());
+                has_changes = true;
+            }
+        }
+        has_changes
+    }
+
+    fn on_read(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+        self.read_bytes = round.bytes;
+        if round.bytes > RESULT_BYTES_MAX {
+            Err(Failure::too_large())
         } else if !round.is_complete() {
             self.phase = Phase::Reading(round);
-            Progress::Waits
+            Ok(Progress::Waits)
         } else if self.units[0].is_watch {
             let watch = |(key, seen): (&Bytes, Seen)| Watch { key: Bytes::copy_from_slice(key), seen };
-            Progress::Done(vec![Done::Watches(self.keys.keys().zip(round.seen).map(watch).collect())])
+            self.evaluation
+                .results
+                .push(Done::Watches(self.keys.keys().zip(round.seen).map(watch).collect()));
+            Ok(Progress::Done)
         } else {
+            self.note_changes(cx, &round);
             let is_atomic = round.is_atomic();
-            self.begin_evaluation(now, backend, round.seen, is_atomic)
+            self.begin_evaluation(cx, round.seen, is_atomic)
         }
     }
 
-    fn on_validated(&mut self, now: Instant, backend: &mut Backend, round: Round) -> Progress {
+    fn on_validated(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
         if !round.is_complete() {
             self.phase = Phase::Validating(round);
-            Progress::Waits
-        } else if round.seen.iter().zip(self.seen.values()).all(|(new, old)| new.is_unchanged_since(old)) {
-            Progress::Done(std::mem::take(&mut self.evaluation.results))
+            Ok(Progress::Waits)
+        } else if !self.note_changes(cx, &round) {
+            Ok(Progress::Done)
+        } else if self.is_merged() && !self.units[0].writes() {
+            // Independent reads need no common snapshot, so they must not delay writers to get one.
+            Err(Failure::Unmergeable)
+        } else if cx.backend.has_old_leaders(cx.now) {
+            let read = |(key, needs): (&Bytes, &bool)| Op {
+                key: key.clone(),
+                action: if *needs { Action::Get } else { Action::Inspect },
+            };
+            let reads = Transaction { then: self.keys.iter().map(read).collect(), ..Transaction::default() };
+            Ok(self.submit(cx, Phase::Locking, reads))
         } else {
-            self.submit(
-                now,
-                backend,
-                Phase::Locking,
-                Transaction { then: self.reads(), ..Transaction::default() },
-            )
+            Ok(self.take_turn(cx))
         }
     }
 
-    fn on_executed(
-        &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        phase: &Phase,
-        answer: Answer,
-    ) -> Progress {
-        let results = match (phase, answer) {
-            (Phase::Committing, Answer::Executed { verdict: Verdict::Then(_), .. }) => {
-                return Progress::Done(std::mem::take(&mut self.evaluation.results));
-            }
-            (Phase::Committing, Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
-                self.conflicts += 1;
+    fn on_locked_read(&mut self, cx: &mut Context<'_>, answer: Answer) -> Result<Progress, Failure> {
+        let results = match answer {
+            Answer::Executed { verdict: Verdict::Then(results), .. } if results.len() == self.keys.len() => {
                 results
             }
-            (Phase::Locking, Answer::Executed { verdict: Verdict::Then(results), .. }) => results,
-            // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still
-            // succeed.
-            (Phase::Locking, Answer::Executed { .. }) => Vec::new(),
-            (_, Answer::Executed { .. }) => return Progress::Failed(Failure::too_large()),
-            _ => return Progress::Failed(Failure::Uncertain(None)),
+            // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still succeed.
+            _ => return Ok(self.take_turn(cx)),
         };
-        if results.len() != self.keys.len() {
-            return self.read(now, backend);
-        }
         let refreshed = |(old, result): (&Seen, _)| {
             old.refreshed(if let OpResult::Got(item) = result { item } else { None })
         };
-        let seen: Vec<Seen> = self.seen.values().zip(results).map(refreshed).collect();
-        self.bytes = seen.iter().map(Seen::bytes).sum();
-        self.begin_evaluation(now, backend, seen, true)
+        let seen: Vec<Seen> = self.evaluation.seen.values().zip(results).map(refreshed).collect();
+        self.read_bytes = seen.iter().map(Seen::bytes).sum();
+        self.begin_evaluation(cx, seen, true)
+    }
+
+    fn on_committed(&mut self, cx: &mut Context<'_>, answer: Answer) -> Result<Progress, Failure> {
+        match answer {
+            Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
+            Answer::Executed { verdict, .. } => {
+                // The commit has ended the turn in every partition.
+                self.turn = None;
+                if matches!(verdict, Verdict::Then(_)) {
+                    return Ok(Progress::Done);
+                }
+                self.conflicts += 1;
+                Ok(self.take_turn(cx))
+            }
+            _ => Err(Failure::Uncertain(None)),
+        }
     }
 
     fn begin_evaluation(
         &mut self,
-        now: Instant,
-        backend: &mut Backend,
+        cx: &mut Context<'_>,
         seen: Vec<Seen>,
         is_atomic: bool,
-    ) -> Progress {
-        self.seen = self.keys.keys().cloned().zip(seen).collect();
-        (self.phase, self.is_atomic, self.evaluation) = (Phase::Evaluating, is_atomic, Evaluation::default());
-        for (key, seen) in &self.seen {
-            self.evaluation.view.load(key, seen.item.as_ref().map(Entry::from));
-        }
-        self.evaluate(now, backend)
+    ) -> Result<Progress, Failure> {
+        self.evaluation = Evaluation::new(self.keys.keys().cloned().zip(seen).collect());
+        (self.is_atomic, self.evaluation_start) = (is_atomic, cx.now);
+        if self.evaluation.advance(&self.units)? { self.conclude(cx) } else { Ok(Progress::Calls) }
     }
 
-    /// Evaluates units until a script must run or all are done.
-    fn evaluate(&mut self, now: Instant, backend: &mut Backend) -> Progress {
-        let Evaluation { view, results, replies, reply_bytes, writers, writes_before } = &mut self.evaluation;
-        while let Some(unit) = self.units.get(results.len()) {
-            let has_changed = |Watch { key, seen }: &Watch| {
-                view.is_written(key) || !self.seen[key].is_unchanged_since(seen)
-            };
-            if replies.is_empty() && unit.watches.iter().any(has_changed) {
-                results.push(Done::Aborted);
-                continue;
-            }
-            if view.is_exhausted() || *reply_bytes > RESULT_BYTES_MAX {
-                return Progress::Failed(Failure::too_large());
-            }
-            let reply = match unit.steps.get(replies.len()) {
-                Some(Step::Op(op)) => op.execute(view),
-                Some(Step::Reply(reply)) => reply.clone(),
-                Some(Step::Script(_)) => return Progress::Calls,
-                None => {
-                    if std::mem::replace(writes_before, view.writes()) != view.writes() {
-                        writers.push(results.len());
-                    }
-                    results.push(Done::Replies(std::mem::take(replies)));
-                    continue;
-                }
-            };
-            *reply_bytes += reply.size();
-            replies.push(reply);
-        }
-        self.conclude(now, backend)
+    /// Adds the scripts that the job waits for to an interpreter's batch, and returns how many it added.
+    pub(super) fn add_scripts(&self, batch: &mut Batch) -> usize {
+        let limit = if self.is_suspect { 1 } else { usize::MAX };
+        batch.add(&self.evaluation.view, self.evaluation.scripts(&self.units).take(limit))
     }
 
-    /// The script that the evaluation waits for.
-    pub(super) fn call(&self) -> Option<Call> {
-        let Evaluation { view, results, replies, .. } = &self.evaluation;
-        let Step::Script(call) = self.units.get(results.len())?.steps.get(replies.len())? else {
-            return None;
-        };
-        let mut call = Call::clone(call);
-        call.scope.view = view.part(&call.keys);
-        Some(call)
-    }
-
-    pub(super) fn handle_script(
+    /// Takes the outcomes of the first of those scripts. The interpreter may have stopped before the others.
+    pub(super) fn handle_scripts(
         &mut self,
-        now: Instant,
-        backend: &mut Backend,
-        outcome: Result<Outcome, String>,
-    ) -> Progress {
-        let Evaluation { view, results, replies, reply_bytes, .. } = &mut self.evaluation;
-        let step = self.units.get_mut(results.len()).and_then(|unit| unit.steps.get_mut(replies.len()));
-        match (step, outcome) {
-            (Some(Step::Script(call)), Ok(Outcome { reply, written })) => {
-                // Check write access here, since the interpreter is untrusted.
-                if call.scope.may_write && !call.scope.is_read_only {
-                    view.merge(written, &call.keys);
-                }
-                *reply_bytes += reply.len();
-                replies.push(Reply::Encoded(reply));
+        cx: &mut Context<'_>,
+        outcomes: Vec<Result<Outcome, String>>,
+    ) -> Result<Progress, Failure> {
+        let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
+        for outcome in outcomes {
+            self.is_suspect &= outcome.is_ok();
+            self.evaluation.handle_script(&self.units, outcome);
+            if self.evaluation.advance(&self.units)? {
+                return self.conclude(cx);
             }
-            // An aborted script is not rerun after a conflict.
-            (Some(step), Err(reason)) => {
-                *step = Step::Reply(Reply::error(format!("ERR the script had no effect: {reason}")))
-            }
-            _ => return Progress::Failed(Failure::unexpected()),
         }
-        self.evaluate(now, backend)
+        if may_stop && self.evaluation.stop_early(&self.units) {
+            self.conclude(cx)
+        } else {
+            Ok(Progress::Calls)
+        }
     }
 
-    fn conclude(&mut self, now: Instant, backend: &mut Backend) -> Progress {
-        let changes = self.evaluation.view.changes();
-        let then: Vec<Op> = changes.map(|(key, action)| Op { key: key.clone(), action }).collect();
+    /// Commits the evaluation's writes, or validates its reads if it has none.
+    fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        let Evaluation { seen, view, .. } = &self.evaluation;
+        if view.lacks_token && self.is_merged() {
+            return Err(Failure::Unmergeable);
+        }
+        let then = view.changes(|key| seen[key].item.is_some());
         if then.is_empty() && self.is_atomic {
-            return Progress::Done(std::mem::take(&mut self.evaluation.results));
+            return Ok(Progress::Done);
         }
         if then.is_empty() {
-            self.phase = Phase::Validating(self.round(now, backend, false));
-            return Progress::Waits;
+            self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, false));
+            return Ok(Progress::Waits);
         }
         let test =
             |item: &Option<Item>| item.as_ref().map_or(Test::Absent, |item| Test::Version(item.version));
-        let conditions = self
-            .seen
-            .iter()
-            .map(|(key, seen)| Condition { key: key.clone(), test: test(&seen.item) })
-            .collect();
-        let refreshes = self.bytes <= REFRESH_BYTES_MAX && 3 * self.keys.len() <= OPERATIONS_MAX;
-        let otherwise = if refreshes { self.reads() } else { Vec::new() };
-        self.submit(now, backend, Phase::Committing, Transaction { conditions, then, otherwise })
+        let conditions =
+            seen.iter().map(|(key, seen)| Condition { key: key.clone(), test: test(&seen.item) }).collect();
+        Ok(self.submit(cx, Phase::Committing, Transaction { conditions, then, otherwise: Vec::new() }))
+    }
+
+    fn submit(&mut self, cx: &mut Context<'_>, phase: Phase, transaction: Transaction) -> Progress {
+        let options = CommitOptions { turn: self.turn, is_merged: self.evaluation.writers.len() > 1 };
+        cx.backend.commit(cx.now, Owner::Job(self.id, 0), transaction, options, self.deadline);
+        self.phase = phase;
+        Progress::Waits
     }
 }

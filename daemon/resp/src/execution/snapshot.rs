@@ -1,17 +1,23 @@
-//! Reads keys from all their partitions at once, without locks.
+//! Reads keys from all their partitions, without locks.
 //!
 //! The reads of different partitions are not atomic. If a second round finds every key unchanged, they all had these values
 //! at one moment between the rounds. No transaction was partly applied then, because reads wait for its locks.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, LogIndex};
+use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
+use haystack_wire::message::turn::{HOLD_MAX_MS, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::backend::{Backend, Failure, Owner};
+use super::backend::{Backend, Deadline, Failure, Owner};
+
+/// How long leaders reserve keys for a job's first turn. The time for its requests is added.
+const HOLD: Duration = Duration::from_millis(250);
 
 /// The state of a key at a position of its partition's log.
 #[derive(Clone, Debug, Default)]
@@ -41,14 +47,47 @@ impl Seen {
     }
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Mode {
+    /// Linearizable reads of all partitions at once.
+    Confirmed,
+    /// Cheaper reads that may be stale.
+    Peek,
+    /// Linearizable reads that reserve the keys. They go to one partition at a time in slot order, like the locks of
+    /// transactions, so that waiting cannot deadlock. Each turn that the job has `lost` before doubles the reservation.
+    Turn { turn: u64, lost: u32 },
+}
+
+/// The first slot of a key's partition, if the map is known.
+fn first_slot(backend: &Backend, key: &[u8]) -> Option<Slot> {
+    Some(backend.client.map()?.partition_of(slot_of(key))?.first)
+}
+
+/// Ends a turn in the partitions of these keys. If a request is lost, the turn times out.
+pub(super) fn release_turn<'a>(
+    now: Instant,
+    backend: &mut Backend,
+    turn: u64,
+    keys: impl Iterator<Item = &'a Bytes>,
+) {
+    let partitions: BTreeMap<_, _> = keys.map(|key| (first_slot(backend, key), key)).collect();
+    for key in partitions.into_values().cloned() {
+        let _ =
+            backend.client.submit_data(now, Request::Turn(TurnRequest::Release { turn, key }), now + HOLD);
+    }
+}
+
 /// One round of reads.
 #[derive(Debug)]
 pub(super) struct Round {
     job: u64,
-    deadline: Instant,
+    mode: Mode,
+    deadline: Deadline,
     keys: Vec<Wanted>,
     /// The state read for each key.
     pub(super) seen: Vec<Seen>,
+    /// The indexes of the keys that are not requested yet, by the first slot of their partition.
+    unsent: BTreeMap<Option<Slot>, Vec<usize>>,
     /// For each request, the indexes of the keys that it reads.
     parts: Vec<Vec<usize>>,
     in_flight: usize,
@@ -60,25 +99,41 @@ impl Round {
         now: Instant,
         backend: &mut Backend,
         job: u64,
+        mode: Mode,
         keys: Vec<Wanted>,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> Self {
-        let seen = vec![Seen::default(); keys.len()];
-        let mut round = Self { job, deadline, keys, seen, parts: Vec::new(), in_flight: 0, bytes: 0 };
-        round.request(now, backend, 0..round.keys.len());
+        let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
+        let mut round = Self { job, mode, deadline, keys, seen, unsent, parts, in_flight: 0, bytes: 0 };
+        round.plan(backend, 0..round.keys.len());
+        round.send(now, backend);
         round
     }
 
-    /// Without a map, all keys go into one request, which waits for the map and is then split.
-    fn request(&mut self, now: Instant, backend: &mut Backend, positions: impl IntoIterator<Item = usize>) {
-        let mut parts: BTreeMap<Option<GroupId>, Vec<usize>> = BTreeMap::new();
+    /// Groups keys by partition. Without a map, all go into one request, which waits for the map and is then split.
+    fn plan(&mut self, backend: &Backend, positions: impl IntoIterator<Item = usize>) {
         for at in positions {
-            let group = backend.client.map().and_then(|map| map.group_of(slot_of(&self.keys[at].key)));
-            parts.entry(group).or_default().push(at);
+            self.unsent.entry(first_slot(backend, &self.keys[at].key)).or_default().push(at);
         }
-        for part in parts.into_values() {
-            let query = Query::Observe { keys: part.iter().map(|at| self.keys[*at].clone()).collect() };
-            backend.submit(now, Owner::Job(self.job, self.parts.len()), Request::Query(query), self.deadline);
+    }
+
+    fn send(&mut self, now: Instant, backend: &mut Backend) {
+        while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
+            && let Some((_, part)) = self.unsent.pop_first()
+        {
+            let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
+            let request = match self.mode {
+                Mode::Confirmed => Request::Query(Query::Observe { keys }),
+                Mode::Peek => Request::Turn(TurnRequest::Peek { keys }),
+                Mode::Turn { turn, lost } => {
+                    let requests =
+                        backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
+                    let hold_ms =
+                        ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
+                    Request::Turn(TurnRequest::Take { turn, hold_ms, keys })
+                }
+            };
+            backend.submit(now, Owner::Job(self.job, self.parts.len()), request, self.deadline);
             self.parts.push(part);
             self.in_flight += 1;
         }
@@ -107,9 +162,10 @@ impl Round {
             }
             Ok(Answer::Response(Response::TooLarge)) => return Err(Failure::too_large()),
             Ok(_) => return Err(Failure::unexpected()),
-            Err(Failure::Split) => self.request(now, backend, positions),
+            Err(Failure::Split) => self.plan(backend, positions),
             Err(failure) => return Err(failure),
         }
+        self.send(now, backend);
         Ok(())
     }
 
@@ -117,7 +173,8 @@ impl Round {
         self.in_flight == 0
     }
 
+    /// Whether the round is one linearizable read.
     pub(super) const fn is_atomic(&self) -> bool {
-        self.parts.len() <= 1
+        self.parts.len() <= 1 && !matches!(self.mode, Mode::Peek)
     }
 }

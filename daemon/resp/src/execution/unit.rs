@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{OpResult, Transaction};
+use haystack_wire::message::data::OpResult;
+use haystack_wire::message::directory::PartitionMap;
 
 use super::backend::ConnectionId;
 use super::snapshot::Seen;
+use super::span::Span;
 use crate::commands::op::{Op, Plan};
 use crate::commands::script::Call;
 use crate::protocol::reply::Reply;
@@ -36,17 +38,49 @@ pub(crate) struct Unit {
     pub(crate) is_watch: bool,
     /// Whether the unit failed as a native transaction, and must run as an optimistic job.
     pub(super) must_read: bool,
-    /// Whether the unit failed in a batch, and must be retried alone.
-    pub(super) is_solo: bool,
+    /// Whether the steps are independent commands, which are merged only to save round trips.
+    pub(crate) is_pipeline: bool,
+    /// Whether the unit must not share a job with other units.
+    pub(crate) is_solo: bool,
+    /// Whether the unit is in the queues of its keys.
+    pub(super) is_queued: bool,
 }
 
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// One reply per step.
+    /// One reply per step. A pipeline may have fewer, and its other steps then had no effect.
     Replies(Vec<Reply>),
     /// A watched key has changed.
     Aborted,
     Watches(Vec<Watch>),
+}
+
+impl Step {
+    /// Calls `visit` with each use of a key, and whether that use needs the key's value.
+    pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
+        match self {
+            Self::Op(op) => op.for_each_key(visit),
+            Self::Script(call) => call.keys.iter().for_each(|key| visit(key, true)),
+            Self::Reply(_) => {}
+        }
+    }
+
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Op(op) => op.writes(),
+            Self::Script(call) => call.scope.writes(),
+            Self::Reply(_) => false,
+        }
+    }
+
+    /// Whether the step does the same operations whatever its keys hold.
+    pub(crate) fn is_unconditional(&self) -> bool {
+        match self {
+            Self::Op(op) => op.plan() == Plan::Unconditional,
+            Self::Script(_) => false,
+            Self::Reply(_) => true,
+        }
+    }
 }
 
 impl Unit {
@@ -58,59 +92,64 @@ impl Unit {
             deadline,
             is_watch: false,
             must_read: false,
+            is_pipeline: false,
             is_solo: false,
+            is_queued: false,
         }
     }
 
     /// Calls `visit` with each use of a key, and whether that use needs the key's value.
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches.iter().for_each(|watch| visit(&watch.key, false));
-        for step in &self.steps {
-            match step {
-                Step::Op(op) => op.for_each_key(&mut visit),
-                Step::Script(call) => call.keys.iter().for_each(|key| visit(key, true)),
-                Step::Reply(_) => {}
-            }
+        self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
+    }
+
+    fn key_uses(&self) -> usize {
+        let mut uses = 0;
+        self.for_each_key(|_, _| uses += 1);
+        uses
+    }
+
+    pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {
+        let mut span = Span::default();
+        if map.partitions.len() > 1 && self.key_uses() > 1 {
+            self.for_each_key(|key, _| span.add(map, key));
         }
+        span.switches > 0
     }
 
     pub(super) fn writes(&self) -> bool {
-        self.steps.iter().any(|step| match step {
-            Step::Op(op) => op.writes(),
-            Step::Script(call) => call.scope.may_write && !call.scope.is_read_only,
-            Step::Reply(_) => false,
-        })
+        self.steps.iter().any(Step::writes)
     }
 
-    fn ops(&self) -> impl Iterator<Item = &Op> {
+    pub(super) fn has_script(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Step::Script(_)))
+    }
+
+    pub(super) fn ops(&self) -> impl Iterator<Item = &Op> {
         self.steps.iter().filter_map(|step| if let Step::Op(op) = step { Some(op) } else { None })
     }
 
-    /// The equivalent native transaction, if any. Multi-key reads use none, since it would lock the keys.
-    pub(super) fn transaction(&self) -> Option<Transaction> {
-        let fits = |step: &Step| match step {
-            Step::Op(op) => {
-                op.plan() == Plan::Unconditional || op.plan() == Plan::Conditional && self.steps.len() == 1
-            }
-            Step::Script(_) => false,
-            Step::Reply(_) => true,
+    /// Whether the unit runs as one native transaction. Multi-key reads do not, since that would lock the keys.
+    pub(super) fn is_direct(&self) -> bool {
+        let fits = match &self.steps[..] {
+            [Step::Op(op)] => op.plan() != Plan::Optimistic,
+            steps => steps.iter().all(Step::is_unconditional),
         };
-        if self.must_read || self.is_watch || !self.watches.is_empty() || !self.steps.iter().all(fits) {
-            return None;
-        }
-        let mut transaction = Transaction::default();
-        self.ops().for_each(|op| op.add_to(&mut transaction));
-        (transaction.then.len() == 1 || self.writes()).then_some(transaction)
+        fits && !self.must_read
+            && !self.is_watch
+            && self.watches.is_empty()
+            && (self.writes() || self.key_uses() == 1)
     }
 
     /// Builds the unit's replies from the results of its native transaction.
-    pub(super) fn replies(self, has_held: bool, results: &[OpResult]) -> Done {
+    pub(super) fn replies(&self, has_held: bool, results: &[OpResult]) -> Done {
         let mut results = results.iter();
-        let reply = |step| match step {
+        let reply = |step: &Step| match step {
             Step::Op(op) => op.reply(has_held, &mut results),
-            Step::Reply(reply) => reply,
+            Step::Reply(reply) => reply.clone(),
             Step::Script(_) => unreachable!("a script is never a native transaction"),
         };
-        Done::Replies(self.steps.into_iter().map(reply).collect())
+        Done::Replies(self.steps.iter().map(reply).collect())
     }
 }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
-use haystack_resp::script::{Call, CallId};
+use haystack_resp::script::{Batch, BatchId};
 use haystack_resp::{ConnectionId, Gateway, Port};
 use haystack_script::Interpreter;
 use haystack_wire::Instant;
@@ -55,7 +55,7 @@ pub(crate) struct Driver {
     links: BTreeMap<ConnectionId, Link>,
     interpreter: Interpreter,
     /// Running scripts, each with its completion time.
-    scripts: Vec<(u64, CallId, Call)>,
+    scripts: Vec<(u64, BatchId, Batch)>,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
 }
@@ -104,14 +104,18 @@ impl Driver {
         }
         for (_, id, call) in self.scripts.extract_if(.., |(ends, ..)| *ends <= now) {
             let is_aborted = self.dice.chance(SCRIPT_ABORTS);
-            let outcome = if is_aborted { Err("aborted".to_owned()) } else { self.interpreter.run(call) };
-            self.gateway.handle_script(local, id, outcome);
+            let outcome = if is_aborted {
+                Err("aborted".to_owned())
+            } else {
+                Ok(call.run(|call| Some(self.interpreter.run(call))))
+            };
+            self.gateway.handle_scripts(local, id, outcome);
         }
         let has_begun = self.poll_tasks(now, is_active)?;
         self.send(now, is_active);
         self.gateway.run(local, now / MILLIS);
         while self.scripts.len() < INTERPRETERS
-            && let Some((id, call)) = self.gateway.poll_script()
+            && let Some((id, call)) = self.gateway.poll_scripts()
         {
             let most = if self.dice.chance(SCRIPT_HANGS) { 4 * SECONDS } else { 20 * MILLIS };
             self.scripts.push((now + self.dice.magnitude(most / 400, most), id, call));

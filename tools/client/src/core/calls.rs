@@ -15,6 +15,7 @@ use haystack_wire::message::data::{
     Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
     WATCH_WAIT_MAX_MS,
 };
+use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::queue::Queue as _;
 use haystack_wire::slot::slot_of;
 
@@ -32,6 +33,7 @@ pub(super) enum Data {
     Transaction(Coordinator),
     Resolve(Ticket),
     Query(Query),
+    Turn(TurnRequest),
     Backup(Box<BackupRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
@@ -66,6 +68,7 @@ impl Data {
             Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. } | Query::Count { slots }) => {
                 Some(*slots)
             }
+            Self::Turn(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
         };
@@ -87,7 +90,7 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Resolve(_) => false,
-            Self::Query(_) | Self::Part(_) | Self::Backup(_) => true,
+            Self::Query(_) | Self::Turn(_) | Self::Part(_) | Self::Backup(_) => true,
         }
     }
 
@@ -95,7 +98,7 @@ impl Data {
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
-            Self::Part(_) => true,
+            Self::Part(_) | Self::Turn(_) => true,
             Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
         }
     }
@@ -106,6 +109,7 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.bytes,
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
+            Self::Turn(request) => request.keys().map(Bytes::len).sum(),
             Self::Part(_) | Self::Backup(_) => 0,
         }
     }
@@ -121,8 +125,9 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
             Self::Resolve(ticket) => fence(ticket.session, ticket.seq, &ticket.key),
             Self::Query(query) => encode_whole(query),
+            Self::Turn(request) => encode_whole(request),
             Self::Backup(request) => encode_whole(&**request),
-            Self::Part(part) => encode_whole(&part.call),
+            Self::Part(part) => Envelope::encode_call(part.options, &part.call),
         }
     }
 }
@@ -131,9 +136,10 @@ impl Request {
     /// The value of [`Data::bytes`] for this request once it is submitted.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Transaction(transaction) => transaction.encoded_len(),
+            Self::Transaction(transaction) | Self::Commit(transaction, _) => transaction.encoded_len(),
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
+            Self::Turn(request) => request.keys().map(Bytes::len).sum(),
             Self::Backup(_) => 0,
         }
     }
@@ -151,12 +157,20 @@ fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
 
 fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     match request {
-        Request::Transaction(transaction) => data::check(transaction, limits),
+        Request::Transaction(transaction) | Request::Commit(transaction, _) => {
+            data::check(transaction, limits)
+        }
         Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
         Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > OPERATIONS_MAX => {
             Err(Invalid::TooManyOperations { count: keys.len(), limit: OPERATIONS_MAX })
         }
         Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),
+        Request::Turn(request) => match request.keys().count() {
+            count if count > OPERATIONS_MAX => {
+                Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX })
+            }
+            _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
+        },
         Request::Backup(_) => Ok(()),
     }
 }
@@ -214,14 +228,20 @@ impl Client {
             },
         })?;
         let operation = |data| Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
+        let commit =
+            |transaction, options| operation(Data::Transaction(Coordinator::new(transaction, options)));
         let op = match request {
-            Request::Transaction(transaction) if transaction.keys().next().is_none() => {
-                let key = self.register(operation(Data::Transaction(Coordinator::new(transaction))))?;
+            Request::Transaction(transaction) | Request::Commit(transaction, _)
+                if transaction.keys().next().is_none() =>
+            {
+                let key = self.register(commit(transaction, CommitOptions::default()))?;
                 let answer = Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) };
                 self.complete_data(now, key, Ok(answer));
                 return Ok(key.id());
             }
-            Request::Transaction(transaction) => operation(Data::Transaction(Coordinator::new(transaction))),
+            Request::Transaction(transaction) => commit(transaction, CommitOptions::default()),
+            Request::Commit(transaction, options) => commit(transaction, options),
+            Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),
             Request::Query(query) => {
@@ -263,7 +283,7 @@ impl Client {
         let Some(op) = self.ops.get(key) else { return };
         let answer = match (op.work.data(), outcome) {
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
-            (Some(Data::Query(_) | Data::Part(_)), Outcome::Response(response)) => {
+            (Some(Data::Query(_) | Data::Turn(_) | Data::Part(_)), Outcome::Response(response)) => {
                 Some(Answer::Response(take_response(response)))
             }
             (Some(Data::Backup(_)), Outcome::Backup(reply)) => {

@@ -21,6 +21,7 @@ use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
     Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
 };
+use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
 use super::calls::{Data, decode_decision, fence, span, take_response};
@@ -33,6 +34,7 @@ use crate::error::{Error, Wait};
 #[derive(Debug)]
 pub(super) struct Coordinator {
     transaction: Transaction,
+    pub(super) options: CommitOptions,
     /// The transaction's encoded length.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
@@ -67,12 +69,13 @@ pub(super) const TOO_LARGE: Answer =
     Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Failed(Failure::TooLarge) };
 
 impl Coordinator {
-    pub(super) fn new(transaction: Transaction) -> Self {
+    pub(super) fn new(transaction: Transaction, options: CommitOptions) -> Self {
         let slots = span(transaction.keys().map(|(key, _)| slot_of(key)));
         let slots = slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) });
         let bytes = transaction.encoded_len();
         Self {
             transaction,
+            options,
             bytes,
             slots,
             local: slots,
@@ -113,7 +116,7 @@ impl Coordinator {
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
         let call = Call::Execute { session, seq, ack_below, transaction, remote };
-        let bytes = encode_whole(&call);
+        let bytes = Envelope::encode_call(self.options, &call);
         if let Call::Execute { transaction, .. } = call {
             self.transaction = transaction;
         }

@@ -25,6 +25,7 @@ use haystack_wire::message::data::{
     Action, Expiry, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
     Verdict,
 };
+use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
 use super::{Limits, OpId};
@@ -58,6 +59,10 @@ pub enum Request {
     Query(Query),
     /// A step of a [`Backup`], which needs feature level 4. Answered by [`Answer::Backup`].
     Backup(Box<BackupRequest>),
+    /// Reads or reserves keys of one partition before a [`Self::Commit`]. Answered and routed like an `Observe` query.
+    Turn(TurnRequest),
+    /// Like [`Self::Transaction`], with options for its admission by the leaders.
+    Commit(Transaction, CommitOptions),
 }
 
 impl Request {

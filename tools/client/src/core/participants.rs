@@ -14,6 +14,7 @@ use haystack_wire::message::data::{
     TransactionId, Update, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 
 use super::Client;
@@ -73,6 +74,7 @@ pub(super) struct Part {
     parent: Option<Key>,
     pub(super) slots: SlotRange,
     pub(super) call: Call,
+    pub(super) options: CommitOptions,
 }
 
 /// An upper estimate of the bytes by which an operation grows its partition.
@@ -122,7 +124,7 @@ impl Participants {
         (last < self.id.home).then(|| start..self.keys.partition_point(|planned| planned.slot <= last))
     }
 
-    fn prepare(&self, parent: Key, range: Range<usize>) -> Part {
+    fn prepare(&self, parent: Key, range: Range<usize>, options: CommitOptions) -> Part {
         let keys = &self.keys[range];
         let call = Call::Prepare {
             id: self.id,
@@ -131,7 +133,7 @@ impl Participants {
             keys: keys.iter().map(|planned| planned.wanted.clone()).collect(),
         };
         let slots = SlotRange { first: keys[0].slot, last: keys[keys.len() - 1].slot };
-        Part { parent: Some(parent), slots, call }
+        Part { parent: Some(parent), slots, call, options }
     }
 
     /// If a participant has started a new history since it locked its keys, and so may have lost the locks, returns
@@ -172,8 +174,12 @@ fn finishes(
         updates.extend(update);
         unchanged.extend(key);
     }
-    let part =
-        |(slots, updates, unchanged)| Part { parent, slots, call: Call::Finish { id, updates, unchanged } };
+    let part = |(slots, updates, unchanged)| Part {
+        parent,
+        slots,
+        call: Call::Finish { id, updates, unchanged },
+        options: CommitOptions::default(),
+    };
     parts.into_values().map(part).collect()
 }
 
@@ -210,7 +216,7 @@ impl Client {
             op.state = State::Idle;
             return self.route(now, key);
         };
-        let part = participants.prepare(key, range);
+        let part = participants.prepare(key, range, coordinator.options);
         let bound =
             map.partition_of(part.slots.last).map(|at| Bound { cluster: map.cluster, history: at.history });
         let prepare = self.ops.insert(operation(part, deadline, bound));

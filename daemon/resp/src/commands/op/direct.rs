@@ -7,7 +7,7 @@ use std::slice;
 use bytes::Bytes;
 use haystack_wire::message::data::{self, Action, Condition, Expiry, OpResult, Test, Transaction};
 
-use super::{Deadline, ExpireFlags, Op, SetReply, When, decimal};
+use super::{Deadline, ExpireFlags, Op, Read, SetReply, When, decimal};
 use crate::commands::view::{Entry, View};
 use crate::protocol::reply::Reply;
 
@@ -42,6 +42,8 @@ impl Op {
             Self::Set { condition: Some(_), .. }
             | Self::MultiSet { only_new: true, .. }
             | Self::DeleteIfEqual(..) => Plan::Conditional,
+            // A token exists only for a committed write, so it must not share a transaction with that write.
+            Self::Read(_, Read::Token(_)) => Plan::Optimistic,
             Self::Expire { flags, .. } if *flags != ExpireFlags::default() => Plan::Optimistic,
             // These two commands change nothing if the key has no deadline.
             Self::Persist(_)

@@ -1,0 +1,135 @@
+//! The order in which this gateway's units may use their keys.
+//!
+//! A unit joins the queues of all its keys at once, and stays in them until it ends. All queues therefore agree on the
+//! order of any two units, so no unit starves and none deadlock.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+
+use super::backend::ConnectionId;
+use super::unit::Unit;
+
+#[derive(Debug, Default)]
+pub(super) struct Queues {
+    /// Per key, the owners of the running units and then those of the waiting ones. A connection has at most one unit.
+    keys: BTreeMap<Bytes, VecDeque<ConnectionId>>,
+    waiting: BTreeMap<ConnectionId, Unit>,
+    /// Owners whose units may have reached the front of all their queues.
+    candidates: VecDeque<ConnectionId>,
+}
+
+impl Queues {
+    /// Queues a unit, and returns it if it may run at once.
+    pub(super) fn enter(&mut self, mut unit: Unit) -> Option<Unit> {
+        let mut is_first = true;
+        unit.for_each_key(|key, _| {
+            // Copy the key, since the queue may outlive the request's buffer.
+            let queue = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
+            if queue.back() != Some(&unit.owner) {
+                queue.push_back(unit.owner);
+            }
+            is_first &= queue.len() == 1;
+        });
+        unit.is_queued = true;
+        if is_first {
+            return Some(unit);
+        }
+        self.waiting.insert(unit.owner, unit);
+        None
+    }
+
+    /// Makes a unit that was running wait again, at its old position.
+    pub(super) fn put_back(&mut self, unit: Unit) {
+        self.candidates.push_back(unit.owner);
+        self.waiting.insert(unit.owner, unit);
+    }
+
+    /// Removes a unit that has ended from the queues of its keys.
+    pub(super) fn leave(&mut self, unit: &Unit) {
+        if !unit.is_queued {
+            return;
+        }
+        unit.for_each_key(|key, _| {
+            let Some(queue) = self.keys.get_mut(key) else { return };
+            let Some(at) = queue.iter().position(|owner| *owner == unit.owner) else { return };
+            queue.remove(at);
+            match queue.front() {
+                None => drop(self.keys.remove(key)),
+                Some(next) if self.candidates.back() != Some(next) => self.candidates.push_back(*next),
+                Some(_) => {}
+            }
+        });
+    }
+
+    /// Takes the next waiting unit that may run, and those directly behind it that `accepts` adds to its batch.
+    pub(super) fn next_batch(
+        &mut self,
+        mut accepts: impl FnMut(&[Unit], &Unit) -> bool,
+    ) -> Option<Vec<Unit>> {
+        let (mut batch, mut followers) = (Vec::new(), VecDeque::new());
+        // Per key, how many units at the front of its queue are in the batch.
+        let mut taken: BTreeMap<&Bytes, usize> = BTreeMap::new();
+        while let Some(owner) =
+            if batch.is_empty() { self.candidates.pop_front() } else { followers.pop_front() }
+        {
+            let Some(unit) = self.waiting.get(&owner) else { continue };
+            let mut is_next = true;
+            unit.for_each_key(|key, _| {
+                is_next = is_next && self.keys[key].get(taken.get(key).copied().unwrap_or(0)) == Some(&owner);
+            });
+            if !is_next || !batch.is_empty() && !accepts(&batch, unit) {
+                continue;
+            }
+            unit.for_each_key(|key, _| {
+                let Some((key, queue)) = self.keys.get_key_value(key) else { return };
+                let count = taken.entry(key).or_default();
+                if queue.get(*count) == Some(&owner) {
+                    *count += 1;
+                    followers.extend(queue.get(*count).filter(|next| followers.back() != Some(*next)));
+                }
+            });
+            batch.extend(self.waiting.remove(&owner));
+        }
+        (!batch.is_empty()).then_some(batch)
+    }
+
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Takes the waiting units whose deadline has passed. They must still [leave](Self::leave).
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Vec<Unit> {
+        self.waiting.extract_if(.., |_, unit| unit.deadline <= now).map(|(_, unit)| unit).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::op::Op;
+    use crate::execution::unit::Step;
+
+    fn unit(owner: u64, keys: &'static str) -> Unit {
+        let delete = Op::Delete(keys.split(' ').map(Bytes::from).collect());
+        Unit::new(ConnectionId(owner), vec![Step::Op(delete)], Instant::ZERO)
+    }
+
+    #[test]
+    fn later_units_join_a_multi_key_unit_instead_of_overtaking_it() {
+        let mut queues = Queues::default();
+        let [a, c] = [unit(1, "a"), unit(2, "c")].map(|unit| queues.enter(unit).unwrap());
+        for later in [unit(3, "a b a"), unit(4, "b"), unit(5, "b c"), unit(6, "b")] {
+            assert!(queues.enter(later).is_none());
+        }
+        for (ended, expected) in [(a, [3, 4]), (c, [5, 6])] {
+            assert!(queues.next_batch(|_, _| true).is_none());
+            queues.leave(&ended);
+            let batch = queues.next_batch(|_, _| true).unwrap();
+            assert_eq!(batch.iter().map(|unit| unit.owner.0).collect::<Vec<_>>(), expected);
+            batch.iter().for_each(|unit| queues.leave(unit));
+        }
+        assert!(queues.keys.is_empty() && !queues.has_waiting());
+    }
+}

@@ -1,0 +1,111 @@
+//! Requests for clients that read keys, compute, and then commit on condition that the keys are unchanged
+//! (docs/internals/operations.md#turns).
+//!
+//! None of this enters the log, so it needs no feature level. A leader of version 0.1.0 refuses it as `Malformed`.
+
+use bytes::Bytes;
+
+use super::client::KEY_LIMIT;
+use super::data::{Call, OPERATIONS_MAX, Wanted};
+use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
+
+/// The longest time for which a leader reserves keys for a silent client.
+pub const HOLD_MAX_MS: u32 = 2000;
+
+const KEYS: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
+
+/// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum TurnRequest {
+    /// Like [`Query::Observe`](super::data::Query::Observe), but the leader does not confirm that it still leads. The
+    /// answer may be stale, so a commit or a second read must validate it.
+    Peek {
+        /// The keys to read.
+        keys: Vec<Wanted>,
+    },
+    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Observe`. Other writes wait
+    /// until the holder commits, releases the turn or times out.
+    Take {
+        /// A random number that identifies the turn.
+        turn: u64,
+        /// How long the keys stay reserved after the answer, up to [`HOLD_MAX_MS`].
+        hold_ms: u32,
+        /// The keys to reserve and read.
+        keys: Vec<Wanted>,
+    },
+    /// Ends or cancels a turn without a commit. Answered like an `Observe` of no keys.
+    Release {
+        /// The turn to end.
+        turn: u64,
+        /// Any key of the turn in this partition, for routing.
+        key: Bytes,
+    },
+}
+
+impl TurnRequest {
+    /// The keys that the request names.
+    pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (keys, key) = match self {
+            Self::Peek { keys } | Self::Take { keys, .. } => (&keys[..], None),
+            Self::Release { key, .. } => (&[][..], Some(key)),
+        };
+        keys.iter().map(|wanted| &wanted.key).chain(key)
+    }
+
+    /// Whether the bytes of a command are an encoded turn request, judged by their tag.
+    pub const fn matches(command: &[u8]) -> bool {
+        matches!(command, [37..=39, ..])
+    }
+}
+
+/// Options for a leader's admission of a transaction's `Prepare` and `Execute` calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommitOptions {
+    /// The turn that this commit uses and ends.
+    pub turn: Option<u64>,
+    /// Whether the transaction merges independent writes. If one of its keys is watched, it is refused as `Forbidden`,
+    /// because the watcher would see only the net change.
+    pub is_merged: bool,
+}
+
+/// A call with options. The leader appends only the call.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Envelope {
+    /// The options for admitting the call.
+    pub options: CommitOptions,
+    /// The encoded call.
+    pub call: Bytes,
+}
+
+impl Envelope {
+    /// A tag in the range of calls that no call has.
+    const TAG: u8 = 31;
+
+    /// Encodes a call, in an envelope unless the options are the default.
+    pub fn encode_call(options: CommitOptions, call: &Call) -> Bytes {
+        if options == CommitOptions::default() {
+            return encode_whole(call);
+        }
+        let mut bytes = Vec::with_capacity(1 + options.encoded_len() + call.encoded_len());
+        bytes.push(Self::TAG);
+        options.encode(&mut bytes);
+        call.encode(&mut bytes);
+        bytes.into()
+    }
+
+    /// Decodes the bytes of a command, if they are an envelope.
+    pub fn open(command: &Bytes) -> Option<Self> {
+        let mut reader = Reader::new(command.strip_prefix(&[Self::TAG])?);
+        let options = CommitOptions::decode(&mut reader).ok()?;
+        Some(Self { options, call: command.slice_ref(reader.rest()) })
+    }
+}
+
+tagged!(TurnRequest {
+    37 => Peek { keys: KEYS },
+    38 => Take { turn: Fixed, hold_ms: Amount, keys: KEYS },
+    39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
+});
+
+record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag });
