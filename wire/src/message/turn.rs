@@ -67,6 +67,9 @@ pub struct CommitOptions {
     /// Whether the transaction merges independent writes. If one of its keys is watched, it is refused as `Forbidden`,
     /// because the watcher would see only the net change.
     pub is_merged: bool,
+    /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
+    /// that never waits cannot deadlock, so it may be sent out of slot order.
+    pub is_immediate: bool,
 }
 
 /// A call with options. The leader appends only the call.
@@ -108,4 +111,4 @@ tagged!(TurnRequest {
     39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
 });
 
-record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag });
+record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag });

@@ -131,8 +131,10 @@ impl Executor {
         let mut transaction = Transaction::default();
         unit.ops().for_each(|op| op.add_to(&mut transaction));
         let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
-        let (options, deadline) =
-            (CommitOptions { turn: None, is_merged }, Deadline::new(now, unit.deadline, unit.is_pipeline));
+        let (options, deadline) = (
+            CommitOptions { is_merged, ..CommitOptions::default() },
+            Deadline::new(now, unit.deadline, unit.is_pipeline),
+        );
         backend.commit(now, Owner::Direct(unit.owner), transaction, options, deadline);
         self.direct.insert(unit.owner, unit);
     }

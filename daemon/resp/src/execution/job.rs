@@ -330,7 +330,11 @@ impl Job {
     }
 
     fn submit(&mut self, cx: &mut Context<'_>, phase: Phase, transaction: Transaction) -> Progress {
-        let options = CommitOptions { turn: self.turn, is_merged: self.evaluation.writers.len() > 1 };
+        let options = CommitOptions {
+            turn: self.turn,
+            is_merged: self.evaluation.writers.len() > 1,
+            ..CommitOptions::default()
+        };
         cx.backend.commit(cx.now, Owner::Job(self.id, 0), transaction, options, self.deadline);
         self.phase = phase;
         Progress::Waits
