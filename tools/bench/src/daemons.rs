@@ -42,22 +42,17 @@ pub(crate) struct Daemons {
 impl Daemons {
     /// Bootstraps a cluster with its state directories in `parent`.
     pub(crate) fn bootstrap(parent: &Path, durable: bool, over: &AtomicBool) -> Result<Self, String> {
-        Self::with_redis_ports(parent, durable, None, over)
+        Self::create(Hosts::Loopback, parent, &format!("durable = {durable}"), None, over)
     }
 
+    /// Bootstraps a cluster with these lines in its configuration file, and Redis ports starting at `first`.
     pub(crate) fn with_redis_ports(
         parent: &Path,
-        durable: bool,
-        first: impl Into<Option<u16>>,
+        settings: &str,
+        first: u16,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        Self::create(
-            Hosts::Loopback,
-            parent,
-            &format!("durable = {durable}"),
-            first.into().map(|port| ("--resp", port)),
-            over,
-        )
+        Self::create(Hosts::Loopback, parent, settings, Some(("--resp", first)), over)
     }
 
     /// Bootstraps a cluster in memory mode, with these further lines in its configuration file.

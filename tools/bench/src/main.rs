@@ -6,6 +6,7 @@
 mod bottleneck;
 mod cluster;
 mod compare;
+mod contention;
 mod daemons;
 mod durable;
 mod floor;
@@ -62,6 +63,8 @@ enum Command {
     Operations(OperationsOptions),
     /// Compare the Redis port with Redis, using redis-benchmark; both must be installed
     Redis(DurableOptions),
+    /// Measure Redis transactions and scripts that compete for a few keys
+    Contention(DurableOptions),
     /// Measure what ten open status pages cost a loaded cluster
     Page(PageOptions),
     /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
@@ -171,7 +174,7 @@ struct DurableOptions {
     /// Directory on the disk to measure; needs 3 GB
     #[structopt(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// First of ten TCP ports on 127.0.0.1 for the servers
+    /// First of 15 TCP ports on 127.0.0.1 for the servers
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement
@@ -314,6 +317,9 @@ fn main() -> ExitCode {
         }
         Command::Redis(options) => {
             redis_port::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
+        }
+        Command::Contention(options) => {
+            contention::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }
         Command::Page(options) => {
             page::run(options.port, options.partitions, Duration::from_secs_f64(options.duration))

@@ -96,21 +96,8 @@ impl Other {
     }
 }
 
-/// Runs a closed-loop load against a haystack daemon's Redis port.
-///
-/// # Errors
-/// If an operation fails, or `over` is set.
-pub(crate) fn load_redis_port(
-    name: &str,
-    port: u16,
-    shape: &Shape,
-    over: &AtomicBool,
-) -> Result<Measured, String> {
-    drive::run(name, &[Hosts::Loopback.addr(0, port)], shape, || redis::Resp::new(false), over)
-}
-
 /// Where a program is, if it is installed.
-fn installed(program: &str) -> Option<PathBuf> {
+pub(crate) fn installed(program: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH")?;
     std::env::split_paths(&path).map(|directory| directory.join(program)).find(|file| file.is_file())
 }

@@ -1,4 +1,4 @@
-//! Compares the daemon's Redis port with Redis itself, using `redis-benchmark`.
+//! Compares the daemon's Redis port with a Redis primary that has two asynchronous replicas, using `redis-benchmark`.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -7,38 +7,53 @@ use std::time::Duration;
 
 use crate::daemons::{Daemons, VALUE};
 use crate::hosts::Hosts;
-use crate::keys::Choice;
-use crate::others::{Operation, Other, Shape, load_redis_port};
+use crate::others::{Other, installed};
 use crate::report::{Measured, machine};
-use crate::turns::{self, Run, WARM_UP};
+use crate::turns::{self, Run};
 
 const KEYS: u64 = 1_000_000;
-const CLIENTS: usize = 64;
-const PIPELINE: usize = 16;
 /// The factor by which `redis-benchmark` runs are lengthened, because that tool has no warm-up and measures time in
 /// whole milliseconds.
 const TURN_FACTOR: f64 = 3.0;
 /// The assumed requests per second, from which the first run's request count is computed. Later runs use the measured
 /// rate.
 const FIRST_RATE: f64 = 20_000.0;
-/// The SET throughput ratios to print, each as the column of our memory-mode result, the column of the Redis result,
-/// and a label.
-const RATIOS: [(usize, usize, &str); 3] = [
-    (0, 2, "unreplicated Redis"),
-    (3, 4, "Redis with `WAIT 1`, both by our generator"),
-    (0, 4, "Redis with `WAIT 1`, ours by `redis-benchmark`"),
+/// The name and configuration of each cluster.
+const CLUSTERS: [(&str, &str); 4] = [
+    ("1 partition", "partitions = 1"),
+    ("64 partitions", ""),
+    ("durable, 1", "durable = true\npartitions = 1"),
+    ("durable, 64", "durable = true"),
+];
+const SET: &[&str] = &["-t", "SET"];
+const GET: &[&str] = &["-t", "GET"];
+const SCRIPT: &[&str] = &["EVAL", "return redis.call('incr', KEYS[1])", "1", "counter:__rand_int__"];
+/// Each workload's name, its command, and its numbers of connections and of pipelined requests.
+const WORKLOADS: [(&str, &[&str], (usize, usize)); 7] = [
+    ("SET", SET, (64, 1)),
+    ("GET", GET, (64, 1)),
+    ("SET", SET, (64, 16)),
+    ("GET", GET, (64, 16)),
+    ("SET", SET, (1, 100)),
+    ("Script", SCRIPT, (64, 1)),
+    ("Script", SCRIPT, (1, 100)),
 ];
 
-fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> Run<'a> {
+fn benchmark<'a>(
+    name: String,
+    port: u16,
+    command: &'a [&str],
+    (clients, pipeline): (usize, usize),
+) -> Run<'a> {
+    let program = installed("valkey-benchmark").unwrap_or_else(|| "redis-benchmark".into());
     let rate = Cell::new(FIRST_RATE);
     Box::new(move |duration| {
         let requests = ((rate.get() * duration.as_secs_f64() * TURN_FACTOR) as usize)
             .max(1)
-            .next_multiple_of(CLIENTS * pipeline);
-        let arguments = format!(
-            "--csv -p {port} -t {command} -n {requests} -c {CLIENTS} -P {pipeline} -r {KEYS} -d {VALUE}"
-        );
-        let output = Command::new("redis-benchmark").args(arguments.split(' ')).output();
+            .next_multiple_of(clients * pipeline);
+        let arguments =
+            format!("--csv -p {port} -n {requests} -c {clients} -P {pipeline} -r {KEYS} -d {VALUE}");
+        let output = Command::new(&program).args(arguments.split(' ')).args(command).output();
         let output = output.map_err(|error| format!("redis-benchmark: {error}; install redis-tools"))?;
         // The line after the header is `"SET","12345.6",...`. `redis-benchmark` exits early if it gets an error reply.
         let measured = String::from_utf8_lossy(&output.stdout)
@@ -54,63 +69,27 @@ fn benchmark<'a>(name: String, port: u16, command: &'a str, pipeline: usize) -> 
     })
 }
 
-/// Returns a run that sends SETs with our own load generator, since `redis-benchmark` cannot send WAIT.
-fn sets<'a>(outstanding: usize, load: impl Fn(&Shape) -> Result<Measured, String> + 'a) -> Run<'a> {
-    Box::new(move |duration| {
-        load(&Shape {
-            connections: CLIENTS,
-            outstanding,
-            operation: Operation::Put,
-            reads: 0,
-            value: VALUE,
-            keys: KEYS,
-            choice: Choice::Uniform,
-            operations: u64::MAX,
-            duration,
-            warm_up: WARM_UP,
-        })
-    })
-}
-
-/// Measures everything and prints the table. The servers use the ten TCP ports from `port` on.
+/// Measures everything and prints the table. The servers use the 15 TCP ports from `port` on.
 pub(crate) fn run(dir: &Path, port: u16, duration: Duration) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
-    let ports = [("memory", port + 4), ("durable", port + 7), ("Redis", port)];
-    let _memory = Daemons::with_redis_ports(dir, false, ports[0].1, over)?;
-    let _durable = Daemons::with_redis_ports(dir, true, ports[1].1, over)?;
-    let start = |other: Other, port| {
-        other.start(Hosts::Loopback, port)?.ok_or_else(|| "redis-server is not installed".to_owned())
-    };
-    let (redis, waiting) = (start(Other::Redis, port)?, start(Other::RedisWait, port + 1)?);
-    let mut rows = Vec::new();
-    for (command, pipeline) in [("SET", 1), ("GET", 1), ("SET", PIPELINE), ("GET", PIPELINE)] {
-        let what = if pipeline == 1 { command.to_owned() } else { format!("{command}, -P {pipeline}") };
-        let mut runs = Vec::from(
-            ports.map(|(name, port)| benchmark(format!("{name}: {what}"), port, command, pipeline)),
-        );
-        if command == "SET" {
-            runs.push(sets(pipeline, |shape| {
-                load_redis_port("memory: own generator", ports[0].1, shape, over)
-            }));
-            runs.push(sets(pipeline, |shape| waiting.load(&what, shape, over)));
-        }
-        rows.push((what.clone(), turns::alternate(&runs, duration, over)?));
+    // The replicas are asynchronous, because `redis-benchmark` sends no WAIT.
+    let redis = Other::RedisWait.start(Hosts::Loopback, port)?.ok_or("redis-server is not installed")?;
+    let (mut servers, mut clusters) = (vec![(&*redis.version, port)], Vec::new());
+    for ((name, settings), first) in CLUSTERS.into_iter().zip((port + 3..).step_by(3)) {
+        clusters.push(Daemons::with_redis_ports(dir, settings, first, over)?);
+        servers.push((name, first));
     }
-    println!("{}; {}\n", machine(), redis.version);
-    println!(
-        "| workload | memory | durable | Redis, unreplicated | memory, our generator | Redis, `WAIT 1`, our generator |\n\
-         |---|---|---|---|---|---|"
-    );
-    for (what, row) in &rows {
-        let cell = |at| {
-            row.get(at)
-                .map_or(String::new(), |measured: &Measured| format!("{:.1}k/s", measured.rate() / 1e3))
-        };
-        println!("| {what} | {} |", [0, 1, 2, 3, 4].map(cell).join(" | "));
+    let names: Vec<&str> = servers.iter().map(|(name, _)| *name).collect();
+    let mut table = format!("| workload | {} |\n|---|{}", names.join(" | "), "---|".repeat(names.len()));
+    for (name, command, shape @ (clients, pipeline)) in WORKLOADS {
+        let what = format!("{name}, `-c {clients} -P {pipeline}`");
+        let runs = servers
+            .iter()
+            .map(|(server, port)| benchmark(format!("{server}: {what}"), *port, command, shape));
+        let measured = turns::alternate(&runs.collect::<Vec<_>>(), duration, over)?;
+        table += &format!("\n| {what} | {:.0}k/s |", measured[0].rate() / 1e3);
+        table.extend(measured[1..].iter().map(|ours| format!(" {:.2} |", ours.rate() / measured[0].rate())));
     }
-    println!("\n| SET in memory mode, to | measured |\n|---|---|");
-    for (ours, theirs, other) in RATIOS {
-        println!("| {other} | {:.2} |", rows[0].1[ours].rate() / rows[0].1[theirs].rate());
-    }
+    println!("{}\n\n{table}", machine());
     Ok(())
 }

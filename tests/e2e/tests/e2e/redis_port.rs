@@ -2,6 +2,7 @@
 
 mod availability;
 mod bad_input;
+mod batching;
 mod contention;
 mod differential;
 mod library;

@@ -2,30 +2,23 @@
 
 use std::thread;
 
-use redis::{Commands, Connection, ErrorKind, RedisResult, Script, ServerErrorKind};
+use redis::{Commands, Connection, RedisResult, Script};
 
 use super::{PATIENT, Store, TAGS};
 
-const CLIENTS: usize = 6;
-const ROUNDS: usize = 50;
+const CLIENTS: usize = 12;
+const ROUNDS: usize = 25;
 
-/// Runs `step` [`ROUNDS`] times for each client, and returns all results. Each client may retry up to five `TRYAGAIN`
-/// errors.
+/// Runs `step` [`ROUNDS`] times for each client, and returns all results. Contention must cause no error.
 fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> RedisResult<T> + Sync) -> Vec<T> {
     let client = |client: usize| {
         let mut redis = store.connect(client % 3);
-        let attempts = std::iter::repeat_with(|| step(&mut redis, client)).take(ROUNDS + 5);
-        let had_no_effect =
-            |error: &redis::RedisError| error.kind() == ErrorKind::Server(ServerErrorKind::TryAgain);
-        let done = attempts.filter(|result| !result.as_ref().is_err_and(had_no_effect));
-        done.take(ROUNDS).map(Result::unwrap).collect::<Vec<T>>()
+        (0..ROUNDS).map(|_| step(&mut redis, client).unwrap()).collect::<Vec<T>>()
     };
-    let results: Vec<T> = thread::scope(|scope| {
+    thread::scope(|scope| {
         let clients: Vec<_> = (0..CLIENTS).map(|number| scope.spawn(move || client(number))).collect();
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
-    });
-    assert_eq!(results.len(), CLIENTS * ROUNDS, "too many commands failed with TRYAGAIN");
-    results
+    })
 }
 
 #[test]
@@ -73,4 +66,29 @@ fn mget_never_sees_a_part_of_an_mset() {
         redis.mget::<_, [usize; 4]>(&TAGS)
     });
     assert!(seen.iter().all(|values| *values == [values[0]; 4]), "{seen:?}");
+}
+
+#[test]
+fn transfers_by_script_and_by_multi_all_succeed() {
+    let store = Store::start(PATIENT);
+    let transfer = Script::new("redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2])");
+    contend(&store, |redis, client| {
+        let (from, to) = (TAGS[client % 4], TAGS[(client + 1) % 4]);
+        if client < CLIENTS / 2 {
+            transfer.key(from).key(to).invoke(redis)
+        } else {
+            redis::pipe().atomic().decr(from, 1).incr(to, 1).exec(redis)
+        }
+    });
+    assert_eq!(store.connect(0).mget(&TAGS), Ok([0; 4]));
+}
+
+#[test]
+fn a_script_never_fails_on_a_state_that_did_not_exist() {
+    let store = Store::start(PATIENT);
+    let loops_if_torn = Script::new("while redis.call('get', KEYS[1]) ~= redis.call('get', KEYS[2]) do end");
+    contend::<()>(&store, |redis, client| match client % 3 {
+        0 => loops_if_torn.key(&TAGS[..2]).invoke(redis),
+        _ => redis.mset(&[(TAGS[0], client), (TAGS[1], client)]),
+    });
 }
