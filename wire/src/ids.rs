@@ -187,7 +187,7 @@ pub struct LinkEnd {
     pub boot: Boot,
 }
 
-/// A Paxos ballot, scoped to a group's view. The order is (n, priority, node), and agrees with equality.
+/// A Paxos ballot, scoped to a group's view. Ballots are compared by `n`, then `priority`, then `node`.
 ///
 /// `Ballot::default()` is below every ballot that a node ever leads with.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -213,7 +213,7 @@ struct RestartOptions {
     /// Directory on the disk to measure; needs 10 GB for 10 million records
     #[structopt(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// Numbers of 100-byte records to restart with, each up to 100,000,000
+    /// Data set sizes, in 100-byte records (at most 100,000,000); a restart is measured for each
     #[structopt(long, default_value = "1000000,10000000", use_delimiter = true)]
     records: Vec<u64>,
     /// How often to overwrite the records of the first size; 0 skips the measurement of disk use

@@ -46,7 +46,10 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Safe even if the process has exited: its ID is not reused until it is reaped.
+        // The ID of a process that has been reaped may already belong to another process.
+        if self.has_ended() {
+            return;
+        }
         let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
         if !until(PATIENCE, || self.has_ended()) {
             let _ = self.0.kill();

@@ -164,7 +164,7 @@ fn consecutive_padding_bytes_decode_as_one_frame() {
 }
 
 #[test]
-fn unknown_frames_are_skipped_and_only_odd_kinds_are_fatal() {
+fn unknown_frames_decode_and_only_odd_kinds_close_the_link() {
     for kind in LENGTH_PREFIXED..=u8::MAX {
         let unknown = Frame::Unknown { kind, body: BODY };
         let mut out = Vec::new();

@@ -489,7 +489,7 @@ fn node_that_leaves_before_the_coordinator_sees_it_is_removed() {
     let other = (at + 1) % 3;
     let slow = NodeId([9; 16]);
     gossip_departure(&mut sim, other, at, slow);
-    // The leave message may precede the admission, with other map changes in between.
+    // Node 9 has already left. Admit node 8 first, to check that the departure is remembered across a map change.
     for host in [8, 9] {
         admit_ghost(&mut sim, at, host);
         sim.pass(Duration::from_millis(500));

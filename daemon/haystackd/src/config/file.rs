@@ -78,8 +78,9 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
     let table = DeTable::parse(text).map_err(|error| {
         let place = error.span().map_or(path.display().to_string(), |span| at(span.start));
         let line = error.span().and_then(|span| text.lines().nth(line_of(text, span.start) - 1));
-        let hint = line.and_then(quoting_hint).unwrap_or_default();
-        Problems(vec![Problem { place, text: first_line(error.message()) + &hint }])
+        let hint =
+            line.and_then(|line| pasting_hint(line).or_else(|| quoting_hint(line))).unwrap_or_default();
+        Problems(vec![Problem { place, text: one_line(error.message()) + &hint }])
     })?;
     let whole = table.span();
     let mut places = Places { file: path.to_owned(), ..Places::default() };
@@ -101,12 +102,21 @@ pub(crate) fn parse(path: &Path, text: &str) -> Result<(Settings, Places), Probl
             Ok(read) => settings = read.over(settings),
             Err(error) => {
                 places.broken.insert(name.to_owned());
-                let text = wrong_type(name, value.get_ref(), &first_line(error.message()));
+                let text = wrong_type(name, value.get_ref(), &one_line(error.message()));
                 places.problems.push(Problem { place: places.of(name), text });
             }
         }
     }
     Ok((settings, places))
+}
+
+/// Names the stray characters in a line that was pasted from a web page or a chat.
+fn pasting_hint(line: &str) -> Option<String> {
+    let hints = [
+        ("\u{a0}", ". Replace the no-break space with a plain space"),
+        ("```", ". Remove the Markdown fence"),
+    ];
+    hints.into_iter().find(|(stray, _)| line.contains(stray)).map(|(_, hint)| hint.to_owned())
 }
 
 /// Suggests quotes for a line such as `repair_after = 30s`, whose value is valid in a flag but not in TOML.
@@ -166,6 +176,19 @@ fn line_of(text: &str, offset: usize) -> usize {
 }
 
 /// Joins the lines of the parser's message into one.
-fn first_line(message: &str) -> String {
+fn one_line(message: &str) -> String {
     message.lines().collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn syntax_errors_name_characters_left_by_pasting() {
+        for (text, hint) in [("name =\u{a0}\"n1\"", "no-break space"), ("```toml\n", "Markdown fence")] {
+            let Err(Problems(problems)) = parse(Path::new("config"), text) else { panic!("{text} is valid") };
+            assert!(problems[0].text.contains(hint), "{}", problems[0].text);
+        }
+    }
 }

@@ -309,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_is_found_in_any_case() {
+    fn command_lookup_is_case_insensitive() {
         for name in command_names() {
             assert_eq!(Command::named(name.to_uppercase().as_bytes()).unwrap().name, name);
         }

@@ -119,7 +119,8 @@ impl Watch {
         Ok(changes)
     }
 
-    /// Moves the group's record to position `at`. A recreated replica gets a fresh record.
+    /// Makes `groups[at]` this group's record, by dropping the records of removed groups or inserting a new one. Resets
+    /// the record if the replica was recreated.
     fn move_record(&mut self, at: usize, group: &Group) {
         let id = group.id();
         if self.groups.get(at).is_none_or(|(seen, _)| *seen != id) {

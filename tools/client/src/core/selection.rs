@@ -142,7 +142,8 @@ impl Client {
         self.config.addresses.iter().filter_map(deadline).max()
     }
 
-    /// Ends the grace period when it is due, and updates the conflict.
+    /// After the grace period, records whether the addresses lead to several clusters, and releases the waiting
+    /// operations.
     pub(super) fn update_selection(&mut self, now: Instant) {
         let is_awaiting = self.selection_deadline().is_some_and(|deadline| now < deadline);
         if self.selection.phase == Phase::Connecting || is_awaiting {

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_with_duplicate_or_directory_group_ids_are_rejected() {
+    fn maps_are_rejected_if_a_partition_reuses_a_group_id_or_has_id_0() {
         let group = DecodeError::Invalid("Partition.group");
         assert_eq!(refused(|map| map.partitions[2].group = GroupId(1)), group);
         assert_eq!(refused(|map| map.partitions[2].group = GroupId::DIRECTORY), group);

@@ -121,7 +121,7 @@ fn text() -> impl Strategy<Value = String> {
     vec(any::<char>(), 0..16).prop_map(String::from_iter)
 }
 
-/// Addresses without flow label or scope, which are not encoded.
+/// Arbitrary addresses. The IPv6 flow label and scope are zero, because the encoding omits them.
 fn addr() -> impl Strategy<Value = SocketAddr> {
     prop_oneof![
         any::<([u8; 4], u16)>().prop_map(SocketAddr::from),

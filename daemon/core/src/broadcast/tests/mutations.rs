@@ -60,6 +60,6 @@ fn every_mutation_is_detected() {
 }
 
 #[test]
-fn restart_with_old_id_and_lost_state_is_detected() {
+fn checker_catches_a_replica_that_restarts_with_its_old_id_and_no_state() {
     caught("amnesia", Mutations::none(), |chaos| chaos.amnesia = true);
 }

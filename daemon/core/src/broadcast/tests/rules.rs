@@ -124,7 +124,7 @@ fn rule_2_promise_of_stalled_adoption_source_is_disregarded() {
 }
 
 #[test]
-fn rule_2_stalled_source_counts_again_after_repeating_its_promise() {
+fn rule_2_candidate_pulls_again_from_a_stalled_peer_that_repeats_its_promise() {
     let mut solo = Solo::new(3);
     solo.lead(9);
     solo.hear(1, promise(ballot(9, 0), ballot(3, 1), 4, 0));

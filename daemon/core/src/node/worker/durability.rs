@@ -216,8 +216,8 @@ impl Worker {
         self.durability.still_until
     }
 
-    /// Checks a request against the state of the group's disks. Data may grow while the leader and a majority have
-    /// space.
+    /// Refuses a request that the group's disks cannot take now. Returns zero headroom if the leader or a majority is
+    /// short of space, and otherwise `None`.
     pub(super) fn check_disk(&mut self, request: &Request) -> Result<Option<Headroom>, Refusal> {
         if self.durability.is_held
             || self.durability.recovering.contains(&request.group)

@@ -52,7 +52,15 @@ impl Op {
             | Self::Splice { .. }
             | Self::Copy { .. }
             | Self::Rename { .. } => Plan::Optimistic,
-            _ => Plan::Unconditional,
+            Self::Read(..)
+            | Self::MultiGet(_)
+            | Self::Exists(_)
+            | Self::Set { .. }
+            | Self::MultiSet { .. }
+            | Self::Delete(_)
+            | Self::GetExpire(..)
+            | Self::Expire { .. }
+            | Self::Increment(..) => Plan::Unconditional,
         }
     }
 

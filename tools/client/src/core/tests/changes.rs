@@ -226,7 +226,7 @@ fn a_view_change_costs_a_few_round_trips_and_few_retries() {
 }
 
 #[test]
-fn too_few_replicas_is_retried_and_fails_definitely_at_the_deadline() {
+fn a_write_refused_for_too_few_replicas_is_retried_then_reported_as_not_applied() {
     let mut sim = ClientSim::new(9, 3, 1);
     let key = Bytes::from("a");
     put(&mut sim, &key, "1");

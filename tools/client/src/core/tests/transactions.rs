@@ -196,7 +196,7 @@ fn a_final_refusal_ends_a_transaction_promptly_and_releases_its_locks() {
 }
 
 #[test]
-fn a_fenced_transaction_is_retried_with_a_new_number_and_a_longer_lock_timeout() {
+fn a_transaction_aborted_by_recovery_is_retried_with_a_longer_lock_timeout() {
     let mut sim = ClientSim::ready(2);
     sim.on("execute", Act::Keep);
     let op = sim.begin(increment(&[0, 7]), 5000);

@@ -66,7 +66,7 @@ mod tests {
     use crate::fixtures::status_of;
 
     #[test]
-    fn clock_skew_messages_name_the_wrong_clock() {
+    fn clock_skew_messages_name_the_node_that_is_behind() {
         let check = |minutes: [u64; 4]| {
             let [n1, n2, local, created] = minutes.map(|minutes| minutes * 60_000);
             let mut statuses = [status_of(1), status_of(2), status_of(3)];

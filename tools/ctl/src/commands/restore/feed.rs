@@ -22,7 +22,7 @@ const BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of batches queued for the load engine.
 const BATCHES: usize = 16;
 
-/// Writes the records of a verified backup, and counts those that were not dropped.
+/// Writes a verified backup's records to the cluster. The totals exclude records that were skipped as expired.
 pub(super) fn write_all(
     connection: &mut Connection,
     source: &Source,

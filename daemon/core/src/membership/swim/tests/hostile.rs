@@ -33,7 +33,7 @@ fn stranger(sim: &mut SwimSim, host: usize) -> Member {
 }
 
 #[test]
-fn forged_incarnations_cause_no_false_deaths() {
+fn membership_recovers_from_forged_incarnations_and_no_bystander_is_declared_dead() {
     for incarnation in [INCARNATION_MAX, INCARNATION_MAX + 1, COUNTER_LIMIT, 1 << 20] {
         let mut sim = SwimSim::formed(1, 5);
         let node = sim.id(4);
