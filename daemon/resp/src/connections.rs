@@ -5,6 +5,7 @@ mod dispatch;
 pub(crate) mod gateway;
 mod local;
 mod pipeline;
+mod scripts;
 mod session;
 pub(crate) mod shared;
 pub(crate) mod stats;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use haystack_resp::limits::SCRIPT_BYTES_MAX;
-use haystack_resp::script::{self, Call, Outcome, Scope};
+use haystack_resp::script::{Call, Hash, Outcome, Scope};
 use haystack_resp::{Protocol, Reply};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Value, Variadic};
@@ -26,7 +26,7 @@ pub struct Interpreter {
     /// The function that runs a compiled script, as returned by `prelude.lua`.
     runner: Function,
     /// Compiled scripts by hash, each with whether it declares itself read-only.
-    compiled: BTreeMap<String, (Function, bool)>,
+    compiled: BTreeMap<Hash, (Function, bool)>,
     /// The seed of `math.random`, which differs for each run.
     seed: i32,
 }
@@ -110,7 +110,10 @@ impl Interpreter {
             lua.create_function(|lua, arguments: Variadic<Value>| redis_pcall(lua, &arguments))?,
         )?;
         native.set("decode_json", lua.create_function(decode_json)?)?;
-        native.set("hash", lua.create_function(|_, text: LuaString| Ok(script::hash(&text.as_bytes())))?)?;
+        native.set(
+            "hash",
+            lua.create_function(|_, text: LuaString| Ok(Hash::of(&text.as_bytes()).to_string()))?,
+        )?;
         let set_protocol = |lua: &Lua, is_v3| {
             running(lua)?.protocol = if is_v3 { Protocol::V3 } else { Protocol::V2 };
             Ok(())
@@ -140,9 +143,12 @@ impl Interpreter {
     }
 
     fn try_run(&mut self, call: Call) -> Result<Outcome> {
-        let Call { source, hash, only_compiles, keys, arguments, protocol, mut scope } = call;
-        let (function, declares_no_writes) = match self.compile(&hash, &source)? {
-            Ok(_) if only_compiles => return Ok(scope.finish(&Reply::Nil, protocol)),
+        let Call { source, hash, only_loads, keys, arguments, protocol, mut scope } = call;
+        let (function, declares_no_writes) = match self.compile(hash, &source)? {
+            Ok(_) if only_loads => {
+                let reply = scope.load(hash, source);
+                return Ok(scope.finish(&reply, protocol));
+            }
             Ok(compiled) => compiled,
             Err(error) => return Ok(scope.finish(&Reply::error(error), protocol)),
         };
@@ -180,10 +186,10 @@ impl Interpreter {
     /// Compiles a script. The inner error means that the script is invalid.
     fn compile(
         &mut self,
-        hash: &str,
+        hash: Hash,
         source: &[u8],
     ) -> Result<std::result::Result<(Function, bool), String>> {
-        if let Some(compiled) = self.compiled.get(hash) {
+        if let Some(compiled) = self.compiled.get(&hash) {
             return Ok(Ok(compiled.clone()));
         }
         let (code, is_read_only) = match strip_shebang(source) {
@@ -192,9 +198,7 @@ impl Interpreter {
         };
         // Accept source text only: Lua does not verify bytecode, so loading it would be unsafe.
         match self.lua.load(code).set_name("@user_script").set_mode(ChunkMode::Text).into_function() {
-            Ok(function) => {
-                Ok(Ok(self.compiled.entry(hash.to_owned()).or_insert((function, is_read_only)).clone()))
-            }
+            Ok(function) => Ok(Ok(self.compiled.entry(hash).or_insert((function, is_read_only)).clone())),
             Err(Error::SyntaxError { message, .. }) => {
                 Ok(Err(format!("ERR Error compiling script (new function): {message}")))
             }

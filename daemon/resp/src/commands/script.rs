@@ -4,9 +4,11 @@
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use bytes::Bytes;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use haystack_wire::message::data::Expiry;
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
 use super::op::Context;
@@ -21,16 +23,50 @@ pub(crate) const RESERVED_PREFIX: &str = "{haystack}.script.";
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
+/// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Hash([u8; SHA1_OUTPUT_LEN]);
+
+impl Hash {
+    /// The hash of `source`.
+    pub fn of(source: &[u8]) -> Self {
+        let mut hash = [0; SHA1_OUTPUT_LEN];
+        hash.copy_from_slice(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref());
+        Self(hash)
+    }
+
+    /// Parses hexadecimal digits of either case.
+    pub(crate) fn parse(digits: &[u8]) -> Option<Self> {
+        let digit = |at: usize| char::from(*digits.get(at)?).to_digit(16);
+        let mut hash = [0; SHA1_OUTPUT_LEN];
+        for (at, byte) in hash.iter_mut().enumerate() {
+            *byte = (digit(2 * at)? << 4 | digit(2 * at + 1)?) as u8;
+        }
+        (digits.len() == 2 * SHA1_OUTPUT_LEN).then_some(Self(hash))
+    }
+
+    /// The key that stores the loaded script.
+    pub(crate) fn key(self) -> Bytes {
+        format!("{RESERVED_PREFIX}{self}").into()
+    }
+}
+
+impl fmt::Display for Hash {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.iter().try_for_each(|byte| write!(formatter, "{byte:02x}"))
+    }
+}
+
 /// A script to run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Call {
     /// The Lua source.
     #[serde(skip)]
     pub source: Bytes,
-    /// The source's SHA-1 hash, in lowercase hexadecimal.
-    pub hash: String,
-    /// Whether to compile the script without running it.
-    pub only_compiles: bool,
+    /// The hash of the source.
+    pub hash: Hash,
+    /// Whether to compile and [load](Scope::load) the script without running it.
+    pub only_loads: bool,
     /// The script's `KEYS` table.
     pub keys: Vec<Bytes>,
     /// The script's `ARGV` table.
@@ -71,7 +107,7 @@ pub struct BatchId(pub(crate) u64);
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Batch {
     /// The sources by hash. The calls travel without them.
-    sources: BTreeMap<String, Bytes>,
+    sources: BTreeMap<Hash, Bytes>,
     /// Independent sequences of calls, each with the initial state of its keys. A call sees the writes of the earlier
     /// calls in its sequence.
     sequences: Vec<(View, Vec<Call>)>,
@@ -89,10 +125,10 @@ impl Batch {
         while self.has_room()
             && let Some(call) = calls.next()
         {
-            if !self.sources.contains_key(&call.hash) {
-                self.sources.insert(call.hash.clone(), call.source.clone());
+            self.sources.entry(call.hash).or_insert_with(|| {
                 self.bytes += call.source.len();
-            }
+                call.source.clone()
+            });
             for key in &call.keys {
                 let entry = view.get(key);
                 self.bytes += entry.map_or(0, |entry| entry.value.len());
@@ -130,15 +166,6 @@ impl Batch {
         }
         outcomes
     }
-}
-
-/// The SHA-1 hash that identifies a script, in lowercase hexadecimal.
-pub fn hash(source: &[u8]) -> String {
-    words::hex(digest(&SHA1_FOR_LEGACY_USE_ONLY, source).as_ref())
-}
-
-pub(crate) fn key_of(hash: &[u8]) -> Bytes {
-    [RESERVED_PREFIX.as_bytes(), hash].concat().into()
 }
 
 impl Scope {
@@ -182,6 +209,19 @@ impl Scope {
             )));
         }
         Ok(op.execute(&mut self.view))
+    }
+
+    /// Completes `SCRIPT LOAD` for a script that compiles, and returns the reply. The source is stored unless it is
+    /// already there, or the caller may not write.
+    pub fn load(&mut self, hash: Hash, source: Bytes) -> Reply {
+        let key = hash.key();
+        if self.writes()
+            && self.view.get(&key).is_none_or(|stored| stored.value != source)
+            && let Err(error) = self.view.put(&key, source, Expiry::Never)
+        {
+            return error;
+        }
+        Reply::bulk(hash.to_string())
     }
 
     /// Ends the script with this reply.

@@ -5,24 +5,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::connection::{Connection, Request};
+use super::scripts::{self, Loads};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
 use super::work::{Form, Work};
 use crate::commands::op::{Op, integer};
-use crate::commands::script::{self, Call, RESERVED_PREFIX, Scope};
-use crate::commands::table::{Alone, Command, Kind, Local, split_arguments};
-use crate::commands::view::View;
+use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::backend::Failure;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::parser::Parsed;
-use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{OK, Reply, SYNTAX};
 use crate::protocol::words::{lowercase, size_of_words};
-
-/// Digits of a script's hash.
-const HASH_BYTES: usize = 40;
 
 /// The position of a request in the stream, and whether it was [resumed](Request::is_resumed).
 type Origin = (u64, bool);
@@ -31,21 +27,8 @@ fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
     user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
 }
 
-/// The script hashes among a command's arguments.
-fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
-    match command.kind {
-        Kind::Eval { by_hash: true, .. } => &words[1..2],
-        Kind::Alone(Alone::Script) if words[1].eq_ignore_ascii_case(b"exists") => &words[2..],
-        _ => &[],
-    }
-}
-
-fn canonical(hash: &[u8]) -> Bytes {
-    hash.to_ascii_lowercase().into()
-}
-
 /// `ASYNC` and `SYNC` mean the same here.
-fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
+pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
     let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
     if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
@@ -123,7 +106,7 @@ impl Connection {
         Ok(())
     }
 
-    fn user(&self) -> Result<Arc<User>, Reply> {
+    pub(super) fn user(&self) -> Result<Arc<User>, Reply> {
         self.session.user.clone().ok_or(Reply::error("NOAUTH Authentication required."))
     }
 
@@ -140,6 +123,7 @@ impl Connection {
     /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
     fn queue(&mut self, shared: &Shared, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
         match command.kind {
+            Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
             Kind::Data(name) => {
                 if let Ok(op) = name.parse(command.name, &words, shared.context()) {
@@ -178,7 +162,9 @@ impl Connection {
 
     /// Parses a command on keys, or a script call.
     fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
-        let Kind::Data(name) = command.kind else { return self.eval(shared, command, words) };
+        let Kind::Data(name) = command.kind else {
+            return self.eval(shared, command, words, &mut Loads::default(), 0);
+        };
         let op = name.parse(command.name, words, shared.context())?;
         check_op(&*self.user()?, command, &op).map(|()| Step::Op(op))
     }
@@ -192,29 +178,18 @@ impl Connection {
         position: u64,
     ) -> Option<Work> {
         let resumed = || Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
-        let named: Vec<&Bytes> = match command.kind {
-            Kind::Data(_) => return None,
-            Kind::Local(Local::Cluster) if self.port == Port::Standalone => return None,
+        match command.kind {
+            Kind::Data(_) => None,
+            Kind::Local(Local::Cluster) if self.port == Port::Standalone => None,
             Kind::Local(Local::Cluster)
             | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => {
-                return shared.topology().is_none().then(|| Work::Map(resumed()));
+                shared.topology().is_none().then(|| Work::Map(resumed()))
             }
-            Kind::Exec => self
-                .session
-                .multi()?
-                .queued
-                .iter()
-                .flat_map(|(command, words)| hashes(command, words))
-                .collect(),
-            _ => hashes(command, words).iter().collect(),
-        };
-        let named = named.into_iter().filter(|hash| hash.len() == HASH_BYTES).map(|hash| canonical(hash));
-        let missing: Vec<Bytes> = named.filter(|hash| shared.scripts.get(hash).is_none()).collect();
-        if missing.is_empty() {
-            return None;
+            _ => {
+                let read = self.script_lookup(shared, command, words)?;
+                Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
+            }
         }
-        let read = Op::MultiGet(missing.iter().map(|hash| script::key_of(hash)).collect());
-        Some(Work::Unit(self.unit(vec![Step::Op(read)]), Form::Lookup(missing, resumed())))
     }
 
     pub(super) const fn unit(&self, steps: Vec<Step>) -> Unit {
@@ -233,7 +208,7 @@ impl Connection {
                 unit.is_watch = true;
                 Ok(Work::Unit(unit, Form::Watch))
             }
-            Kind::Alone(Alone::Script) => self.script(shared, &user, words),
+            Kind::Alone(Alone::Script) => self.script(shared, words),
             Kind::Alone(Alone::Resolve) => {
                 let doubt = integer(&words[1]).ok().and_then(|id| shared.backend.doubt(id.cast_unsigned()));
                 doubt.map(Work::Resolve).ok_or(Reply::error(
@@ -268,9 +243,12 @@ impl Connection {
         }
         self.running_bytes = bytes + watches.bytes;
         let (mut steps, mut reply_bytes) = (Vec::with_capacity(queued.len()), 0);
+        let mut loads = Loads::default();
         for (command, words) in queued {
             let step = match command.kind {
                 Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
+                Kind::Alone(Alone::Script) => self.script_step(shared, &words, &mut loads, steps.len()),
+                Kind::Eval { .. } => self.eval(shared, command, &words, &mut loads, steps.len()),
                 _ => self.step(shared, command, &words),
             };
             let step = step.unwrap_or_else(Step::Reply);
@@ -283,73 +261,6 @@ impl Connection {
         self.running_bytes += reply_bytes;
         let mut unit = self.unit(steps);
         unit.watches = watches.keys.into_values().collect();
-        Ok(Work::Unit(unit, Form::Exec))
-    }
-
-    fn eval(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
-        let (keys, arguments) = split_arguments(words)?;
-        let mut call = if matches!(command.kind, Kind::Eval { by_hash: true, .. }) {
-            let hash = canonical(&words[1]);
-            let source = shared
-                .scripts
-                .get(&hash)
-                .ok_or(Reply::error("NOSCRIPT No matching script. Please use EVAL."))?;
-            self.call(shared, source.clone(), echoed(&hash).into_owned())?
-        } else {
-            let call = self.call(shared, words[1].clone(), script::hash(&words[1]))?;
-            shared.cache_script(&call.hash, &call.source);
-            call
-        };
-        (call.keys, call.arguments) = (keys.to_vec(), arguments.to_vec());
-        call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
-        Ok(Step::Script(call))
-    }
-
-    fn call(&self, shared: &Shared, source: Bytes, hash: String) -> Result<Box<Call>, Reply> {
-        let (rights, context) = (self.user()?.rights, shared.context());
-        if source.len() > context.value_limit {
-            return Err(Reply::error(format!("ERR the script is longer than {} bytes", context.value_limit)));
-        }
-        let scope = Scope {
-            view: View::default(),
-            context,
-            may_read: rights.read,
-            may_write: rights.write,
-            is_read_only: false,
-        };
-        let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.session.protocol);
-        Ok(Box::new(Call { source, hash, only_compiles: false, keys, arguments, protocol, scope }))
-    }
-
-    fn script(&self, shared: &mut Shared, user: &User, words: &[Bytes]) -> Result<Work, Reply> {
-        match (&*lowercase(&words[1]), &words[2..]) {
-            (b"load", [source]) => {
-                let mut call = self.call(shared, source.clone(), script::hash(source))?;
-                call.only_compiles = true;
-                let form = Form::Compile {
-                    hash: call.hash.clone(),
-                    source: source.clone(),
-                    stores: user.rights.write,
-                };
-                Ok(Work::Unit(self.unit(vec![Step::Script(call)]), form))
-            }
-            (b"exists", hashes @ [_, ..]) => {
-                let exists =
-                    |hash: &Bytes| Reply::Integer(shared.scripts.get(&canonical(hash)).is_some().into());
-                Ok(Work::Reply(Reply::Array(hashes.iter().map(exists).collect())))
-            }
-            (b"flush", options) => {
-                user.check_right(user.rights.admin, "script|flush")?;
-                check_flush_mode(options)
-                    .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
-                shared.scripts = Default::default();
-                Walk::new(Goal::Delete, &[RESERVED_PREFIX.into()], None).map(Box::new).map(Work::Walk)
-            }
-            (b"kill", []) => Err(Reply::error("NOTBUSY No scripts in execution right now.")),
-            (name @ (b"load" | b"exists" | b"kill"), _) => {
-                Err(wrong_arity(&format!("script|{}", echoed(name))))
-            }
-            _ => Err(unknown_subcommand(words, "EXISTS, FLUSH or LOAD")),
-        }
+        Ok(Work::Unit(unit, Form::Exec(loads)))
     }
 }

@@ -14,6 +14,7 @@ use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::cache::Cache;
 use crate::commands::op::Context;
+use crate::commands::script::Hash;
 use crate::execution::backend::Backend;
 use crate::execution::executor::Executor;
 use crate::execution::scan::Cursors;
@@ -67,7 +68,7 @@ pub(super) struct Shared {
     pub(super) backend: Backend,
     pub(super) executor: Executor,
     /// Script sources by SHA-1 hash.
-    pub(super) scripts: Cache<Bytes, Bytes>,
+    pub(super) scripts: Cache<Hash, Bytes>,
     pub(super) cursors: Cursors,
     /// The daemons with a cluster port, starting with this one.
     pub(super) peers: Vec<Peer>,
@@ -99,12 +100,5 @@ impl Shared {
     /// The user of a connection that has not authenticated.
     pub(super) fn default_user(&self) -> Option<Arc<User>> {
         self.config.users.is_none().then(|| Arc::clone(&self.anyone))
-    }
-
-    pub(super) fn cache_script(&mut self, hash: &str, source: &[u8]) {
-        let hash = Bytes::copy_from_slice(hash.as_bytes());
-        if self.scripts.get(&hash).is_none() {
-            self.scripts.insert(hash, Bytes::copy_from_slice(source), source.len());
-        }
     }
 }

@@ -9,9 +9,8 @@ use haystack_wire::slot::slot_of;
 
 use super::connection::{Connection, Request};
 use super::pipeline::Budget;
+use super::scripts::Loads;
 use super::shared::{Port, Shared};
-use crate::commands::op::Op;
-use crate::commands::script;
 use crate::execution::backend::{Doubt, Failure, Owner};
 use crate::execution::scan::Walk;
 use crate::execution::unit::{Done, Step, Unit};
@@ -41,18 +40,12 @@ pub(super) enum Form {
     Single,
     /// This many commands from the front of the pipeline.
     Run(usize),
-    Exec,
+    Exec(Loads),
     Watch,
-    /// Fetches the sources of the scripts with these hashes, which the request needs.
-    Lookup(Vec<Bytes>, Request),
-    /// The first step of `SCRIPT LOAD` compiles the script. For a user without write access, it is only cached locally.
-    Compile {
-        hash: String,
-        source: Bytes,
-        stores: bool,
-    },
-    /// The second step of `SCRIPT LOAD` stores the script in the cluster.
-    Store(String),
+    /// Fetches the sources of the scripts that the request needs.
+    Lookup(Request),
+    /// `SCRIPT LOAD` outside a transaction.
+    Load(Loads),
 }
 
 #[derive(Debug)]
@@ -238,31 +231,14 @@ impl Connection {
                 let reply = self.session.watch(watches).err().unwrap_or(OK);
                 self.reply(&reply);
             }
-            (Form::Exec, Ok(Done::Replies(replies))) => self.reply(&Reply::Array(replies)),
-            (Form::Lookup(hashes, request), Ok(Done::Replies(replies))) => {
-                let sources = if let [Reply::Array(sources)] = &replies[..] { &sources[..] } else { &[] };
-                for (hash, source) in hashes.iter().zip(sources) {
-                    // Verify the source against its hash, since native clients can write script keys too.
-                    if let Reply::Bulk(source) = source
-                        && let actual = script::hash(source)
-                        && actual.as_bytes() == hash
-                    {
-                        shared.cache_script(&actual, source);
-                    }
-                }
+            (Form::Exec(loads), Ok(Done::Replies(replies))) => {
+                self.reply(&Reply::Array(loads.finish(shared, replies)))
+            }
+            (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),
+            (Form::Lookup(request), Ok(Done::Replies(replies))) => {
+                shared.cache_found_scripts(&replies);
                 self.held = Some(request);
             }
-            (Form::Compile { hash, source, stores }, Ok(Done::Replies(replies))) if matches!(&replies[..], [Reply::Encoded(reply)] if !reply.starts_with(b"-")) =>
-            {
-                shared.cache_script(&hash, &source);
-                if !stores {
-                    return self.reply(&Reply::bulk(hash));
-                }
-                let store =
-                    Op::MultiSet { pairs: vec![(script::key_of(hash.as_bytes()), source)], only_new: false };
-                self.start(shared, Work::Unit(self.unit(vec![Step::Op(store)]), Form::Store(hash)));
-            }
-            (Form::Store(hash), Ok(Done::Replies(_))) => self.reply(&Reply::bulk(hash)),
             (form, Ok(Done::Replies(replies))) => {
                 replies.iter().for_each(|reply| self.reply(reply));
                 if let Form::Run(_) = form {
