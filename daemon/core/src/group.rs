@@ -11,6 +11,7 @@ mod context;
 mod image;
 mod inputs;
 mod machine;
+mod merged;
 mod outputs;
 mod prefetch;
 mod proposals;
@@ -20,10 +21,12 @@ pub mod recover;
 mod replica;
 mod requests;
 mod resolver;
+mod rights;
 mod serve;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod turns;
 mod types;
 mod views;
 mod watchers;
@@ -61,7 +64,7 @@ pub use image::Image;
 pub use machine::Machine;
 pub(crate) use machine::{Collected, Shape};
 pub use requests::Headroom;
-pub(crate) use requests::is_permitted;
+pub(crate) use rights::is_permitted;
 pub use types::{Handled, Heard, Out, ReplyTo, Sink, Trouble};
 
 /// The maximum bytes of decided entries that the target of a leadership transfer may lack. The group serves no requests

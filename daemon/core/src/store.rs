@@ -197,6 +197,10 @@ counters! {
     recoveries,
     /// Expired keys freed.
     keys_expired,
+    /// Turns on contended keys that were granted here.
+    turns_granted,
+    /// Turns whose holder neither committed nor released them in time.
+    turns_timed_out,
 }
 
 /// The state machine of one data group, at one replica.
@@ -334,6 +338,10 @@ impl Store {
     /// The store's counters.
     pub const fn stats(&self) -> &StoreStats {
         &self.stats
+    }
+
+    pub(crate) const fn stats_mut(&mut self) -> &mut StoreStats {
+        &mut self.stats
     }
 
     /// Checks that this group owns `key`, and returns its slot. Must precede every read.

@@ -27,7 +27,7 @@ pub enum TurnRequest {
     /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Observe`. Other writes wait
     /// until the holder commits, releases the turn or times out.
     Take {
-        /// A random number that identifies the turn.
+        /// A random number that identifies the turn. Only retries of this request may repeat it in a partition.
         turn: u64,
         /// How long the keys stay reserved after the answer, up to [`HOLD_MAX_MS`].
         hold_ms: u32,
@@ -97,11 +97,21 @@ impl Envelope {
         bytes.into()
     }
 
-    /// Decodes the bytes of a command, if they are an envelope.
+    /// Like [`Self::encode_call`], for a command that is already encoded.
+    pub fn wrap(options: CommitOptions, command: &[u8]) -> Bytes {
+        if options == CommitOptions::default() {
+            return Bytes::copy_from_slice(command);
+        }
+        [&[Self::TAG], &encode_whole(&options)[..], command].concat().into()
+    }
+
+    /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
+    #[inline]
     pub fn open(command: &Bytes) -> Option<Self> {
         let mut reader = Reader::new(command.strip_prefix(&[Self::TAG])?);
         let options = CommitOptions::decode(&mut reader).ok()?;
-        Some(Self { options, call: command.slice_ref(reader.rest()) })
+        let call = command.slice_ref(reader.rest());
+        (Call::is_prepare(&call) || Call::is_execute(&call)).then_some(Self { options, call })
     }
 }
 

@@ -1,26 +1,24 @@
-//! Requests that wait at the leader for a key to be unlocked, or for a tick (a log entry that advances the partition's
-//! clock). A waiting request has had no effect yet, so it can still be refused.
+//! Confirmed reads that wait at the leader for a key to be unlocked, or for a tick (a log entry that advances the
+//! partition's clock).
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
-use haystack_wire::message::data::Call;
+use haystack_wire::message::client::{Outcome, Refusal};
 
+use super::ReplyTo;
 use super::context::Context;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate};
-use super::{Out, ReplyTo};
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
 /// would need a newer tick, and might never be served.
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
-/// How long after its arrival a request may wait for a lock. Shorter than the 100 ms after which clients resend.
-const WAIT_MAX: Duration = Duration::from_millis(50);
+/// How long after its arrival a request may wait for a key. Shorter than the 100 ms after which clients resend.
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of waiting requests per group. This bounds the cost of checking them all after every batch of
 /// entries.
 const WAITERS_MAX: usize = 1024;
@@ -28,32 +26,19 @@ const WAITERS_MAX: usize = 1024;
 const BYTES_MAX: usize = 16 << 20;
 
 #[derive(Debug)]
-pub(super) enum Work {
-    /// A confirmed read, with the time at which it was first tried.
-    Read(Target, u64),
-    Command(Bytes),
-}
-
-#[derive(Debug)]
 pub(super) struct Waiter {
     pub(super) reply_to: ReplyTo,
     pub(super) id: u64,
-    pub(super) work: Work,
-    /// What the request waits for. `None` if it is to be retried at once.
-    pub(super) obstacle: Option<Obstacle>,
+    target: Target,
+    /// The partition's clock when the read was first tried.
+    time: u64,
+    obstacle: Obstacle,
 }
 
 impl Waiter {
-    fn bytes(&self) -> usize {
-        match &self.work {
-            Work::Read(target, _) => target.bytes(),
-            Work::Command(command) => command.len(),
-        }
-    }
-
     fn deadline(&self) -> Instant {
         self.reply_to.received
-            + if matches!(self.obstacle, Some(Obstacle::Clock(_))) { TICK_WAIT_MAX } else { WAIT_MAX }
+            + if matches!(self.obstacle, Obstacle::Clock(_)) { TICK_WAIT_MAX } else { WAIT_MAX }
     }
 }
 
@@ -73,7 +58,7 @@ impl Blocked {
     }
 
     fn push(&mut self, waiter: Waiter) {
-        self.bytes += waiter.bytes();
+        self.bytes += waiter.target.bytes();
         self.deadline = Some(self.deadline.map_or(waiter.deadline(), |at| at.min(waiter.deadline())));
         self.waiters.push_back(waiter);
     }
@@ -84,9 +69,9 @@ impl Blocked {
     }
 
     /// Queues a blocked request, or refuses it if the queue is full.
-    pub(super) fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
-        let is_full = self.waiters.len() >= WAITERS_MAX || self.bytes + waiter.bytes() > BYTES_MAX;
-        let lacks_tick = matches!(waiter.obstacle, Some(Obstacle::Clock(time)) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
+    fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
+        let is_full = self.waiters.len() >= WAITERS_MAX || self.bytes + waiter.target.bytes() > BYTES_MAX;
+        let lacks_tick = matches!(waiter.obstacle, Obstacle::Clock(time) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
             cx.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded);
         } else {
@@ -101,33 +86,19 @@ impl Blocked {
             return;
         }
         self.checked = applied;
-        // Keys that a resumed transaction is about to lock. Other writes to these keys keep waiting, since they would
-        // only be appended and then blocked again.
-        let mut claimed = BTreeSet::new();
         for waiter in self.take() {
             let Some(store) = cx.replica.store() else { return };
-            let is_blocked = match (&waiter.obstacle, &waiter.work) {
-                (Some(Obstacle::Lock(key)), Work::Command(_)) => {
-                    store.is_locked(key) || claimed.contains(key)
-                }
-                (Some(Obstacle::Lock(key)), Work::Read(..)) => store.is_locked(key),
-                (Some(Obstacle::Clock(time)), _) => store.clock() < *time,
-                (None, _) => false,
+            let is_blocked = match &waiter.obstacle {
+                Obstacle::Lock(key) => store.is_locked(key),
+                Obstacle::Clock(time) => store.clock() < *time,
             };
-            let Waiter { reply_to, id, .. } = waiter;
-            match waiter.work {
-                _ if is_blocked && cx.now < waiter.deadline() => self.push(waiter),
-                _ if is_blocked => cx.reply(reply_to, id, Outcome::Refused(Refusal::Overloaded)),
-                Work::Read(target, time) => self.serve_read(cx, Read { reply_to, id, target }, time),
-                Work::Command(command) => {
-                    if let Some(Obstacle::Lock(key)) = waiter.obstacle.filter(|_| Call::is_prepare(&command))
-                    {
-                        claimed.insert(key);
-                    }
-                    let body = RequestBody::Command(command);
-                    let request = Request { id, group: cx.replica.id(), history: cx.replica.history(), body };
-                    cx.sink.push_back(Out::Retry { reply_to, request });
-                }
+            let Waiter { reply_to, id, time, .. } = waiter;
+            if !is_blocked {
+                self.serve_read(cx, Read { reply_to, id, target: waiter.target }, time);
+            } else if cx.now < waiter.deadline() {
+                self.push(waiter);
+            } else {
+                cx.refuse(reply_to, id, Refusal::Overloaded);
             }
         }
     }
@@ -145,10 +116,7 @@ impl Blocked {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
             }
             Err(Unserved::Blocked(obstacle)) => {
-                self.block(
-                    cx,
-                    Waiter { reply_to, id, work: Work::Read(target, time), obstacle: Some(obstacle) },
-                );
+                self.block(cx, Waiter { reply_to, id, target, time, obstacle });
             }
         }
     }

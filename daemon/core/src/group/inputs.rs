@@ -17,7 +17,8 @@ use super::backups::Action;
 use super::context::Context;
 use super::reads::Target;
 use super::reconfiguration::close;
-use super::requests::{Requests, is_permitted};
+use super::requests::Requests;
+use super::rights::is_permitted;
 use super::{Group, Handled, Heard, Machine, ReplyTo, Sink};
 use crate::broadcast::{Role, Vote};
 use crate::directory::machine::DirectoryCommand;
@@ -318,6 +319,7 @@ impl Group {
             self.transfer.poll_timeout(),
             self.leads().then_some(self.requests.next_session_expiry()),
             self.reconfiguration.poll_timeout(&self.replica),
+            self.requests.next_turn_timeout(),
             self.store().filter(|store| store.clock() != 0).and_then(|_| {
                 earliest([
                     self.requests.poll_timeout(),

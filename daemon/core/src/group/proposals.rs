@@ -22,6 +22,9 @@ pub(super) struct Proposal {
     pub(super) index: LogIndex,
     pub(super) reply_to: ReplyTo,
     pub(super) id: u64,
+    /// The commit options that still matter if the entry meets a lock.
+    pub(super) is_merged: bool,
+    pub(super) is_immediate: bool,
 }
 
 #[derive(Debug)]

@@ -33,6 +33,8 @@ pub(super) enum Target {
     Observe(Vec<Wanted>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
+    /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
+    Turn(u64),
     /// The number of keys.
     Count(SlotRange),
     /// A page of keys.
@@ -52,7 +54,7 @@ impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Leadership => 0,
+            Self::Leadership | Self::Turn(_) => 0,
             Self::Count(_) => COUNT_BYTES,
             Self::Items(keys) | Self::Observe(keys) => {
                 keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum()

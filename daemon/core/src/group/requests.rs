@@ -7,51 +7,26 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::keys::Rights;
-use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
-use haystack_wire::message::client::{
-    BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, Request, RequestBody,
-};
+use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
+use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnRequest};
 use haystack_wire::time::earliest;
 
-use super::blocked::{Blocked, Waiter, Work};
+use super::blocked::Blocked;
 use super::context::Context;
+use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
 use super::reads::{Asked, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
+use super::turns::{Attempt, Turns, Work, Writer, resubmit};
 use super::watchers::{Watch, Watchers};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
-use crate::store::{Admission, Admitted, Limits, Obstacle};
-
-/// Whether a client with these rights may make the request.
-pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
-    match &request.body {
-        RequestBody::Command(bytes) => match Kind::of(bytes) {
-            Kind::Command => rights.write,
-            Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
-            Kind::Query => rights.read && (rights.admin || !BackupRequest::matches(bytes)),
-        },
-        RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
-    }
-}
-
-/// Whether a call returns stored data, and so needs read rights. The result of a condition or of a counter update does
-/// not count.
-fn returns_values(call: &Bytes) -> bool {
-    match decode_whole(call, "call") {
-        Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
-        Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
-        Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
-        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory)
-        | Err(_) => false,
-    }
-}
+use crate::store::{Admission, Admitted, Limits};
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,20 +38,44 @@ pub struct Headroom {
     pub available: i64,
 }
 
+/// A client's command on its way to the log.
+#[derive(Clone, Copy)]
+struct Submission<'a> {
+    reply_to: ReplyTo,
+    id: u64,
+    /// The bytes that the client sent.
+    request: &'a Bytes,
+    /// The request without its envelope.
+    command: &'a Bytes,
+    options: CommitOptions,
+}
+
 /// The client requests that a leader has accepted and not yet answered.
 #[derive(Debug)]
 pub(super) struct Requests {
     proposals: Proposals,
     reads: Reads,
     blocked: Blocked,
+    /// `None` unless a writer has recently held or waited for a key.
+    turns: Option<Box<Turns>>,
     watchers: Watchers,
+    /// The log index after this leader's last `Subscribe` entry.
+    subscribe_end: LogIndex,
     headroom: Option<Headroom>,
 }
 
 impl Requests {
     pub(super) fn new(now: Instant, session_ttl: Duration) -> Self {
         let (reads, blocked, watchers) = Default::default();
-        Self { proposals: Proposals::new(now, session_ttl), reads, blocked, watchers, headroom: None }
+        Self {
+            proposals: Proposals::new(now, session_ttl),
+            reads,
+            blocked,
+            turns: None,
+            watchers,
+            subscribe_end: LogIndex::ZERO,
+            headroom: None,
+        }
     }
 
     pub(super) const fn reserved_bytes(&self) -> u64 {
@@ -102,6 +101,9 @@ impl Requests {
         id: u64,
         query: &Bytes,
     ) -> Handled {
+        if TurnRequest::matches(query) {
+            return self.on_turn_request(cx, reply_to, id, query);
+        }
         match decode_whole(query, "query") {
             Ok(Query::Read { keys }) => {
                 return self.on_read(cx, reply_to, id, Target::Items(keys));
@@ -131,52 +133,173 @@ impl Requests {
         Handled::Taken
     }
 
+    fn on_turn_request(
+        &mut self,
+        cx: &mut Context<'_>,
+        reply_to: ReplyTo,
+        id: u64,
+        request: &Bytes,
+    ) -> Handled {
+        let (Ok(request), Some(store)) =
+            (decode_whole::<TurnRequest>(request, "turn request"), cx.replica.store())
+        else {
+            return cx.refuse(reply_to, id, Refusal::Malformed);
+        };
+        if let Some(refusal) = request.keys().find_map(|key| store.owned_slot(key).err()) {
+            return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
+        }
+        match request {
+            TurnRequest::Peek { keys } if cx.replica.is_settled() => {
+                let time = cx.clock.time(cx.now, cx.replica);
+                self.blocked.serve_read(cx, Read { reply_to, id, target: Target::Observe(keys) }, time);
+            }
+            TurnRequest::Take { turn, hold_ms, keys }
+                if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
+            {
+                let work = Work::Take { keys, hold: Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()) };
+                self.turns.get_or_insert_default().take(
+                    cx,
+                    &mut self.reads,
+                    turn,
+                    Attempt { reply_to, id, work },
+                );
+            }
+            // A `Peek` at a new leader, and a repeated or late `Take`, are ordinary reads.
+            TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. } => {
+                return self.on_read(cx, reply_to, id, Target::Observe(keys));
+            }
+            TurnRequest::Release { turn, .. } => {
+                self.turns.get_or_insert_default().end_turn(cx, turn);
+                let at = cx.replica.broadcast.applied();
+                cx.reply(reply_to, id, Response::Observed { at, keys: Vec::new() }.into());
+            }
+        }
+        Handled::Taken
+    }
+
     pub(super) fn on_command(
         &mut self,
         cx: &mut Context<'_>,
         reply_to: ReplyTo,
         id: u64,
-        command: &Bytes,
+        request: &Bytes,
         mut forgets_reply: impl FnMut() -> bool,
     ) -> Handled {
+        // An invalid envelope stays closed, and admission refuses it as an unknown call.
+        let envelope = Envelope::open(request);
+        let (options, command) = envelope
+            .as_ref()
+            .map_or((CommitOptions::default(), request), |envelope| (envelope.options, &envelope.call));
         if self.headroom.is_some_and(|headroom| headroom.total < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
-        let admission = match self.admit(cx, command) {
-            Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => {
-                return cx.refuse(reply_to, id, Refusal::Overloaded);
+        let verdict = match self.admit(cx, command) {
+            Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => Err(Refusal::Overloaded),
+            Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => {
+                Ok(Admitted::Append(Admission::default()))
             }
-            Ok(Admitted::Append(admission)) => admission,
-            Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => Admission::default(),
-            Ok(Admitted::Answer(outcome)) => {
+            Ok(Admitted::Append(_) | Admitted::Wait(_))
+                if options.is_merged && writes_watched_key(cx.replica, command, self.subscribe_end) =>
+            {
+                Err(Refusal::Forbidden)
+            }
+            verdict => verdict,
+        };
+        let submission = Submission { reply_to, id, request, command, options };
+        if self.turns.as_ref().is_some_and(|turns| turns.has_places())
+            || options.turn.is_some()
+            || Call::is_prepare(command)
+            || matches!(verdict, Ok(Admitted::Wait(_)))
+        {
+            let mut turns = self.turns.take().unwrap_or_default();
+            self.submit_in_turn(cx, &mut turns, submission, verdict);
+            self.turns = Some(turns);
+        } else if let Err(refusal) = self.submit(cx, submission, verdict) {
+            cx.refuse(reply_to, id, refusal);
+        }
+        Handled::Taken
+    }
+
+    /// Submits a command if no other request has priority on its keys, and queues it otherwise.
+    fn submit_in_turn(
+        &mut self,
+        cx: &mut Context<'_>,
+        turns: &mut Turns,
+        submission: Submission<'_>,
+        mut verdict: Result<Admitted, Refusal>,
+    ) {
+        let Submission { reply_to, id, request, command, options } = submission;
+        let writer = Writer::of(command);
+        if let (Some(writer), Some(store)) = (&writer, cx.replica.store()) {
+            let is_blocked = match verdict {
+                Ok(Admitted::Wait(_)) => true,
+                Ok(Admitted::Append(_)) => turns.blocks(store, writer, options.turn, reply_to.received),
+                Ok(Admitted::Answer(_)) | Err(_) => false,
+            };
+            if turns.is_obsolete(writer) || is_blocked && options.is_immediate {
+                verdict = Err(Refusal::Overloaded);
+            } else if is_blocked {
+                // The turn does not cover all keys of this commit. Holding some while waiting for others could deadlock.
+                if let Some(turn) = options.turn {
+                    turns.end_turn(cx, turn);
+                }
+                return turns.enqueue(
+                    cx,
+                    writer,
+                    Attempt { reply_to, id, work: Work::Command(request.clone()) },
+                    true,
+                );
+            }
+        } else if let Ok(Call::Finish { id, updates, .. }) = decode_whole(command, "call") {
+            turns.handle_finish(cx, id, !updates.is_empty());
+        }
+        let result = self.submit(cx, submission, verdict);
+        // The client retries after `Overloaded`, and then still needs its turn.
+        if let Some(turn) = options.turn.filter(|_| result != Err(Refusal::Overloaded)) {
+            turns.end_turn(cx, turn);
+        }
+        if let Some(writer) = writer {
+            turns.leave(cx, writer, id, result.clone().ok().flatten());
+        }
+        if let Err(refusal) = result {
+            cx.refuse(reply_to, id, refusal);
+        }
+    }
+
+    /// Acts on the verdict of admission. Returns the command's log index, or `None` if the command was answered at once.
+    #[inline]
+    fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        Submission { reply_to, id, command, options, .. }: Submission<'_>,
+        verdict: Result<Admitted, Refusal>,
+    ) -> Result<Option<LogIndex>, Refusal> {
+        let admission = match verdict.map_err(|refusal| cx.replica.with_epoch(refusal))? {
+            Admitted::Append(admission) => admission,
+            Admitted::Answer(outcome) => {
                 cx.reply(reply_to, id, outcome);
-                return Handled::Taken;
+                return Ok(None);
             }
-            Ok(Admitted::Wait(key)) => {
-                let (work, obstacle) = (Work::Command(command.clone()), Some(Obstacle::Lock(key)));
-                self.blocked.block(cx, Waiter { reply_to, id, work, obstacle });
-                return Handled::Taken;
-            }
-            Err(refusal) => return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal)),
+            Admitted::Wait(_) => return Err(Refusal::Overloaded),
         };
         if let Some((answer, needed)) = cx.replica.lacks_writers() {
-            return cx.refuse(reply_to, id, Refusal::TooFewReplicas { answer, needed });
+            return Err(Refusal::TooFewReplicas { answer, needed });
         }
         let proposed = if needs_stamp(cx.replica, command) {
             cx.clock.propose_stamped(cx.now, cx.replica, command)
         } else {
             cx.replica.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
         };
-        match proposed {
-            Ok(index) => {
-                self.proposals.push(cx.now, Proposal { index, reply_to, id }, admission);
-                Handled::Taken
-            }
-            Err(ProposeError::Overloaded) => cx.refuse(reply_to, id, Refusal::Overloaded),
-            Err(ProposeError::NotLeader | ProposeError::Stopped) => {
-                cx.refuse(reply_to, id, Refusal::NotReady)
-            }
+        let index = proposed.map_err(|error| match error {
+            ProposeError::Overloaded => Refusal::Overloaded,
+            ProposeError::NotLeader | ProposeError::Stopped => Refusal::NotReady,
+        })?;
+        if Call::is_subscribe(command) {
+            self.subscribe_end = index + 1;
         }
+        let CommitOptions { is_merged, is_immediate, .. } = options;
+        self.proposals.push(cx.now, Proposal { index, reply_to, id, is_merged, is_immediate }, admission);
+        Ok(Some(index))
     }
 
     /// Decides whether a client's command may be appended.
@@ -201,16 +324,19 @@ impl Requests {
     /// Replies to the client whose command was applied at `index`.
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
-        let Some(Proposal { reply_to, id, .. }) = self.proposals.complete(index) else { return };
+        let Some(Proposal { reply_to, id, is_merged, is_immediate, .. }) = self.proposals.complete(index)
+        else {
+            return;
+        };
         // `Overloaded` here means that a key was locked after the command was admitted. The entry had no effect, so
-        // queue the command for a retry.
+        // submit the command again.
         if matches!(outcome, Outcome::Refused(Refusal::Overloaded))
+            && !is_immediate
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
-            let command = Bytes::copy_from_slice(unstamp(body).map_or(body, |(_, command)| command));
-            return self
-                .blocked
-                .block(cx, Waiter { reply_to, id, work: Work::Command(command), obstacle: None });
+            let options = CommitOptions { is_merged, ..CommitOptions::default() };
+            let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
+            return resubmit(cx, reply_to, id, command);
         }
         cx.reply(reply_to, id, outcome);
     }
@@ -274,14 +400,21 @@ impl Requests {
         let time = cx.clock.time(cx.now, cx.replica);
         prefetch_reads(cx.replica, asked.reads.iter());
         for read in asked.reads {
-            self.blocked.serve_read(cx, read, time);
+            match read.target {
+                Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
+                _ => self.blocked.serve_read(cx, read, time),
+            }
         }
     }
 
-    /// Resumes blocked requests, and returns whether any remain.
+    /// Resumes blocked requests, and returns whether any reads remain blocked.
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
         self.blocked.unblock(cx);
+        if let Some(turns) = &mut self.turns {
+            turns.advance(cx, &mut self.blocked);
+            self.turns.take_if(|turns| turns.is_idle());
+        }
         self.blocked.poll_timeout().is_some()
     }
 
@@ -290,9 +423,13 @@ impl Requests {
         self.watchers.wake_watchers(cx);
     }
 
-    /// The earliest deadline of a blocked request or a watch.
+    /// The earliest deadline of a blocked read or a watch.
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         earliest([self.blocked.poll_timeout(), self.watchers.poll_timeout()])
+    }
+
+    pub(super) fn next_turn_timeout(&self) -> Option<Instant> {
+        self.turns.as_ref()?.poll_timeout()
     }
 
     pub(super) const fn next_session_expiry(&self) -> Instant {
@@ -317,12 +454,16 @@ impl Requests {
                 replica.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
             }
         }
+        self.subscribe_end = LogIndex::ZERO;
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }
 
-    /// Refuses the reads, the watches and the blocked commands.
+    /// Refuses the reads, the watches and the queued writers, and drops all turns.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
-        for read in self.reads.drain() {
+        for attempt in self.turns.take().into_iter().flat_map(|turns| turns.into_attempts()) {
+            replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
+        }
+        for read in self.reads.drain().filter(|read| !matches!(read.target, Target::Turn(_))) {
             replica.refuse(read.reply_to, read.id, why.clone(), sink);
         }
         for waiter in self.blocked.take() {

@@ -55,6 +55,7 @@ pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) 
             bounded(Response::Observed { at, keys })
         }
         Target::Leadership => BackupReply::Done.into(),
+        Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
         Target::Count(slots) => {
             store.has_slots(*slots)?;
             Response::Count(store.count(time)).into()

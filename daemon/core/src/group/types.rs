@@ -57,7 +57,7 @@ pub enum Out {
         /// The reply.
         reply: Reply,
     },
-    /// Resubmit a command that was waiting for a lock. The client's access rights have already been checked.
+    /// Resubmit a command that was waiting for a key. The client's access rights have already been checked.
     Retry {
         /// The requester.
         reply_to: ReplyTo,

@@ -71,6 +71,11 @@ impl Store {
         self.subscriptions.len()
     }
 
+    /// Whether changes to the key are recorded for a watcher.
+    pub(crate) fn is_watched(&self, key: &[u8]) -> bool {
+        self.subscriptions.matches(key)
+    }
+
     /// Whether the history can serve a watcher of `pattern` at `time`. `from` must not exceed the applied index.
     pub fn coverage(&self, pattern: &Pattern, from: LogIndex, time: u64) -> Coverage {
         match self.subscriptions.get(pattern).filter(|subscription| subscription.since <= from) {
@@ -126,7 +131,7 @@ impl Store {
 
     /// Records a change by the current entry, if the key is watched.
     pub(super) fn record(&mut self, key: &[u8], happened: Happened<'_>) {
-        if self.subscriptions.is_empty() || self.subscriptions.matching(key).next().is_none() {
+        if !self.is_watched(key) {
             return;
         }
         let index = self.current_version().index;

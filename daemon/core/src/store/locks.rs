@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::codec::{Decode, Encode, Reader};
-use haystack_wire::ids::Version;
+use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
     Call, Locked, OPERATIONS_MAX, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update,
@@ -46,6 +46,11 @@ impl Store {
         self.row(Table::Locks, key).is_some()
     }
 
+    /// Whether the key has a lock that was taken below the log index `end`.
+    pub(crate) fn is_locked_before(&self, key: &[u8], end: LogIndex) -> bool {
+        self.row(Table::Locks, key).is_some_and(|row| row.version.index < end)
+    }
+
     /// The transactions whose lock timeout has passed at `time`, with their locked keys.
     pub fn overdue_transactions(&self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
@@ -76,7 +81,7 @@ impl Store {
     }
 
     /// The log position at which transaction `id` locked `key`, if it holds that lock.
-    fn lock_of(&self, id: TransactionId, key: &[u8]) -> Option<Version> {
+    pub(crate) fn lock_of(&self, id: TransactionId, key: &[u8]) -> Option<Version> {
         self.table(Table::Locks).get(key).filter(|row| holder(row) == Some(id)).map(|row| row.version)
     }
 

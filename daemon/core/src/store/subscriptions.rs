@@ -52,6 +52,12 @@ impl<T> ByPattern<T> {
         map.entry(bytes).or_insert_with(|| new(copy))
     }
 
+    /// Whether any pattern matches a key.
+    pub fn matches(&self, key: &[u8]) -> bool {
+        self.keys.contains_key(key)
+            || self.prefixes.range(..=key.len()).any(|(len, map)| map.contains_key(&key[..*len]))
+    }
+
     /// The values of the patterns that match a key.
     pub fn matching(&mut self, key: &[u8]) -> impl Iterator<Item = &mut T> {
         let prefixes =
@@ -131,6 +137,10 @@ impl Subscriptions {
             new
         });
         subscription.until = new.until;
+    }
+
+    pub(super) fn matches(&self, key: &[u8]) -> bool {
+        !self.is_empty() && self.map.matches(key)
     }
 
     pub(super) fn matching(&mut self, key: &[u8]) -> impl Iterator<Item = &mut Subscription> {

@@ -96,6 +96,16 @@ impl Call {
     pub fn is_prepare(encoded: &Bytes) -> bool {
         encoded.first() == Some(&17)
     }
+
+    /// Whether these are the bytes of a [`Call::Execute`].
+    pub fn is_execute(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&16)
+    }
+
+    /// Whether these are the bytes of a [`Call::Subscribe`].
+    pub fn is_subscribe(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&20)
+    }
 }
 
 impl Query {

@@ -1,0 +1,46 @@
+//! The access rights that each request needs.
+
+use bytes::Bytes;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::keys::Rights;
+use haystack_wire::message::backup::BackupRequest;
+use haystack_wire::message::client::{Request, RequestBody};
+use haystack_wire::message::data::{Call, Kind};
+use haystack_wire::message::turn::{Envelope, TurnRequest};
+
+/// Whether a client with these rights may make the request.
+pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
+    match &request.body {
+        RequestBody::Command(bytes) => match Kind::of(bytes) {
+            Kind::Command => rights.write,
+            Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
+            Kind::Query if TurnRequest::matches(bytes) => {
+                rights.read && rights.write || permits_turn_request(rights, bytes)
+            }
+            Kind::Query => rights.read && (rights.admin || !BackupRequest::matches(bytes)),
+        },
+        RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
+    }
+}
+
+/// A turn delays other writers, so taking or releasing one needs the right to write.
+fn permits_turn_request(rights: Rights, request: &Bytes) -> bool {
+    match decode_whole(request, "turn request") {
+        Ok(TurnRequest::Peek { .. }) | Err(_) => rights.read,
+        Ok(TurnRequest::Take { .. }) => rights.read && rights.write,
+        Ok(TurnRequest::Release { .. }) => rights.write,
+    }
+}
+
+/// Whether a call returns stored data, and so needs read rights. The result of a condition or of a counter update does
+/// not count.
+fn returns_values(call: &Bytes) -> bool {
+    let envelope = Envelope::open(call);
+    match decode_whole(envelope.as_ref().map_or(call, |envelope| &envelope.call), "call") {
+        Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
+        Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
+        Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
+        Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory)
+        | Err(_) => false,
+    }
+}

@@ -1,0 +1,347 @@
+//! A leader's queue of the writers that hold or wait for keys (docs/internals/operations.md#turns).
+//!
+//! The queue only delays requests, and safety never depends on it. A request gets all its keys in a partition at once,
+//! and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients visit partitions
+//! in slot order.
+
+mod claims;
+mod ended;
+mod place;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::{Request, RequestBody};
+use haystack_wire::message::data::{OPERATIONS_MAX, TransactionId, Wanted};
+
+use super::blocked::Blocked;
+use super::context::Context;
+use super::reads::{Read, Reads, Target};
+use super::{Machine, Out, ReplyTo};
+use crate::store::Store;
+use claims::{Claims, Rank};
+use ended::Ended;
+use place::{Place, State};
+use writer::WriterId;
+
+pub(super) use place::{Attempt, Work};
+pub(super) use writer::Writer;
+
+/// The maximum number of places. This bounds the cost of checking them all after every batch of entries.
+const PLACES_MAX: usize = 4096;
+/// The maximum number of keys of all places.
+const KEYS_MAX: usize = 8 * OPERATIONS_MAX;
+/// The maximum bytes of the keys and commands of all places.
+const BYTES_MAX: usize = 32 << 20;
+/// A lock counts as old, and so as possibly abandoned, after one to two of these periods.
+const LOCK_AGE_PERIOD: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    places: BTreeMap<Rank, Place>,
+    ranks: BTreeMap<WriterId, Rank>,
+    claims: Claims,
+    ended: Ended,
+    next_serial: u64,
+    /// The number of keys of all places.
+    keys: usize,
+    /// The bytes charged for all places.
+    bytes: usize,
+    /// The applied index at the last [`Self::advance`], or `None` if the queue has changed since.
+    checked: Option<LogIndex>,
+    /// The earliest timeout as of the last [`Self::advance`].
+    deadline: Option<Instant>,
+    /// The end of the current [`LOCK_AGE_PERIOD`], and the applied index at its start.
+    period: (Instant, LogIndex),
+    /// Locks taken below this log index are old.
+    old_below: LogIndex,
+}
+
+/// Passes a command back to the node, which checks its memory and disk again before it submits the command.
+pub(super) fn resubmit(cx: &mut Context<'_>, reply_to: ReplyTo, id: u64, command: Bytes) {
+    let body = RequestBody::Command(command);
+    let request = Request { id, group: cx.replica.id(), history: cx.replica.history(), body };
+    cx.sink.push_back(Out::Retry { reply_to, request });
+}
+
+impl Turns {
+    pub(super) fn has_places(&self) -> bool {
+        !self.places.is_empty()
+    }
+
+    /// Whether the queue remembers nothing, and can be dropped.
+    pub(super) fn is_idle(&self) -> bool {
+        !self.has_places() && self.ended.poll_timeout().is_none()
+    }
+
+    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    /// Drops all turns and places, and returns the unanswered attempts.
+    pub(super) fn into_attempts(self) -> impl Iterator<Item = Attempt> {
+        self.places.into_values().filter_map(|place| place.attempt)
+    }
+
+    fn place(&self, id: WriterId) -> Option<&Place> {
+        self.places.get(self.ranks.get(&id)?)
+    }
+
+    /// Whether `writer` is a delayed `Prepare` of a transaction that has already committed.
+    pub(super) fn is_obsolete(&self, writer: &Writer) -> bool {
+        self.ended.contains(writer.id)
+    }
+
+    /// Whether a request that arrived at `received` must leave a key to another request. A commit has the rank of its
+    /// `turn`.
+    pub(super) fn blocks(
+        &self,
+        store: &Store,
+        writer: &Writer,
+        turn: Option<u64>,
+        received: Instant,
+    ) -> bool {
+        let known = turn
+            .and_then(|turn| self.ranks.get(&WriterId::Turn(turn)))
+            .or_else(|| self.ranks.get(&writer.id));
+        let rank = known.copied().unwrap_or((received, self.next_serial));
+        writer.keys.iter().any(|key| self.claims.blocks(key, rank) && !writer.has_locked(store, key))
+    }
+
+    /// Adds a place unless the queue is full. A blocked request may fill only half of the queue, so that the waiters
+    /// for one stuck key cannot prevent turns on other keys.
+    fn insert(&mut self, writer: Writer, received: Instant, bytes: usize, is_blocked: bool) -> Option<Rank> {
+        let bytes = bytes + writer.keys.iter().map(Bytes::len).sum::<usize>();
+        let divisor = if is_blocked { 2 } else { 1 };
+        if self.places.len() >= PLACES_MAX / divisor
+            || self.keys + writer.keys.len() > KEYS_MAX / divisor
+            || self.bytes + bytes > BYTES_MAX / divisor
+        {
+            return None;
+        }
+        let rank = (received, self.next_serial);
+        self.next_serial += 1;
+        self.keys += writer.keys.len();
+        self.bytes += bytes;
+        self.ranks.insert(writer.id, rank);
+        self.places.insert(rank, Place::new(writer, rank, bytes));
+        self.checked = None;
+        Some(rank)
+    }
+
+    /// Removes a request's place, if any, and refuses the attempt that waits there.
+    fn remove(&mut self, cx: &mut Context<'_>, id: WriterId) {
+        let Some(mut place) = self.ranks.remove(&id).and_then(|rank| self.places.remove(&rank)) else {
+            return;
+        };
+        place.drop_claim(&mut self.claims);
+        self.keys -= place.writer.keys.len();
+        self.bytes -= place.bytes;
+        self.checked = None;
+        if let Some(attempt) = place.attempt {
+            attempt.refuse(cx);
+        }
+    }
+
+    /// Removes a request's place, unless the place stands for a `Prepare` that is already in the log.
+    fn cancel(&mut self, cx: &mut Context<'_>, id: WriterId) {
+        if self.place(id).is_some_and(|place| !matches!(place.state, State::Locking { .. })) {
+            self.remove(cx, id);
+        }
+    }
+
+    /// Queues an attempt at its request's place, or refuses it if the queue is full.
+    pub(super) fn enqueue(
+        &mut self,
+        cx: &mut Context<'_>,
+        writer: &Writer,
+        attempt: Attempt,
+        is_blocked: bool,
+    ) {
+        // A retry can be a few bytes longer than the first attempt, because it acknowledges more replies.
+        let fits = |place: &Place| {
+            place.writer.keys == writer.keys
+                && attempt.bytes() <= place.bytes + size_of::<u64>()
+                && !matches!(place.state, State::Locking { .. })
+        };
+        let rank = if self.place(writer.id).is_some_and(fits) {
+            self.ranks.get(&writer.id).copied()
+        } else {
+            self.remove(cx, writer.id);
+            self.insert(writer.detached(), attempt.reply_to.received, attempt.bytes(), is_blocked)
+        };
+        let (Some(place), Some(store)) =
+            (rank.and_then(|rank| self.places.get_mut(&rank)), cx.replica.store())
+        else {
+            return attempt.refuse(cx);
+        };
+        place.find_old_lock(cx.now, store, self.old_below);
+        place.attach(cx, attempt);
+        place.update_claim(cx.now, &mut self.claims);
+        self.checked = None;
+    }
+
+    /// Ends the wait of a command whose attempt `id` was answered, or was appended at `index`.
+    pub(super) fn leave(&mut self, cx: &mut Context<'_>, writer: Writer, id: u64, index: Option<LogIndex>) {
+        if let Some(place) = self.ranks.get(&writer.id).and_then(|rank| self.places.get_mut(rank)) {
+            // A waiting copy of this attempt must not be refused, since the attempt may now take effect.
+            place.attempt.take_if(|attempt| attempt.id == id);
+        }
+        let (WriterId::Prepare(_), Some(index)) = (writer.id, index) else {
+            return self.cancel(cx, writer.id);
+        };
+        self.remove(cx, writer.id);
+        // If the queue is full, later writes to these keys are appended, meet the locks, and are resubmitted.
+        if let Some(place) = self.insert(writer, cx.now, 0, false).and_then(|rank| self.places.get_mut(&rank))
+        {
+            place.state = State::Locking { end: index + 1 };
+            place.update_claim(cx.now, &mut self.claims);
+        }
+    }
+
+    /// Cancels the waiting `Prepare` of a finished transaction, because no client would release its locks. A
+    /// transaction that has not committed may prepare again.
+    pub(super) fn handle_finish(&mut self, cx: &mut Context<'_>, id: TransactionId, has_committed: bool) {
+        self.cancel(cx, WriterId::Prepare(id));
+        if has_committed {
+            self.ended.insert(cx.now, WriterId::Prepare(id));
+        }
+    }
+
+    /// Whether a `Take` may still reserve these keys. A turn is granted once, for the keys that it first named.
+    pub(super) fn may_take(&self, turn: u64, keys: &[Wanted]) -> bool {
+        let is_pending = |place: &Place| {
+            !matches!(place.state, State::Granted { .. })
+                && place.writer.keys.iter().eq(keys.iter().map(|wanted| &wanted.key))
+        };
+        !self.ended.contains(WriterId::Turn(turn)) && self.place(WriterId::Turn(turn)).is_none_or(is_pending)
+    }
+
+    /// Queues a `Take`. Its read round runs while it waits, so that passing a turn on costs no round trip.
+    pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, turn: u64, attempt: Attempt) {
+        let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
+            return attempt.refuse(cx);
+        };
+        let writer =
+            Writer { id: WriterId::Turn(turn), keys: keys.iter().map(|wanted| wanted.key.clone()).collect() };
+        let read = Read { reply_to: attempt.reply_to, id: attempt.id, target: Target::Turn(turn) };
+        if self.place(writer.id).is_none() && reads.push(read, false).is_err() {
+            return attempt.refuse(cx);
+        }
+        let is_blocked = self.blocks(store, &writer, None, attempt.reply_to.received)
+            || writer.keys.iter().any(|key| store.is_locked(key));
+        self.enqueue(cx, &writer, attempt, is_blocked);
+    }
+
+    /// Notes that the read round of a `Take` has confirmed this leader.
+    pub(super) fn confirm(&mut self, turn: u64) {
+        if let Some(place) = self.ranks.get(&WriterId::Turn(turn)).and_then(|rank| self.places.get_mut(rank))
+        {
+            place.is_confirmed = true;
+            self.checked = None;
+        }
+    }
+
+    /// Ends a turn, even if its `Take` is still waiting or has not arrived yet.
+    pub(super) fn end_turn(&mut self, cx: &mut Context<'_>, turn: u64) {
+        self.remove(cx, WriterId::Turn(turn));
+        self.ended.insert(cx.now, WriterId::Turn(turn));
+        self.checked = None;
+    }
+
+    /// Serves the requests whose keys have become free, and refuses the attempts that have waited too long.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked) {
+        let applied = cx.replica.broadcast.applied();
+        if self.checked == Some(applied) && self.deadline.is_none_or(|at| cx.now < at) {
+            return;
+        }
+        self.expire(cx, applied);
+        self.review_claims(cx, applied);
+        self.resume_commands(cx);
+        self.grant_turns(cx, blocked, applied);
+        for place in self.places.values_mut() {
+            if place.attempt_deadline().is_some_and(|at| at <= cx.now)
+                && let Some(attempt) = place.detach(cx.now)
+            {
+                attempt.refuse(cx);
+                place.update_claim(cx.now, &mut self.claims);
+            }
+        }
+        self.checked = Some(applied);
+        self.deadline =
+            self.places.values().filter_map(Place::poll_timeout).chain(self.ended.poll_timeout()).min();
+    }
+
+    fn expire(&mut self, cx: &mut Context<'_>, applied: LogIndex) {
+        self.ended.expire(cx.now);
+        let over = self.places.values().filter(|place| place.is_over(cx.now, applied));
+        for (id, state) in over.map(|place| (place.writer.id, place.state)).collect::<Vec<_>>() {
+            self.remove(cx, id);
+            if let (State::Granted { .. }, Machine::Data(store)) = (state, &mut cx.replica.machine) {
+                store.stats_mut().turns_timed_out += 1;
+                self.ended.insert(cx.now, id);
+            }
+        }
+    }
+
+    /// Withdraws the claims of absent and stuck requests, and restores those of requests that are no longer stuck.
+    fn review_claims(&mut self, cx: &Context<'_>, applied: LogIndex) {
+        let Some(store) = cx.replica.store() else { return };
+        let is_new_period = self.period.0 <= cx.now;
+        if is_new_period {
+            (_, self.old_below) = std::mem::replace(&mut self.period, (cx.now + LOCK_AGE_PERIOD, applied));
+        }
+        for place in self.places.values_mut() {
+            place.review_old_lock(cx.now, store, self.old_below);
+            if is_new_period {
+                place.find_old_lock(cx.now, store, self.old_below);
+            }
+            place.update_claim(cx.now, &mut self.claims);
+        }
+    }
+
+    fn resume_commands(&mut self, cx: &mut Context<'_>) {
+        for place in self.places.values_mut() {
+            if place.state == State::Waiting
+                && !matches!(place.writer.id, WriterId::Turn(_))
+                && cx.replica.store().is_some_and(|store| !place.is_blocked(store, &self.claims))
+                && let Some(Attempt { reply_to, id, work: Work::Command(command) }) = place.detach(cx.now)
+            {
+                resubmit(cx, reply_to, id, command);
+                // A write leaves no lock, so the commands behind it can follow in the same batch.
+                if matches!(place.writer.id, WriterId::Write(..)) {
+                    place.drop_claim(&mut self.claims);
+                }
+            }
+        }
+        // Turns and new arrivals must still wait until the resubmitted writes are in the log.
+        self.places.values_mut().for_each(|place| place.update_claim(cx.now, &mut self.claims));
+    }
+
+    fn grant_turns(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, applied: LogIndex) {
+        for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Turn(_))) {
+            let Machine::Data(store) = &mut cx.replica.machine else { return };
+            if place.state == State::Waiting && !place.is_blocked(store, &self.claims) {
+                place.state = State::Draining { end: cx.replica.broadcast.len() };
+            }
+            if place.is_confirmed && matches!(place.state, State::Draining { end } if end <= applied) {
+                // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
+                if place.is_blocked(store, &self.claims) {
+                    place.state = State::Waiting;
+                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, hold } }) =
+                    place.attempt.take()
+                {
+                    place.state = State::Granted { until: cx.now + hold };
+                    store.stats_mut().turns_granted += 1;
+                    let time = cx.clock.time(cx.now, cx.replica);
+                    blocked.serve_read(cx, Read { reply_to, id, target: Target::Observe(keys) }, time);
+                }
+            }
+            place.update_claim(cx.now, &mut self.claims);
+        }
+    }
+}

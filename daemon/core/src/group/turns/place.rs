@@ -1,0 +1,217 @@
+//! One request's place in the queue. The place outlasts the request's attempts.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::Wanted;
+
+use super::claims::{Claim, Claims, Rank};
+use super::writer::Writer;
+use crate::group::ReplyTo;
+use crate::group::blocked::WAIT_MAX;
+use crate::group::context::Context;
+use crate::store::Store;
+
+/// How long keys stay free for the retry of a refused request. Clients retry a `Take` or a `Prepare` within 10 ms.
+const RETRY_GRACE: Duration = Duration::from_millis(20);
+/// The limit of [`Place::grace`].
+const RETRY_GRACE_MAX: Duration = Duration::from_millis(200);
+/// How long a refused request keeps its rank. Clients back off for at most half of this.
+const ABSENCE_MAX: Duration = Duration::from_secs(1);
+/// How long after its arrival a `Take` may wait for replication.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// The longest time for which a request keeps its other keys while it waits for an old lock.
+const INSIST_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug)]
+pub(in crate::group) enum Work {
+    /// A command as the client sent it, including any envelope.
+    Command(Bytes),
+    Take {
+        keys: Vec<Wanted>,
+        hold: Duration,
+    },
+}
+
+/// An unanswered attempt of a request.
+#[derive(Debug)]
+pub(in crate::group) struct Attempt {
+    pub(in crate::group) reply_to: ReplyTo,
+    pub(in crate::group) id: u64,
+    pub(in crate::group) work: Work,
+}
+
+impl Attempt {
+    /// The bytes that the attempt holds in addition to its keys.
+    pub(super) fn bytes(&self) -> usize {
+        match &self.work {
+            Work::Command(command) => command.len(),
+            Work::Take { keys, .. } => size_of_val(&keys[..]),
+        }
+    }
+
+    /// Tells the client to retry.
+    pub(super) fn refuse(self, cx: &mut Context<'_>) {
+        cx.refuse(self.reply_to, self.id, Refusal::Overloaded);
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    /// An attempt waits for the keys.
+    Waiting,
+    /// The last attempt was refused or resubmitted, and the next has not arrived.
+    Absent { since: Instant },
+    /// A `Take` holds its keys, and waits for its read round and for the entries below `end` to be applied.
+    Draining { end: LogIndex },
+    /// A turn has been granted.
+    Granted { until: Instant },
+    /// A `Prepare` was appended below `end`, and holds its keys until its locks exist.
+    Locking { end: LogIndex },
+}
+
+#[derive(Debug)]
+pub(super) struct Place {
+    pub(super) writer: Writer,
+    pub(super) state: State,
+    /// Present in the states `Waiting` and `Draining`.
+    pub(super) attempt: Option<Attempt>,
+    /// Whether this replica has confirmed its leadership since a `Take` first arrived.
+    pub(super) is_confirmed: bool,
+    /// The bytes charged to the queue's limit.
+    pub(super) bytes: usize,
+    rank: Rank,
+    /// The registered claim, and the indexes of the keys that it covers.
+    claim: Option<(Claim, Range<usize>)>,
+    /// How long the claim lasts while the request is absent.
+    grace: Duration,
+    /// The index of the key that last blocked the request. Checking it first makes most checks one lookup.
+    blocked_at: usize,
+    /// The index of a key with an old lock. The request claims only this key, so that its other keys stay usable.
+    stuck_at: Option<usize>,
+    /// Until this time the request claims all its keys even if one has an old lock.
+    insists_until: Instant,
+}
+
+impl Place {
+    pub(super) const fn new(writer: Writer, rank: Rank, bytes: usize) -> Self {
+        Self {
+            writer,
+            state: State::Waiting,
+            attempt: None,
+            is_confirmed: false,
+            bytes,
+            rank,
+            claim: None,
+            grace: RETRY_GRACE,
+            blocked_at: 0,
+            stuck_at: None,
+            insists_until: Instant::ZERO,
+        }
+    }
+
+    /// Makes `attempt` the one to answer, and refuses the attempt that it replaces.
+    pub(super) fn attach(&mut self, cx: &mut Context<'_>, attempt: Attempt) {
+        if let State::Absent { since } = self.state {
+            self.state = State::Waiting;
+            // A distant client that lost its claim during every retry might never find all its keys free at once.
+            if self.writer.keys.len() > 1 {
+                self.grace =
+                    (RETRY_GRACE + cx.now.saturating_since(since)).clamp(self.grace, RETRY_GRACE_MAX);
+            }
+        }
+        // A refusal promises that the attempt has no effect, so a copy of the same attempt must not cause one.
+        if let Some(replaced) = self.attempt.take().filter(|replaced| replaced.id != attempt.id) {
+            replaced.refuse(cx);
+        }
+        self.attempt = Some(attempt);
+    }
+
+    /// Takes the attempt, and keeps the place for the next one.
+    pub(super) const fn detach(&mut self, now: Instant) -> Option<Attempt> {
+        self.state = State::Absent { since: now };
+        self.attempt.take()
+    }
+
+    /// Registers the claim that the current state calls for.
+    pub(super) fn update_claim(&mut self, now: Instant, claims: &mut Claims) {
+        let all = 0..self.writer.keys.len();
+        let claim = match self.state {
+            State::Absent { since } if since + self.grace <= now => None,
+            State::Waiting | State::Absent { .. } => {
+                Some((Claim::Waits(self.rank), self.stuck_at.map_or(all, |at| at..at + 1)))
+            }
+            State::Draining { .. } | State::Granted { .. } | State::Locking { .. } => {
+                Some((Claim::Holds(self.rank), all))
+            }
+        };
+        if claim != self.claim {
+            self.drop_claim(claims);
+            if let Some((claim, range)) = claim.clone() {
+                claims.insert(&self.writer.keys[range], claim);
+            }
+            self.claim = claim;
+        }
+    }
+
+    pub(super) fn drop_claim(&mut self, claims: &mut Claims) {
+        if let Some((claim, range)) = self.claim.take() {
+            claims.remove(&self.writer.keys[range], claim);
+        }
+    }
+
+    /// Whether another request has locked one of the keys, or has a better claim on one.
+    pub(super) fn is_blocked(&mut self, store: &Store, claims: &Claims) -> bool {
+        let found = (self.blocked_at..self.writer.keys.len()).chain(0..self.blocked_at).find(|at| {
+            let key = &self.writer.keys[*at];
+            (claims.blocks(key, self.rank) || store.is_locked(key)) && !self.writer.has_locked(store, key)
+        });
+        self.blocked_at = found.unwrap_or(0);
+        found.is_some()
+    }
+
+    /// Looks for a key that has been locked since before the log index `old_below`.
+    pub(super) fn find_old_lock(&mut self, now: Instant, store: &Store, old_below: LogIndex) {
+        if self.stuck_at.is_none() && self.insists_until <= now {
+            self.stuck_at = self.writer.keys.iter().position(|key| store.is_locked_before(key, old_below));
+        }
+    }
+
+    /// Notices that the old lock is gone. Its holder may merely have been slow, so the request waits longer for the
+    /// next lock. Otherwise slow transactions that alternate on its keys would starve it.
+    pub(super) fn review_old_lock(&mut self, now: Instant, store: &Store, old_below: LogIndex) {
+        if self.stuck_at.take_if(|at| !store.is_locked_before(&self.writer.keys[*at], old_below)).is_some() {
+            self.insists_until = now + (now.saturating_since(self.rank.0) * 2).min(INSIST_MAX);
+        }
+    }
+
+    /// Whether the place is no longer needed.
+    pub(super) fn is_over(&self, now: Instant, applied: LogIndex) -> bool {
+        match self.state {
+            State::Waiting | State::Draining { .. } => false,
+            State::Absent { since } => since + ABSENCE_MAX <= now,
+            State::Granted { until } => until <= now,
+            State::Locking { end } => end <= applied,
+        }
+    }
+
+    /// When the attempt is to be refused.
+    pub(super) fn attempt_deadline(&self) -> Option<Instant> {
+        let limit = if self.state == State::Waiting { WAIT_MAX } else { DRAIN_MAX };
+        self.attempt.as_ref().map(|attempt| attempt.reply_to.received + limit)
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        match self.state {
+            State::Absent { since } => {
+                Some(since + if self.claim.is_some() { self.grace } else { ABSENCE_MAX })
+            }
+            State::Granted { until } => Some(until),
+            State::Waiting | State::Draining { .. } | State::Locking { .. } => self.attempt_deadline(),
+        }
+    }
+}
