@@ -9,10 +9,12 @@ mod config;
 mod coordinator;
 pub mod data;
 mod dispatch;
+mod finish;
 mod groups;
 mod operation;
 mod ops;
 mod participants;
+mod prepare;
 mod probes;
 mod selection;
 mod servers;
@@ -25,12 +27,13 @@ pub(crate) mod tests;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::frame::Class;
 use haystack_wire::group_map::GroupMap;
-use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
+use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
@@ -43,6 +46,7 @@ use haystack_wire::seal::SealError;
 use haystack_wire::time::nap;
 
 use crate::error::{Error, Usage};
+use finish::SavedFinishes;
 use groups::Group;
 use ops::{Key, Op, Ops, State};
 use selection::Selection;
@@ -57,6 +61,8 @@ use operation::{Control, Work, expected};
 
 /// Bytes of a message that are reserved for everything but keys and values.
 const MESSAGE_ROOM: usize = 256;
+/// How often the client checks its spare sessions and saved `Finish` calls for expiry, while it has any.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A client of the store, without I/O.
 ///
@@ -105,8 +111,14 @@ pub struct Client {
     held: usize,
     /// The number of sessions being closed.
     closing: usize,
-    /// The number of `Finish` calls in flight.
+    /// The number of `Finish` calls and background fences in flight.
     finishing: usize,
+    saved_finishes: SavedFinishes,
+    /// The operations that fence transactions in the background, by session and sequence number.
+    fences: BTreeMap<(SessionId, u64), Key>,
+    /// Until this time, transactions send no parallel `Prepare` calls, because some leader does not support them.
+    old_leaders_until: Instant,
+    next_sweep: Option<Instant>,
     /// Whether a watch was ever submitted. If not, the client skips searching for long polls to redirect when a leader
     /// changes.
     has_watched: bool,
@@ -175,6 +187,10 @@ impl Client {
             held: 0,
             closing: 0,
             finishing: 0,
+            saved_finishes: SavedFinishes::default(),
+            fences: BTreeMap::new(),
+            old_leaders_until: now,
+            next_sweep: None,
             has_watched: false,
             held_bytes: 0,
             scratch: Vec::new(),
@@ -279,6 +295,9 @@ impl Client {
         if self.is_selecting() {
             self.update_selection(now);
         }
+        if self.next_sweep.take_if(|due| *due <= now).is_some() {
+            self.sweep(now);
+        }
         while let Some(place) = self.wheel.pop(now) {
             if let Some(key) = self.ops.key_at(place) {
                 self.wake(now, key);
@@ -312,22 +331,24 @@ impl Client {
     /// The client's earliest timer, not counting those of the links.
     fn own_timeout(&self) -> Option<Instant> {
         let asking = self.servers.values().filter_map(Server::asks_at);
-        asking.chain(self.wheel.next()).chain(self.selection_deadline()).min()
+        asking.chain(self.wheel.next()).chain(self.selection_deadline()).chain(self.next_sweep).min()
     }
 
-    /// Closes unused sessions, trying until `deadline`, so that their groups can free the cached replies before the
-    /// sessions expire. Later writes open new ones. A session stays open if it has a write in flight, or one whose
-    /// unknown outcome may still be resolved.
-    pub fn close_sessions(&mut self, now: Instant, deadline: Instant) {
-        let is_over = |group: &Group| group.queue.is_empty() && group.is_answered();
-        let over: Vec<GroupId> =
-            self.groups.iter().filter(|(_, group)| is_over(group)).map(|(id, _)| *id).collect();
-        over.into_iter().for_each(|id| self.end_session(now, id, deadline));
+    fn schedule_sweep(&mut self, now: Instant) {
+        self.next_sweep.get_or_insert(now + SWEEP_INTERVAL);
+    }
+
+    #[cold]
+    fn sweep(&mut self, now: Instant) {
+        self.saved_finishes.trim(now);
+        if self.end_idle_spares(now) || !self.saved_finishes.is_empty() {
+            self.schedule_sweep(now);
+        }
     }
 
     /// The number of pending requests that close a session or unlock a transaction's keys. A process should wait for
     /// this to reach zero before it exits. The client stops trying to unlock keys 2 s after their transaction has
-    /// ended.
+    /// ended. If the outcome is unknown, it first tries to find that out, for 2 s or until the locks time out.
     pub const fn closing(&self) -> usize {
         self.closing + self.finishing
     }

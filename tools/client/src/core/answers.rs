@@ -1,11 +1,14 @@
 //! Handles the daemons' replies: completes, redirects or retries the operation.
 
+use std::time::Duration;
+
 use haystack_wire::Instant;
 use haystack_wire::arena;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Effect, Outcome, Refusal, Reply, RouteHint, Versioned};
+use haystack_wire::message::turn::TurnRequest;
 
 use super::calls::Data;
 use super::dispatch::partition_for;
@@ -18,6 +21,8 @@ use crate::error::Error;
 /// Immediate retries after refusals, before backing off. Enough to follow hints to the leader, but too few to spin
 /// between two daemons that point at each other.
 const IMMEDIATE_RETRIES: u32 = 3;
+/// A `Take` that is refused sooner than this did not wait in the leader's queue, where the wait is 50 ms.
+const QUEUED_TAKE_MIN: Duration = Duration::from_millis(25);
 
 /// Copies a value out of the receive buffer, which a caller that keeps the value would otherwise pin.
 fn detached(found: &Versioned) -> Versioned {
@@ -41,10 +46,7 @@ impl Client {
             // A reply without a routing hint came directly from the leader, so other operations should go there too.
             self.end_probing(now, op.group, key, if reply.hint.is_some() { op.turns } else { 0 });
         }
-        let Some(op) = self.ops.get_mut(key) else {
-            self.stats.late += 1;
-            return;
-        };
+        let Some(op) = self.ops.get_mut(key) else { return self.on_late_reply(now, key, &reply.outcome) };
         if let Outcome::Refused(refusal) = &reply.outcome {
             // Only the first reply to an attempt shows whether that attempt was appended.
             if op.end_attempt(attempt) {
@@ -54,7 +56,7 @@ impl Client {
             }
             return;
         }
-        if let Some(sent) = op.sent(attempt).filter(|_| op.work.wait().is_none()) {
+        if let Some(sent) = op.sent(attempt).filter(|_| op.work.data().is_none_or(Data::is_prompt)) {
             self.answer_time.sample(now - sent);
         }
         if reply.hint.is_none() && !matches!(reply.outcome, Outcome::Stale { .. }) {
@@ -62,6 +64,9 @@ impl Client {
             op.turns = 0;
             let group = op.group;
             self.note_leader(now, group, node, key);
+        }
+        if !self.fences.is_empty() {
+            self.finish_resolved(now, key, &reply.outcome);
         }
         self.on_outcome(now, key, attempt, &mut reply.outcome);
     }
@@ -148,6 +153,7 @@ impl Client {
         // If the store is full, switch to fencing the write. A retry would be refused again, and one lost attempt would
         // leave the outcome unknown at the deadline.
         op.is_fencing |= refusal == Refusal::Full;
+        let starts_fencing = op.fence_refused_execute(&refusal);
         // The refusal of an earlier attempt says nothing about the attempt in flight.
         let is_current = op.is_last(attempt) && matches!(op.state, State::Sent(_));
         if !is_current {
@@ -155,6 +161,7 @@ impl Client {
         }
         self.stats.refusals += 1;
         match refusal {
+            _ if starts_fencing => self.route_again(now, key),
             Refusal::NotLeader => self.on_not_leader(now, link, key),
             Refusal::WrongGroup { epoch, .. } => {
                 self.note_epoch(now, link, epoch);
@@ -164,7 +171,7 @@ impl Client {
                 op.turns = op.turns.wrapping_add(1);
                 self.retry_or_pause(now, key);
             }
-            Refusal::Overloaded => self.back_off_overloaded(now, key),
+            Refusal::Overloaded => self.on_overloaded(now, key),
             // Retry later, since the cluster may be replacing the missing replicas.
             Refusal::TooFewReplicas { .. } => self.back_off(now, key),
             Refusal::HistoryForked { history } => self.on_forked(now, link, key, history),
@@ -178,6 +185,27 @@ impl Client {
             Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden | Refusal::Malformed => {
                 self.end_refused(now, key, refusal);
             }
+        }
+    }
+
+    fn on_overloaded(&mut self, now: Instant, key: Key) {
+        let Some(op) = self.ops.get(key) else { return };
+        let transaction = match (op.work.data(), op.state) {
+            // The leader keeps the request's place in the queue, and a pause would leave the keys unused.
+            (Some(Data::Turn(TurnRequest::Take { .. })), State::Sent(since))
+                if now - since >= QUEUED_TAKE_MIN =>
+            {
+                return self.route_again(now, key);
+            }
+            (Some(Data::Part(part)), _) if part.options.is_immediate => {
+                return self.complete_data(now, key, Err(Error::Refused(Refusal::Overloaded)));
+            }
+            (Some(Data::Part(part)), _) => part.parent,
+            (Some(Data::Transaction(_)), _) => Some(key),
+            _ => None,
+        };
+        if !transaction.is_some_and(|transaction| self.restart_before_recovery(now, transaction)) {
+            self.back_off_overloaded(now, key);
         }
     }
 
@@ -220,7 +248,7 @@ impl Client {
         let Some(op) = self.ops.get_mut(key) else { return };
         if op.history < history && op.bound.is_some_and(|bound| bound != Bound::any_history(bound.cluster)) {
             let group = op.group;
-            self.end_session_of(group);
+            self.drop_sessions_of(group);
             self.fail_forked(now, key, history);
         } else {
             // This daemon may be isolated and unaware of the current history, so try another one.

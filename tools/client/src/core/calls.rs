@@ -12,7 +12,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
 use haystack_wire::message::data::{
-    Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
+    Call, Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
     WATCH_WAIT_MAX_MS,
 };
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
@@ -23,7 +23,7 @@ use super::coordinator::Coordinator;
 use super::data::{self, Answer, Completion, Invalid, Request};
 use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
-use super::participants::Part;
+use super::participants::{Part, Participants};
 use super::{Client, Limits, OpId};
 use crate::error::{Error, Ticket, Usage};
 
@@ -37,6 +37,8 @@ pub(super) enum Data {
     Backup(Box<BackupRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
+    /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
+    Fence(Ticket, Box<Participants>),
 }
 
 /// The smallest range that contains all of `slots`, or `None` if there are none.
@@ -61,7 +63,7 @@ impl Data {
     pub(super) fn slots(&self) -> SlotRange {
         let slots = match self {
             Self::Transaction(coordinator) => Some(coordinator.local),
-            Self::Resolve(ticket) => span([slot_of(&ticket.key)].into_iter()),
+            Self::Resolve(ticket) | Self::Fence(ticket, _) => span([slot_of(&ticket.key)].into_iter()),
             Self::Query(Query::Read { keys } | Query::Observe { keys }) => {
                 span(keys.iter().map(|wanted| slot_of(&wanted.key)))
             }
@@ -85,12 +87,18 @@ impl Data {
         }
     }
 
+    /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
+    /// measures the cluster's speed.
+    pub(super) fn is_prompt(&self) -> bool {
+        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }))
+    }
+
     /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
     pub(super) const fn is_idempotent(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Resolve(_) => false,
-            Self::Query(_) | Self::Turn(_) | Self::Part(_) | Self::Backup(_) => true,
+            Self::Query(_) | Self::Turn(_) | Self::Part(_) | Self::Fence(..) | Self::Backup(_) => true,
         }
     }
 
@@ -98,7 +106,7 @@ impl Data {
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
-            Self::Part(_) | Self::Turn(_) => true,
+            Self::Part(_) | Self::Fence(..) | Self::Turn(_) => true,
             Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
         }
     }
@@ -110,7 +118,7 @@ impl Data {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Part(_) | Self::Backup(_) => 0,
+            Self::Part(_) | Self::Fence(..) | Self::Backup(_) => 0,
         }
     }
 
@@ -123,7 +131,7 @@ impl Data {
     ) -> Bytes {
         match self {
             Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
-            Self::Resolve(ticket) => fence(ticket.session, ticket.seq, &ticket.key),
+            Self::Resolve(ticket) | Self::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
             Self::Query(query) => encode_whole(query),
             Self::Turn(request) => encode_whole(request),
             Self::Backup(request) => encode_whole(&**request),
@@ -280,8 +288,13 @@ impl Client {
 
     /// Handles an answer other than a refusal.
     pub(super) fn on_data_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
-        let Some(op) = self.ops.get(key) else { return };
+        let Some(op) = self.ops.get_mut(key) else { return };
+        if matches!((op.work.data(), &*outcome), (Some(Data::Part(_)), Outcome::Response(_))) {
+            // Only the other attempts of a `Prepare` can still take locks that the client does not know of.
+            op.end_attempt(attempt);
+        }
         let answer = match (op.work.data(), outcome) {
+            (Some(Data::Fence(..)), Outcome::SessionExpired) => Some(Answer::Expired),
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
             (Some(Data::Query(_) | Data::Turn(_) | Data::Part(_)), Outcome::Response(response)) => {
                 Some(Answer::Response(take_response(response)))
@@ -292,13 +305,13 @@ impl Client {
             (Some(Data::Resolve(_)), Outcome::Applied { at, effect }) => {
                 Some(Answer::Executed { at: *at, verdict: verdict_of(effect) })
             }
-            (Some(Data::Resolve(ticket)), Outcome::Executed { at, decision }) => self
-                .resolved_verdict(ticket.session, decision)
-                .map(|verdict| Answer::Executed { at: *at, verdict }),
+            (Some(&Data::Resolve(Ticket { session, .. })), Outcome::Executed { at, decision }) => {
+                self.resolved_verdict(session, decision).map(|verdict| Answer::Executed { at: *at, verdict })
+            }
             (Some(Data::Resolve(_)), Outcome::NeverApplies) => Some(Answer::NeverApplies),
-            (Some(Data::Resolve(ticket)), Outcome::SessionExpired) => {
-                if ticket.session.group == op.group {
-                    self.drop_session(ticket.session);
+            (Some(&Data::Resolve(Ticket { session, .. })), Outcome::SessionExpired) => {
+                if session.group == op.group {
+                    self.drop_session(session);
                 }
                 Some(Answer::Expired)
             }
@@ -337,7 +350,16 @@ impl Client {
         let Some(op) = self.take(key) else { return };
         match op.work.data() {
             Some(Data::Transaction(_)) => return self.end_transaction(now, key, op, outcome),
-            Some(Data::Part(_)) => return self.end_part(now, op, outcome),
+            Some(Data::Part(Part { call: Call::Prepare { .. }, .. })) => {
+                return self.end_prepare(now, key, &op, outcome);
+            }
+            Some(Data::Part(_)) => return self.end_finish(now, op, &outcome),
+            Some(Data::Fence(ticket, _)) => {
+                // The outcome is still unknown, so the servers must recover the locks.
+                self.fences.remove(&(ticket.session, ticket.seq));
+                self.finishing -= 1;
+                return;
+            }
             Some(Data::Resolve(ticket)) if outcome.is_ok() => {
                 self.settle(now, ticket.session, ticket.seq, false)
             }

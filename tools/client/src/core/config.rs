@@ -40,7 +40,7 @@ impl Config {
 /// operations.
 pub const OPERATIONS_LIMIT: usize = 1 << 19;
 
-/// A client's resource limits. In addition, each group has at most 64 writes in flight; further ones queue.
+/// A client's resource limits. In addition, each group has at most 2,048 writes in flight; further ones queue.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
     /// The maximum number of submitted operations whose results have not been collected. Capped at

@@ -17,7 +17,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::{SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::Outcome;
+use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
     Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
 };
@@ -27,9 +27,13 @@ use haystack_wire::slot::slot_of;
 use super::calls::{Data, decode_decision, fence, span, take_response};
 use super::data::{Answer, Completion};
 use super::ops::{Key, Op, State};
-use super::participants::Participants;
+use super::participants::{Locking, Participants};
 use super::{Client, OpId};
 use crate::error::{Error, Wait};
+
+/// While the client has this many pending operations, new transactions lock in slot order. This keeps parallel `Prepare`
+/// calls from filling the operation table.
+const PARALLEL_OPERATIONS_MAX: usize = 65_536;
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
@@ -48,8 +52,11 @@ pub(super) struct Coordinator {
     /// The operation ID that the caller was given. Saved on the first restart, because each try has a new key in the
     /// operation table.
     id: Option<OpId>,
-    /// The number of earlier tries that were fenced. Each doubles the timeout (patience) of the locks.
-    fenced: u32,
+    /// The number of earlier tries that were fenced or nearly ran out of time. Each doubles the timeout (patience) of the
+    /// locks.
+    slow_tries: u32,
+    /// The final refusal of an `Execute`, which becomes the result if fencing shows that no other attempt applied.
+    refusal: Option<Refusal>,
 }
 
 #[derive(Debug)]
@@ -58,8 +65,8 @@ pub(super) enum Phase {
     New,
     /// The transaction is read-only and within one partition, so it runs as a query for these keys.
     Reading(Vec<Wanted>),
-    /// Waiting for this `Prepare`, whose timer also enforces the transaction's deadline.
-    Preparing(Key),
+    /// Waiting for `Prepare` calls, whose timers also enforce the transaction's deadline.
+    Preparing,
     Executing,
     /// Decided, and waiting for the participants to finish.
     Finishing(Box<Answer>),
@@ -75,14 +82,15 @@ impl Coordinator {
         let bytes = transaction.encoded_len();
         Self {
             transaction,
-            options,
+            options: CommitOptions { is_immediate: false, ..options },
             bytes,
             slots,
             local: slots,
             phase: Phase::New,
             participants: None,
             id: None,
-            fenced: 0,
+            slow_tries: 0,
+            refusal: None,
         }
     }
 
@@ -112,7 +120,7 @@ impl Coordinator {
         if is_fencing {
             return fence(session, seq, &self.home_key());
         }
-        let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote.clone());
+        let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote());
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
         let call = Call::Execute { session, seq, ack_below, transaction, remote };
@@ -146,6 +154,21 @@ impl Op {
             _ => None,
         }
     }
+
+    /// Switches a transaction to fencing after its `Execute` was refused for good. Returns whether it switched.
+    pub(super) fn fence_refused_execute(&mut self, refusal: &Refusal) -> bool {
+        if matches!(refusal, Refusal::Forbidden | Refusal::Malformed)
+            && !self.is_fencing
+            && self.may_be_appended()
+            && let Some(coordinator) = self.coordinator()
+            && matches!(coordinator.phase, Phase::Executing)
+        {
+            coordinator.refusal = Some(refusal.clone());
+            self.is_fencing = true;
+            return true;
+        }
+        false
+    }
 }
 
 impl Client {
@@ -171,6 +194,7 @@ impl Client {
     /// Starts a try that has just been given its sequence number. Returns whether keys in other partitions must be
     /// locked before `Execute` is sent.
     pub(super) fn start_transaction(&mut self, now: Instant, key: Key) -> bool {
+        let may_overlap = self.old_leaders_until <= now && self.ops.len() < PARALLEL_OPERATIONS_MAX;
         let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return false };
         let (Some((session, seq)), Some(coordinator)) = (op.session, op.coordinator()) else { return false };
         if !coordinator.is_new() {
@@ -183,7 +207,13 @@ impl Client {
         }
         let id = TransactionId { session, seq, home };
         let mut participants = Participants::new(id, &coordinator.transaction, map);
-        participants.set_patience(map, self.answer_time.bound(), coordinator.fenced);
+        let partitions = participants.partitions(map);
+        participants.set_patience(partitions, self.answer_time.bound(), coordinator.slow_tries);
+        let is_first_try = coordinator.id.is_none();
+        if may_overlap && is_first_try && partitions > 2 {
+            participants.locking = Locking::Parallel;
+        }
+        coordinator.phase = Phase::Preparing;
         coordinator.participants = Some(Box::new(participants));
         op.state = State::Waiting;
         self.wheel.disarm(key.place);
@@ -214,7 +244,12 @@ impl Client {
                 None => self.stats.malformed += 1,
             },
             (Phase::Executing, Outcome::NeverApplies) => {
-                coordinator.fenced += 1;
+                if let Some(refusal) = coordinator.refusal.take() {
+                    // The try can never apply, so it ends like one that has sent no `Execute`.
+                    coordinator.phase = Phase::New;
+                    return self.complete_data(now, key, Err(Error::Refused(refusal)));
+                }
+                coordinator.slow_tries += 1;
                 self.try_again(now, key);
             }
             (Phase::Executing, Outcome::SessionExpired) => {
@@ -266,18 +301,33 @@ impl Client {
         }
     }
 
+    /// Restarts a try that is still waiting for a key when its own locks are about to be recovered. Returns whether the
+    /// try was restarted.
+    pub(super) fn restart_before_recovery(&mut self, now: Instant, key: Key) -> bool {
+        if let Some(op) = self.ops.get_mut(key).filter(|op| !op.may_be_appended())
+            && let Some(coordinator) = op.coordinator()
+            && matches!(coordinator.phase, Phase::Preparing | Phase::Executing)
+            && coordinator.participants.as_ref().is_some_and(|all| all.is_near_recovery(now))
+        {
+            coordinator.slow_tries += 1;
+            self.try_again(now, key);
+            return true;
+        }
+        false
+    }
+
     /// Restarts the transaction as a new operation. The current try must be certain never to apply.
-    fn try_again(&mut self, now: Instant, key: Key) {
+    pub(super) fn try_again(&mut self, now: Instant, key: Key) {
         let Some(op) = self.take(key) else { return };
         let Op { work, deadline, group, session, .. } = op;
         let mut next = Op::new(work, deadline, group);
         let Some(coordinator) = next.coordinator() else { return };
         let participants = coordinator.participants.take();
-        (coordinator.phase, coordinator.local) = (Phase::New, coordinator.slots);
+        (coordinator.phase, coordinator.local, coordinator.refusal) = (Phase::New, coordinator.slots, None);
         coordinator.id.get_or_insert(key.id());
         let next = self.ops.insert(next);
-        if let Some(participants) = participants {
-            self.release(now, &participants);
+        if let Some(mut participants) = participants {
+            self.release(now, &mut participants);
         }
         if let Some((session, seq)) = session {
             self.settle(now, session, seq, false);
@@ -297,7 +347,7 @@ impl Client {
         mut op: Op,
         mut outcome: Result<Answer, Error>,
     ) {
-        let Op { group, session, bytes, .. } = op;
+        let Op { group, session, bytes, bound, .. } = op;
         let may_be_appended = op.may_be_appended();
         let Some(coordinator) = op.coordinator() else { return };
         if let Some(mut participants) = coordinator.participants.take() {
@@ -308,16 +358,16 @@ impl Client {
                     participants.unapplied > 0
                 }
                 Phase::Executing if may_be_appended => true,
-                phase => {
-                    if let Phase::Preparing(prepare) = phase {
-                        self.cancel_prepare(prepare, &mut participants);
-                    }
-                    self.release(now, &participants);
+                _ => {
+                    self.release(now, &mut participants);
                     false
                 }
             };
             if may_be_needed {
                 self.drop_session(participants.id.session);
+                if let Err(Error::Unknown(ticket)) = &outcome {
+                    self.fence_in_background(now, ticket.clone(), bound, participants);
+                }
             }
         }
         let is_unknown = matches!(outcome, Err(Error::Unknown(_)));

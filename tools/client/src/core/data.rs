@@ -61,7 +61,8 @@ pub enum Request {
     Backup(Box<BackupRequest>),
     /// Reads or reserves keys of one partition before a [`Self::Commit`]. Answered and routed like an `Observe` query.
     Turn(TurnRequest),
-    /// Like [`Self::Transaction`], with options for its admission by the leaders.
+    /// Like [`Self::Transaction`], with options for its admission by the leaders. `is_immediate` is ignored: the client
+    /// sets it on the calls that it sends in parallel.
     Commit(Transaction, CommitOptions),
 }
 

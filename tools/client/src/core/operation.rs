@@ -215,7 +215,8 @@ impl Work {
     /// The ticket, if this is a `Resolve`.
     pub(super) const fn resolves(&self) -> Option<&Ticket> {
         match (self, self.data()) {
-            (Self::User(Operation::Resolve(ticket)), _) | (_, Some(Data::Resolve(ticket))) => Some(ticket),
+            (Self::User(Operation::Resolve(ticket)), _)
+            | (_, Some(Data::Resolve(ticket) | Data::Fence(ticket, _))) => Some(ticket),
             _ => None,
         }
     }

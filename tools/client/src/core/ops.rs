@@ -119,7 +119,8 @@ pub(super) struct Op {
     /// not appended.
     lost: bool,
     /// Whether further attempts send a `Resolve` instead of the write, to learn or fence the outcome of unanswered
-    /// attempts. Set after a `Full` refusal, or when a split moves a transaction's keys.
+    /// attempts. Set after a `Full` refusal or a transaction's final refusal, or
+    /// when a split moves a transaction's keys.
     pub(super) is_fencing: bool,
     /// The link of the latest attempt.
     pub(super) link: Option<LinkId>,
@@ -253,6 +254,10 @@ pub(super) struct Ops {
 }
 
 impl Ops {
+    pub(super) const fn len(&self) -> usize {
+        self.places.len() - self.free.len()
+    }
+
     /// Adds an operation, reusing a free entry if there is one.
     ///
     /// # Panics

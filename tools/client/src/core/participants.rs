@@ -1,6 +1,5 @@
-//! The partitions of a transaction other than its home: locking their keys, and finishing or releasing them.
+//! The partitions of a transaction other than its home, and the state of the locks in them.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -10,52 +9,68 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{ClusterId, GroupId, HistoryId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
-    self, Action, Call, Expiry, PATIENCE_MAX_MS, Remote, Response, TRANSACTION_BYTES_MAX, Transaction,
-    TransactionId, Update, Wanted,
+    self, Action, Call, Expiry, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 
-use super::Client;
 use super::calls::Data;
-use super::coordinator::{Phase, TOO_LARGE, distinct_keys};
-use super::data::{Answer, EXECUTE_OVERHEAD};
+use super::coordinator::distinct_keys;
 use super::operation::Work;
-use super::ops::{Bound, Key, Op, State};
-use crate::error::{Error, Usage, Wait};
+use super::ops::{Bound, Key, Op};
 
 /// The base time for which a transaction's first try may hold its locks before the servers can abort it.
 /// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 3;
-/// The minimum time for which a `Finish` is retried, even past its transaction's deadline. After that, the servers
-/// finish the transaction.
-const FINISH_GRACE: Duration = Duration::from_secs(2);
-/// The maximum number of `Finish` calls in flight. Beyond it, the client skips the call and the servers finish the
-/// transaction.
-const FINISHES_MAX: usize = 65_536;
+/// The maximum number of a try's `Prepare` calls in flight that fetch values for `Get`. Each reply can be as large as a
+/// whole transaction, so this limits what is sent in vain for a transaction that turns out to be too large.
+const FETCHES_MAX: usize = 8;
 /// The maximum length of a counter's decimal value, including its sign.
 const NUMBER_BYTES: usize = 20;
+
+/// How a try takes its locks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Locking {
+    /// The try asks all partitions at once, and never waits for a lock.
+    Parallel,
+    /// A parallel `Prepare` has failed. The try collects the other answers before it falls back to slot order.
+    Interrupted,
+    /// The try asks one partition at a time, in slot order, and waits for locks.
+    Ordered,
+}
+
+/// A `Prepare` operation and the keys that it asks for.
+#[derive(Debug)]
+pub(super) struct Requested {
+    pub(super) op: Key,
+    pub(super) keys: Range<usize>,
+    fetches_values: bool,
+}
 
 /// The locks that one try of a transaction takes outside its home partition.
 #[derive(Debug)]
 pub(super) struct Participants {
     pub(super) id: TransactionId,
-    cluster: ClusterId,
+    pub(super) cluster: ClusterId,
+    pub(super) locking: Locking,
     patience_ms: u32,
     /// All of the transaction's keys, including those in the home partition. They are sorted by slot, which is the
     /// locking order.
     keys: Vec<Planned>,
-    /// The state of the keys locked so far, which are a prefix of `keys`.
-    pub(super) remote: Vec<Remote>,
-    remote_bytes: usize,
-    /// The length of the prefix of `keys` that may be locked, including the keys of an unanswered `Prepare`.
-    touched: usize,
-    /// The slots that were locked, each with the history of its partition.
-    histories: Vec<(Slot, HistoryId)>,
+    /// The index in `keys` at which the next `Prepare` starts.
+    next: usize,
+    /// The encoded length of the locked keys' states.
+    pub(super) remote_bytes: usize,
+    /// When the first lock was granted.
+    locked_since: Option<Instant>,
+    /// `Prepare` calls in flight.
+    pub(super) preparing: Vec<Requested>,
+    /// `Prepare` calls that ended with an unanswered attempt, which may still take locks.
+    pub(super) unanswered: Vec<Requested>,
     /// `Finish` calls in flight.
-    finishing: usize,
+    pub(super) finishing: usize,
     /// Decided updates that no participant has confirmed.
     pub(super) unapplied: usize,
 }
@@ -65,16 +80,30 @@ struct Planned {
     slot: Slot,
     wanted: Wanted,
     growth: usize,
+    /// Whether the transaction returns the key's value.
+    is_fetched: bool,
+    /// Whether a `Prepare` for the key was granted or left unanswered.
+    may_be_locked: bool,
+    /// The state of the locked key, and the history of its partition at that time.
+    granted: Option<(Remote, HistoryId)>,
 }
 
 /// A `Prepare` or `Finish`.
 #[derive(Debug)]
 pub(super) struct Part {
     /// The transaction try that waits for this call, unless that try has ended.
-    parent: Option<Key>,
+    pub(super) parent: Option<Key>,
     pub(super) slots: SlotRange,
     pub(super) call: Call,
     pub(super) options: CommitOptions,
+}
+
+impl Part {
+    pub(super) fn into_op(self, deadline: Instant, bound: Option<Bound>) -> Op {
+        let mut op = Op::new(Work::Data(Box::new(Data::Part(self))), deadline, GroupId::DIRECTORY);
+        op.bound = bound;
+        op
+    }
 }
 
 /// An upper estimate of the bytes by which an operation grows its partition.
@@ -89,42 +118,90 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
 
 impl Participants {
     pub(super) fn new(id: TransactionId, transaction: &Transaction, map: &PartitionMap) -> Self {
-        let plan = |wanted: Wanted| Planned { slot: slot_of(&wanted.key), wanted, growth: 0 };
+        let plan = |wanted: Wanted| Planned {
+            slot: slot_of(&wanted.key),
+            wanted,
+            growth: 0,
+            is_fetched: false,
+            may_be_locked: false,
+            granted: None,
+        };
         let mut keys: Vec<Planned> = distinct_keys(transaction).into_iter().map(plan).collect();
         for op in transaction.ops() {
             if let Ok(at) = keys.binary_search_by(|planned| planned.wanted.key.cmp(&op.key)) {
                 keys[at].growth = keys[at].growth.max(growth(op));
+                keys[at].is_fetched |= op.action == Action::Get;
             }
         }
         keys.sort_by_key(|planned| planned.slot);
         Self {
             id,
             cluster: map.cluster,
+            locking: Locking::Ordered,
             patience_ms: 0,
             keys,
-            remote: Vec::new(),
+            next: 0,
             remote_bytes: 0,
-            touched: 0,
-            histories: Vec::new(),
+            locked_since: None,
+            preparing: Vec::new(),
+            unanswered: Vec::new(),
             finishing: 0,
             unapplied: 0,
         }
     }
 
-    pub(super) fn set_patience(&mut self, map: &PartitionMap, round_trip: Duration, doublings: u32) {
-        let partitions = self.keys.chunk_by(|a, b| map.group_of(a.slot) == map.group_of(b.slot)).count();
+    /// The number of partitions that own the transaction's keys, including its home.
+    pub(super) fn partitions(&self, map: &PartitionMap) -> usize {
+        self.keys.chunk_by(|a, b| map.group_of(a.slot) == map.group_of(b.slot)).count()
+    }
+
+    pub(super) fn set_patience(&mut self, partitions: usize, round_trip: Duration, doublings: u32) {
         let first = PATIENCE + round_trip * PATIENCE_ROUND_TRIPS * partitions as u32;
         self.patience_ms = (first.as_millis() << doublings.min(16)).min(PATIENCE_MAX_MS.into()) as u32;
     }
 
+    pub(super) fn patience(&self) -> Duration {
+        Duration::from_millis(self.patience_ms.into())
+    }
+
+    /// Whether the try has held a lock for so long that the servers will soon recover it.
+    pub(super) fn is_near_recovery(&self, now: Instant) -> bool {
+        self.locked_since.is_some_and(|since| now - since > self.patience() * 3 / 4)
+    }
+
+    /// The lowest slot that no `Prepare` has covered.
+    pub(super) fn next_slot(&self) -> Slot {
+        self.keys[self.next].slot
+    }
+
+    /// Whether another `Prepare` may be sent while some are in flight.
+    pub(super) fn may_overlap(&self) -> bool {
+        self.locking == Locking::Parallel
+            && self.preparing.iter().filter(|requested| requested.fetches_values).count() < FETCHES_MAX
+    }
+
+    /// Continues in slot order from the first key that is not locked. Returns false if waiting for that key could
+    /// deadlock, because the try may hold a lock in a later partition.
+    pub(super) fn resume_in_order(&mut self, map: &PartitionMap) -> bool {
+        self.locking = Locking::Ordered;
+        self.rewind();
+        let end = self.next_keys(map).map_or(self.next, |range| range.end);
+        !self.keys[end..].iter().any(|planned| planned.may_be_locked)
+    }
+
+    /// Makes the next `Prepare` start at the first key that is not locked.
+    pub(super) fn rewind(&mut self) {
+        self.next = self.keys.iter().take_while(|planned| planned.granted.is_some()).count();
+    }
+
     /// The range of `keys` to lock next, or `None` if all remaining keys are in the home partition.
-    fn next_keys(&self, map: &PartitionMap) -> Option<Range<usize>> {
-        let start = self.remote.len();
+    pub(super) fn next_keys(&self, map: &PartitionMap) -> Option<Range<usize>> {
+        let start = self.next;
         let last = map.partition_of(self.keys[start].slot)?.last;
         (last < self.id.home).then(|| start..self.keys.partition_point(|planned| planned.slot <= last))
     }
 
-    fn prepare(&self, parent: Key, range: Range<usize>, options: CommitOptions) -> Part {
+    pub(super) fn prepare(&self, parent: Key, range: Range<usize>, options: CommitOptions) -> Part {
         let keys = &self.keys[range];
         let call = Call::Prepare {
             id: self.id,
@@ -138,222 +215,63 @@ impl Participants {
 
     /// If a participant has started a new history since it locked its keys, and so may have lost the locks, returns
     /// that history.
-    fn forked(&self, map: &PartitionMap) -> Option<HistoryId> {
-        let newer = |(slot, history): &(Slot, HistoryId)| {
-            Some(map.partition_of(*slot)?.history).filter(|current| current > history)
-        };
-        self.histories.iter().find_map(newer)
+    pub(super) fn forked(&self, map: &PartitionMap) -> Option<HistoryId> {
+        self.keys.iter().find_map(|planned| {
+            let (_, history) = planned.granted.as_ref()?;
+            Some(map.partition_of(planned.slot)?.history).filter(|current| current > history)
+        })
     }
 
-    /// Records that the `count` keys of the current `Prepare` may be locked.
-    fn touch(&mut self, count: usize) {
-        self.touched = self.touched.max(self.remote.len() + count);
+    pub(super) fn begin_prepare(&mut self, op: Key, keys: Range<usize>) {
+        self.next = keys.end;
+        let fetches_values = self.keys[keys.clone()].iter().any(|planned| planned.is_fetched);
+        self.preparing.push(Requested { op, keys, fetches_values });
     }
 
-    fn touched_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys[..self.touched].iter().map(|planned| &planned.wanted.key)
-    }
-}
-
-/// Builds one `Finish` call per participating partition.
-fn finishes(
-    map: &PartitionMap,
-    parent: Option<Key>,
-    id: TransactionId,
-    updates: Vec<Update>,
-    unchanged: Vec<Bytes>,
-) -> Vec<Part> {
-    let mut parts: BTreeMap<Option<GroupId>, (SlotRange, Vec<Update>, Vec<Bytes>)> = BTreeMap::new();
-    let updates = updates.into_iter().map(|update| (slot_of(&update.key), Some(update), None));
-    for (slot, update, key) in
-        updates.chain(unchanged.into_iter().map(|key| (slot_of(&key), None, Some(key))))
-    {
-        let empty = (SlotRange { first: slot, last: slot }, Vec::new(), Vec::new());
-        let (slots, updates, unchanged) = parts.entry(map.group_of(slot)).or_insert(empty);
-        *slots = SlotRange { first: slots.first.min(slot), last: slots.last.max(slot) };
-        updates.extend(update);
-        unchanged.extend(key);
-    }
-    let part = |(slots, updates, unchanged)| Part {
-        parent,
-        slots,
-        call: Call::Finish { id, updates, unchanged },
-        options: CommitOptions::default(),
-    };
-    parts.into_values().map(part).collect()
-}
-
-fn operation(part: Part, deadline: Instant, bound: Option<Bound>) -> Op {
-    let mut op = Op::new(Work::Data(Box::new(Data::Part(part))), deadline, GroupId::DIRECTORY);
-    op.bound = bound;
-    op
-}
-
-impl Client {
-    fn participants(&mut self, key: Key) -> Option<&mut Participants> {
-        self.ops.get_mut(key)?.coordinator()?.participants.as_deref_mut()
-    }
-
-    /// Locks the keys of the next partition, or sends `Execute` if only the home is left.
-    pub(super) fn prepare_next(&mut self, now: Instant, key: Key) {
-        let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return };
-        let (deadline, group) = (op.deadline, op.group);
-        let Some(coordinator) = op.coordinator() else { return };
-        let Some(participants) = &coordinator.participants else { return };
-        if coordinator.bytes + participants.remote_bytes + EXECUTE_OVERHEAD > TRANSACTION_BYTES_MAX {
-            return self.complete_data(now, key, Ok(TOO_LARGE));
+    /// Records that a `Prepare` is no longer in flight, and returns its range of keys.
+    pub(super) fn end_prepare(&mut self, op: Key, is_unanswered: bool) -> Option<Range<usize>> {
+        let at = self.preparing.iter().position(|requested| requested.op == op)?;
+        let requested = self.preparing.swap_remove(at);
+        let range = requested.keys.clone();
+        if is_unanswered {
+            self.keys[range.clone()].iter_mut().for_each(|planned| planned.may_be_locked = true);
+            self.unanswered.push(requested);
         }
-        if let Some(history) = participants.forked(map) {
-            let error = Error::HistoryForked { history, ticket: None, maybe_applied: false };
-            return self.complete_data(now, key, Err(error));
-        }
-        if now >= deadline {
-            return self.complete_data(now, key, Err(Error::Unreachable(Wait::Answer(group))));
-        }
-        let Some(range) = participants.next_keys(map) else {
-            coordinator.local.first = participants.keys[participants.remote.len()].slot;
-            coordinator.phase = Phase::Executing;
-            op.state = State::Idle;
-            return self.route(now, key);
-        };
-        let part = participants.prepare(key, range, coordinator.options);
-        let bound =
-            map.partition_of(part.slots.last).map(|at| Bound { cluster: map.cluster, history: at.history });
-        let prepare = self.ops.insert(operation(part, deadline, bound));
-        if let Some(coordinator) = self.ops.get_mut(key).and_then(Op::coordinator) {
-            coordinator.phase = Phase::Preparing(prepare);
-        }
-        self.route(now, prepare);
+        Some(range)
     }
 
-    /// Passes the outcome of a `Prepare` or `Finish` to its transaction. `op` has already been removed from the table.
-    pub(super) fn end_part(&mut self, now: Instant, op: Op, outcome: Result<Answer, Error>) {
-        let may_be_appended = op.may_be_appended();
-        let Op { work: Work::Data(data), deadline, bound, refusal, .. } = op else { return };
-        let Data::Part(Part { parent, call, .. }) = *data else { return };
-        match (call, parent, bound) {
-            (Call::Prepare { keys, .. }, Some(parent), Some(bound)) => {
-                if let Some(participants) = self.participants(parent).filter(|_| may_be_appended) {
-                    participants.touch(keys.len());
-                }
-                match outcome {
-                    Ok(Answer::Response(Response::Prepared(locked))) if locked.len() == keys.len() => {
-                        let remote = keys.into_iter().zip(locked);
-                        let remote = remote.map(|(wanted, locked)| Remote { key: wanted.key, locked });
-                        self.on_prepared(now, parent, bound.history, remote);
-                    }
-                    Ok(Answer::Response(Response::TooLarge)) => {
-                        self.complete_data(now, parent, Ok(TOO_LARGE))
-                    }
-                    Ok(_) => self.complete_data(
-                        now,
-                        parent,
-                        Err(Error::Protocol("not the locks requested".into())),
-                    ),
-                    Err(Error::Usage(Usage::NoPartition { .. })) => self.prepare_next(now, parent),
-                    // No `Execute` was sent, so report a definite failure even though the `Prepare` may have locked
-                    // keys.
-                    Err(Error::Timeout(wait)) => {
-                        let error = refusal.map_or(Error::Unreachable(wait), Error::Refused);
-                        self.complete_data(now, parent, Err(error));
-                    }
-                    Err(Error::HistoryForked { history, .. }) => {
-                        let error = Error::HistoryForked { history, ticket: None, maybe_applied: false };
-                        self.complete_data(now, parent, Err(error));
-                    }
-                    Err(error) => self.complete_data(now, parent, Err(error)),
-                }
-            }
-            (Call::Finish { id, updates, unchanged }, parent, Some(bound)) => {
-                self.finishing -= 1;
-                let is_finished = matches!(outcome, Ok(Answer::Response(Response::Finished { .. })));
-                let applied = if is_finished { updates.len() } else { 0 };
-                if matches!(outcome, Err(Error::Usage(Usage::NoPartition { .. })))
-                    && let Some(map) = &self.map
-                {
-                    let parts = finishes(map, parent, id, updates, unchanged);
-                    self.send_finishes(now, parts, bound.cluster, deadline);
-                }
-                if let Some(parent) = parent {
-                    self.on_finish_ended(now, parent, applied);
-                }
-            }
-            _ => {}
-        }
-    }
-
-    fn on_prepared(
+    /// Records the locks that a `Prepare` took.
+    pub(super) fn grant(
         &mut self,
         now: Instant,
-        key: Key,
+        range: Range<usize>,
         history: HistoryId,
-        remote: impl Iterator<Item = Remote>,
+        locks: Vec<Locked>,
     ) {
-        let Some(participants) = self.participants(key) else { return };
-        for remote in remote {
-            participants.histories.push((participants.keys[participants.remote.len()].slot, history));
-            participants.remote_bytes += remote.encoded_len();
-            participants.remote.push(remote);
-        }
-        participants.touch(0);
-        self.prepare_next(now, key);
-    }
-
-    /// Ends the `Prepare` of a try that is being aborted, if it is still in flight.
-    pub(super) fn cancel_prepare(&mut self, prepare: Key, participants: &mut Participants) {
-        if let Some(op) = self.take(prepare).filter(Op::may_be_appended)
-            && let Some(Data::Part(Part { call: Call::Prepare { keys, .. }, .. })) = op.work.data()
-        {
-            participants.touch(keys.len());
+        self.locked_since.get_or_insert(now);
+        for (planned, locked) in self.keys[range].iter_mut().zip(locks) {
+            let remote = Remote { key: planned.wanted.key.clone(), locked };
+            self.remote_bytes += remote.encoded_len();
+            (planned.may_be_locked, planned.granted) = (true, Some((remote, history)));
         }
     }
 
-    /// Unlocks the keys of a try that can never apply, in the background.
-    pub(super) fn release(&mut self, now: Instant, participants: &Participants) {
-        let Some(map) = &self.map else { return };
-        let parts =
-            finishes(map, None, participants.id, Vec::new(), participants.touched_keys().cloned().collect());
-        self.send_finishes(now, parts, participants.cluster, now + FINISH_GRACE);
+    /// The states of the locked keys, for `Execute`.
+    pub(super) fn remote(&self) -> Vec<Remote> {
+        self.keys.iter().filter_map(|planned| Some(planned.granted.as_ref()?.0.clone())).collect()
     }
 
-    /// Passes the decision on to all participants. The try ends when they have answered.
-    pub(super) fn finish_decided(&mut self, now: Instant, key: Key, updates: Vec<Update>) {
-        let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return };
-        let deadline = op.deadline.max(now + FINISH_GRACE);
-        let Some(participants) = op.coordinator().and_then(|all| all.participants.as_mut()) else { return };
-        let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
-        let unchanged = participants.touched_keys().filter(|key| !updated.contains(key)).cloned().collect();
-        // Start the count of pending `Finish` calls at one, so that the try cannot complete before all calls have been
-        // sent.
-        (participants.finishing, participants.unapplied) = (1, updates.len());
-        let (parts, cluster) =
-            (finishes(map, Some(key), participants.id, updates, unchanged), participants.cluster);
-        self.send_finishes(now, parts, cluster, deadline);
-        self.on_finish_ended(now, key, 0);
+    /// Frees the states of the locked keys, which only `Execute` needs.
+    pub(super) fn forget_states(&mut self) {
+        self.keys.iter_mut().for_each(|planned| planned.granted = None);
     }
 
-    fn send_finishes(&mut self, now: Instant, parts: Vec<Part>, cluster: ClusterId, deadline: Instant) {
-        for part in parts {
-            if self.finishing >= FINISHES_MAX {
-                return;
-            }
-            self.finishing += 1;
-            if let Some(participants) = part.parent.and_then(|parent| self.participants(parent)) {
-                participants.finishing += 1;
-            }
-            // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced
-            // recovery.
-            let key = self.ops.insert(operation(part, deadline, Some(Bound::any_history(cluster))));
-            self.route(now, key);
-        }
+    pub(super) fn keys_of(&self, requested: &Requested) -> impl Iterator<Item = &Bytes> {
+        self.keys[requested.keys.clone()].iter().map(|planned| &planned.wanted.key)
     }
 
-    fn on_finish_ended(&mut self, now: Instant, key: Key, applied: usize) {
-        let Some(participants) = self.participants(key) else { return };
-        participants.unapplied -= applied;
-        participants.finishing -= 1;
-        if participants.finishing == 0 {
-            self.complete_decided(now, key);
-        }
+    /// The keys that a `Finish` must unlock.
+    pub(super) fn possibly_locked(&self) -> impl Iterator<Item = &Bytes> {
+        self.keys.iter().filter(|planned| planned.may_be_locked).map(|planned| &planned.wanted.key)
     }
 }

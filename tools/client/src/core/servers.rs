@@ -17,7 +17,6 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::Client;
 use super::dispatch::ended;
-use super::groups::Session;
 use super::ops::{Key, State};
 use super::selection::Foreign;
 use crate::error::{Error, Wait};
@@ -361,7 +360,7 @@ impl Client {
                 group.leader = None;
             }
             if after.is_none()
-                && let Session::Opening(open) = group.session
+                && let Some(open) = group.opening
             {
                 opening.push(open);
             }

@@ -34,9 +34,13 @@ impl Window {
         self.ack_below
     }
 
+    pub(super) const fn is_full(&self) -> bool {
+        self.next >= self.ack_below + SESSION_WINDOW
+    }
+
     /// Allocates a sequence number, unless the group's reply cache for this session would overflow.
     pub(super) fn number(&mut self, now: Instant) -> Option<u64> {
-        if self.next >= self.ack_below + SESSION_WINDOW {
+        if self.is_full() {
             return None;
         }
         self.used = now;
@@ -70,7 +74,7 @@ impl Window {
     /// Whether the window is full and cannot advance because its oldest write has an unknown outcome. Later writes
     /// should then use a new session.
     pub(super) const fn is_stuck(&self) -> bool {
-        self.next >= self.ack_below + SESSION_WINDOW && self.held & 1 != 0
+        self.is_full() && self.held & 1 != 0
     }
 
     fn bit(&self, seq: u64) -> Option<u64> {

@@ -86,8 +86,8 @@ impl GroupState {
             Call::Finish { id, updates, unchanged } => {
                 self.check_owned(epoch, updates.iter().map(|update| &update.key).chain(&unchanged))?;
                 for Update { key, lock, change } in updates {
-                    if self.locks.get(&key) == Some(&(id, lock)) {
-                        self.locks.remove(&key);
+                    let is_held = self.locks.get(&key).is_some_and(|(holder, _)| *holder == id);
+                    if is_held && self.locks.remove(&key) == Some((id, lock)) {
                         self.change(&key, change, at);
                     }
                 }

@@ -12,10 +12,11 @@ use haystack_wire::ids::{
 use haystack_wire::message::client::{
     Command, Effect, Expect, Outcome, Pair, Refusal, Request, RequestBody, SESSION_WINDOW, Versioned, Write,
 };
-use haystack_wire::message::data::{Kind, TransactionId};
+use haystack_wire::message::data::{Call, Kind, Query, TransactionId};
 use haystack_wire::message::directory::{
     GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
+use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::{even_partitions, slot_of};
 
 /// Replicated state of one group.
@@ -44,6 +45,12 @@ pub(crate) struct Cluster {
     pub(super) groups: BTreeMap<GroupId, GroupState>,
     /// Whether a daemon that is not the leader forwards requests to the leader.
     pub(super) forwards: bool,
+}
+
+/// Decodes a call and drops its options, which make no difference to a fake group because it never waits.
+pub(super) fn decode_call(bytes: &Bytes) -> Call {
+    decode_whole(&Envelope::open(bytes).map_or_else(|| bytes.clone(), |envelope| envelope.call), "Call")
+        .unwrap()
 }
 
 fn record(node: NodeId, addr: SocketAddr) -> NodeRecord {
@@ -159,9 +166,16 @@ impl Cluster {
                 Outcome::Refused(Refusal::WrongGroup { slot: asked.last, epoch })
             }
             RequestBody::Scan { after, limit, .. } => group.scan(after.as_ref(), *limit as usize),
-            RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => group
-                .call(request.group, epoch, decode_whole(bytes, "Call").unwrap())
-                .unwrap_or_else(Outcome::Refused),
+            RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => {
+                group.call(request.group, epoch, decode_call(bytes)).unwrap_or_else(Outcome::Refused)
+            }
+            RequestBody::Command(bytes) if TurnRequest::matches(bytes) => {
+                let keys = match decode_whole(bytes, "TurnRequest").unwrap() {
+                    TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. } => keys,
+                    TurnRequest::Release { .. } => Vec::new(),
+                };
+                group.query(epoch, Query::Read { keys }).unwrap_or_else(Outcome::Refused)
+            }
             RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Query => {
                 group.query(epoch, decode_whole(bytes, "Query").unwrap()).unwrap_or_else(Outcome::Refused)
             }

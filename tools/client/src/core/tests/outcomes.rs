@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use haystack_wire::ids::{Epoch, GroupId, HistoryId};
-use haystack_wire::message::client::{Command, Effect, Expect, Refusal, SESSION_WINDOW};
+use haystack_wire::message::client::{Command, Effect, Expect, Refusal, RequestBody, SESSION_WINDOW};
 
 use super::fake::{Act, ClientSim, ms, value};
+use crate::core::groups::SESSIONS_MAX;
 use crate::core::{Answer, Operation};
 use crate::error::{Error, Usage, Wait};
 
@@ -249,21 +250,52 @@ fn a_write_after_a_long_idle_time_uses_a_new_session() {
 }
 
 #[test]
-fn writes_beyond_the_session_window_are_queued() {
-    let mut sim = ClientSim::new(10, 1, 1);
-    sim.call(put("a", "0"), 5000).unwrap();
-    sim.daemons[0].default_act = Act::Keep;
-    let ops: Vec<_> = (0..200).map(|n| sim.submit(put("a", &n.to_string()), 20_000)).collect();
-    sim.run(100);
-    assert_eq!(sim.daemons[0].commands().len(), 2 + SESSION_WINDOW as usize);
-    sim.daemons[0].default_act = Act::Serve;
+fn a_burst_of_writes_opens_a_bounded_number_of_sessions_that_close_when_idle() {
+    let mut sim = ClientSim::with(10, 1, 1, |config| config.timeouts.retry = ms(2000));
+    let open = RequestBody::Command(RequestBody::command(&Command::OpenSession));
+    sim.daemons[0].rule = Some(Box::new(move |request| (request.body != open).then_some(Act::Keep)));
+    let ops: Vec<_> = (0..3000).map(|n| sim.submit(put("a", &n.to_string()), 20_000)).collect();
+    sim.run(1000);
+    assert_eq!(sim.daemons[0].commands().len(), SESSIONS_MAX * (1 + SESSION_WINDOW as usize));
+    sim.daemons[0].rule = None;
     sim.release(0);
     for op in ops {
         assert_eq!(effect(sim.finish(op)), Effect::Written);
     }
-    assert_eq!(sim.client.stats().sessions, 1);
-    assert_eq!(sim.cluster().group(1).applied.len(), 201);
-    assert!(sim.cluster().group(1).sessions.values().all(|session| session.replies.len() <= 64));
+    assert_eq!(sim.cluster().group(1).applied.len(), 3000);
+    assert_eq!(sim.cluster().sessions(), SESSIONS_MAX);
+    sim.run(10_000);
+    assert_eq!(sim.cluster().sessions(), 1);
+}
+
+#[test]
+fn a_slow_write_does_not_delay_other_writes_and_its_session_stays_open() {
+    let mut sim = ClientSim::with(10, 1, 1, |config| config.timeouts.retry = ms(20_000));
+    sim.call(put("a", "0"), 5000).unwrap();
+    sim.daemons[0].script.push_back(Act::Keep);
+    let slow = sim.submit(put("slow", "1"), 20_000);
+    for n in 0..300 {
+        assert_eq!(effect(sim.call(put("a", &n.to_string()), 20)), Effect::Written);
+    }
+    sim.run(10_000);
+    sim.release(0);
+    assert_eq!((effect(sim.finish(slow)), sim.client.stats().sessions), (Effect::Written, 2));
+    sim.client.close_sessions(sim.now, sim.now + ms(1000));
+    sim.run(100);
+    assert_eq!(sim.cluster().sessions(), 0);
+}
+
+#[test]
+fn writes_wait_for_the_open_session_if_another_one_is_refused() {
+    let mut sim = ClientSim::new(10, 1, 1);
+    sim.call(put("a", "0"), 5000).unwrap();
+    let open = RequestBody::Command(RequestBody::command(&Command::OpenSession));
+    sim.daemons[0].rule =
+        Some(Box::new(move |request| (request.body == open).then_some(Act::Refuse(Refusal::Full))));
+    let ops: Vec<_> = (0..300).map(|n| sim.submit(put("a", &n.to_string()), 5000)).collect();
+    for op in ops {
+        assert_eq!(effect(sim.finish(op)), Effect::Written);
+    }
 }
 
 #[test]

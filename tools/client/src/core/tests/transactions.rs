@@ -1,15 +1,16 @@
 //! The rules of the transaction coordinator, and the routing of queries (docs/internals/operations.md).
 
 use bytes::Bytes;
-use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
 use haystack_wire::message::client::{Effect, Refusal, Request as Sent, RequestBody, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, Verdict,
+    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, Verdict, Wanted,
 };
+use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::fake::{Act, ClientSim, lossy, ms, value};
+use super::cluster::decode_call;
+use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
 use crate::core::data::{Answer, Request};
 use crate::core::{self, OpId, Operation};
 use crate::error::Error;
@@ -30,7 +31,7 @@ fn increment(eighths: &[u16]) -> Request {
 
 fn call_of(request: &Sent) -> Option<Call> {
     match &request.body {
-        RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => decode_whole(bytes, "call").ok(),
+        RequestBody::Command(bytes) if Kind::of(bytes) == Kind::Call => Some(decode_call(bytes)),
         _ => None,
     }
 }
@@ -41,6 +42,15 @@ fn kind(request: &Sent) -> Option<&'static str> {
         Call::Execute { .. } => "execute",
         _ => "finish",
     })
+}
+
+fn has_envelope(request: &Sent) -> bool {
+    matches!(&request.body, RequestBody::Command(bytes) if Envelope::open(bytes).is_some())
+}
+
+fn merged(request: Request) -> Request {
+    let Request::Transaction(transaction) = request else { panic!("not a transaction") };
+    Request::Commit(transaction, CommitOptions { is_merged: true, ..CommitOptions::default() })
 }
 
 fn verdict(outcome: Result<Answer, Error>) -> Verdict {
@@ -83,6 +93,18 @@ impl ClientSim {
     fn on(&mut self, name: &'static str, act: Act) {
         self.daemons[0].rule =
             Some(Box::new(move |request| (kind(request) == Some(name)).then(|| act.clone())));
+    }
+
+    /// Makes the daemon apply `act` to one group's calls of kind `name`.
+    fn on_group(&mut self, name: &'static str, group: u32, act: Act) {
+        self.daemons[0].rule = Some(Box::new(move |request| {
+            (kind(request) == Some(name) && request.group.0 == group).then(|| act.clone())
+        }));
+    }
+
+    /// The sequence numbers of the transactions that hold locks, in the order of the groups.
+    fn holders(&self) -> Vec<u64> {
+        self.cluster().groups.values().flat_map(|group| group.locks.values()).map(|(id, _)| id.seq).collect()
     }
 
     fn heal(&mut self) {
@@ -130,7 +152,7 @@ fn a_single_partition_transaction_sends_one_request_and_an_empty_one_sends_nothi
 }
 
 #[test]
-fn partitions_are_locked_in_slot_order_and_unlocked_even_if_the_transaction_fails() {
+fn participants_are_locked_before_execute_and_unlocked_even_if_the_transaction_fails() {
     let mut sim = ClientSim::ready(4);
     assert_eq!(verdict(sim.request(increment(&[7, 4, 0, 1]), 1000)), numbers(1, 4));
     assert_eq!(sim.calls(), [("prepare", 1), ("prepare", 3), ("execute", 4), ("finish", 1), ("finish", 3)]);
@@ -155,7 +177,7 @@ fn a_decision_that_a_participant_has_not_confirmed_is_never_acknowledged() {
 }
 
 #[test]
-fn an_unanswered_execute_keeps_its_locks_and_its_decision_even_after_a_resolve() {
+fn an_unanswered_execute_is_finished_and_keeps_its_decision_even_after_a_resolve() {
     let mut sim = ClientSim::ready(2);
     sim.on("execute", Act::ServeSilently);
     let Err(Error::Unknown(ticket)) = sim.request(increment(&[0, 7]), 500) else { panic!("must be unknown") };
@@ -164,7 +186,139 @@ fn an_unanswered_execute_keeps_its_locks_and_its_decision_even_after_a_resolve()
     let resolved = sim.call(Operation::Resolve(ticket), 500);
     assert!(matches!(resolved, Ok(core::Answer::Applied { effect: Effect::Written, .. })));
     assert!(sim.keeps_first_decision(2, 6));
-    assert_eq!(sim.locks(), 1);
+    assert_eq!((sim.locks(), sim.stored(0)), (0, Some("1".into())));
+}
+
+#[test]
+fn locks_are_freed_in_the_background_after_an_unknown_outcome() {
+    for (act, stored) in [(Act::ServeSilently, Some(Bytes::from("1"))), (Act::Keep, None)] {
+        let mut sim = ClientSim::ready(2);
+        sim.on("execute", act);
+        assert!(matches!(sim.request(increment(&[0, 7]), 50), Err(Error::Unknown(_))));
+        sim.run(10);
+        assert_eq!((sim.locks(), sim.client.closing(), sim.client.outstanding()), (0, 0, 0));
+        sim.release(0);
+        assert_eq!((sim.stored(0), sim.stored(7)), (stored.clone(), stored));
+    }
+}
+
+#[test]
+fn locks_stay_while_the_outcome_is_unknown_and_are_freed_by_the_callers_resolve() {
+    for resolves in [true, false] {
+        let mut sim = ClientSim::ready(2);
+        sim.on("execute", Act::ServeSilently);
+        let op = sim.begin(increment(&[0, 7]), 50);
+        sim.run(30);
+        sim.daemons[0].default_act = Act::Ignore;
+        let Err(Error::Unknown(ticket)) = sim.end(op) else { panic!("must be unknown") };
+        sim.run(10);
+        if resolves {
+            sim.daemons[0].default_act = Act::Serve;
+            assert_eq!(verdict(sim.request(Request::Resolve(ticket), 10)), numbers(1, 2));
+        }
+        sim.run(if resolves { 10 } else { 3000 });
+        assert_eq!((sim.calls().contains(&("finish", 1)), sim.client.closing()), (resolves, 0));
+    }
+}
+
+#[test]
+fn all_prepares_are_sent_at_once_unless_they_fetch_values() {
+    for (action, at_once) in [(Action::Increment(1), 63), (Action::Get, 8)] {
+        let mut sim = ClientSim::ready(64);
+        let map = sim.client.map().unwrap();
+        let then = (1..=64).map(|group| Op { key: key_of(map, group, 0), action: action.clone() }).collect();
+        sim.on("prepare", Act::Keep);
+        let op = sim.begin(Request::Transaction(Transaction { then, ..Transaction::default() }), 5000);
+        sim.run(50);
+        assert_eq!(sim.calls().len(), at_once);
+        sim.heal();
+        sim.release(0);
+        assert!(matches!(verdict(sim.end(op)), Verdict::Then(_)));
+        assert_eq!((sim.calls().len(), sim.locks()), (63 + 1 + 63, 0));
+    }
+}
+
+#[test]
+fn a_transaction_waits_for_a_partition_only_while_it_holds_no_later_lock() {
+    for act in [Act::Refuse(Refusal::Overloaded), Act::Keep] {
+        // Locks that are already in slot order are kept. Otherwise a second try starts over.
+        for (group, holders) in [(1, vec![]), (2, vec![2]), (3, vec![1, 1])] {
+            let mut sim = ClientSim::ready(4);
+            sim.on_group("prepare", group, act.clone());
+            let op = sim.begin(increment(&[0, 2, 4, 6]), 5000);
+            sim.run(400);
+            assert_eq!(sim.holders(), holders);
+            sim.heal();
+            assert_eq!(verdict(sim.end(op)), numbers(1, 4));
+            // The delayed `Prepare` calls of both tries now arrive after their `Finish`.
+            sim.release(0);
+            sim.run(10);
+            assert_eq!(sim.locks(), 0, "{act:?} in group {group}: {:?}", sim.calls());
+            assert_eq!(verdict(sim.request(increment(&[0, 2, 4, 6]), 100)), numbers(2, 4));
+        }
+    }
+}
+
+#[test]
+fn a_waiting_transaction_starts_over_before_its_locks_time_out() {
+    for (call, group) in [("prepare", 2), ("execute", 4)] {
+        let mut sim = ClientSim::ready(4);
+        sim.on_group(call, group, Act::Refuse(Refusal::Overloaded));
+        let op = sim.begin(increment(&[0, 2, 6]), 5000);
+        sim.run(950);
+        assert_eq!(sim.holders()[0], 2);
+        sim.heal();
+        assert_eq!((verdict(sim.end(op)), sim.locks()), (numbers(1, 3), 0));
+    }
+}
+
+#[test]
+fn an_old_leader_is_remembered_and_fails_only_commits_with_options() {
+    let mut sim = ClientSim::ready(4);
+    sim.daemons[0].rule = Some(Box::new(|request| {
+        (has_envelope(request) && request.group.0 == 1).then_some(Act::Refuse(Refusal::Malformed))
+    }));
+    for (number, envelopes) in [(1, 2), (2, 2), (3, 4)] {
+        assert_eq!(verdict(sim.request(increment(&[0, 2, 6]), 100)), numbers(number, 3));
+        assert_eq!(sim.daemons[0].seen.iter().filter(|request| has_envelope(request)).count(), envelopes);
+        sim.run(6000);
+    }
+    assert_eq!(sim.request(merged(increment(&[0, 2, 6])), 100), Err(Error::Refused(Refusal::Malformed)));
+}
+
+#[test]
+fn a_commit_that_is_refused_after_an_unanswered_attempt_is_fenced_promptly() {
+    for refusal in [Refusal::Forbidden, Refusal::Malformed] {
+        for (first, expected) in
+            [(Act::Ignore, Err(Error::Refused(refusal.clone()))), (Act::ServeSilently, Ok(()))]
+        {
+            let mut sim = ClientSim::ready(2);
+            sim.on("execute", first);
+            let op = sim.begin(merged(increment(&[0, 7])), 150);
+            sim.run(50);
+            sim.on("execute", Act::Refuse(refusal.clone()));
+            assert_eq!(sim.end(op).map(drop), expected);
+            sim.run(10);
+            assert_eq!((sim.locks(), sim.stored(0).is_some()), (0, expected.is_ok()));
+        }
+    }
+}
+
+#[test]
+fn a_queued_take_is_resent_at_once_and_does_not_change_the_response_time() {
+    let mut sim = ClientSim::ready(1);
+    sim.daemons[0].default_act = Act::Keep;
+    let keys = vec![Wanted { key: key(0), needs_value: true }];
+    let op = sim.begin(Request::Turn(TurnRequest::Take { turn: 1, hold_ms: 250, keys }), 5000);
+    for attempts in 2..10 {
+        sim.run(50);
+        sim.release_as(0, &Act::Refuse(Refusal::Overloaded));
+        sim.run(3);
+        assert_eq!(sim.daemons[0].seen.len(), attempts);
+    }
+    sim.release(0);
+    sim.end(op).unwrap();
+    assert_eq!(sim.client.answer_time().smoothed(), ms(0));
 }
 
 #[test]
@@ -281,6 +435,8 @@ fn contending_transactions_apply_once_each_through_loss_and_splits() {
             let stored = value(sim.call(Operation::get(key(eighth)), 10_000));
             assert_eq!(stored, Some(count.to_string().into()), "seed {seed}");
         }
+        sim.run(2000);
+        assert_eq!(sim.locks(), 0, "seed {seed}");
     }
 }
 

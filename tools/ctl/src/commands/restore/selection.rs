@@ -19,8 +19,7 @@ use crate::output::{count, will_expire};
 use crate::units::about_time;
 
 /// Records are sorted by key in chunks of this size, which interleaves the pages of about 64 partitions so that they
-/// are written in parallel. In file order, a whole page would go to one partition, which accepts only 64 writes at a
-/// time.
+/// are written in parallel. In file order, a whole page would go to one partition while the others are idle.
 const CHUNK_BYTES: usize = 24 << 20;
 
 pub(super) struct Selection<'a> {
