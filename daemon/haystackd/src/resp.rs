@@ -20,7 +20,7 @@ use haystack_core::node::{Event, Node};
 use haystack_resp::limits::CONNECTIONS_MAX;
 use haystack_resp::{Gateway, Peer, Port, Stats, Users};
 use haystack_socket::{Socket, bind_with_fallback};
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
@@ -46,6 +46,7 @@ const BACKLOG: i32 = 4096;
 enum Order {
     Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
     Peers(Vec<Peer>, BTreeSet<NodeId>),
+    Epoch(Epoch),
     Stop,
 }
 
@@ -66,6 +67,8 @@ pub(crate) struct RedisPort {
     suspects: BTreeSet<NodeId>,
     /// The peers and live nodes that were last sent to the Redis thread.
     peers: (Vec<Peer>, BTreeSet<NodeId>),
+    /// The epoch of the partition map that was last sent to the Redis thread.
+    epoch: Epoch,
     log: Logger,
 }
 
@@ -172,7 +175,17 @@ impl Listeners {
             "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some());
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         let (suspects, peers) = Default::default();
-        Ok(RedisPort { orders, waker, stats, ended, config, suspects, peers, log: log.clone() })
+        Ok(RedisPort {
+            orders,
+            waker,
+            stats,
+            ended,
+            config,
+            suspects,
+            peers,
+            epoch: Epoch(0),
+            log: log.clone(),
+        })
     }
 }
 
@@ -202,6 +215,14 @@ impl RedisPort {
         self.send(Order::Reload { keys, users, tls });
     }
 
+    /// Tells the Redis thread if the node has a new partition map.
+    pub(crate) fn update_epoch(&mut self, node: &Node) {
+        if let Some(map) = node.map().filter(|map| map.epoch != self.epoch) {
+            self.epoch = map.epoch;
+            self.send(Order::Epoch(map.epoch));
+        }
+    }
+
     /// Updates the list of daemons to which cluster clients are directed.
     pub(crate) fn handle_event(&mut self, node: &Node, event: &Event) {
         match event {
@@ -224,7 +245,7 @@ impl RedisPort {
             // Another host's loopback address would direct a client to the wrong host.
             let is_reachable =
                 !addr.ip().is_loopback() || member.addr.ip().is_loopback() || member.node == node.id();
-            is_reachable.then_some(Peer { node: member.node, addr })
+            is_reachable.then_some(Peer { node: member.node, boot: member.boot, addr })
         };
         let live = || node.members().filter(is_up);
         let peers = (live().filter_map(peer).collect(), live().map(|member| member.node).collect());

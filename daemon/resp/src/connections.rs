@@ -1,10 +1,17 @@
 //! Layer 4: client connections, with their buffers, users, transactions and pipelines.
 
+mod arrival;
+mod awaited;
 mod connection;
+mod discovery;
 mod dispatch;
+mod failures;
 pub(crate) mod gateway;
+mod library;
+mod loads;
 mod local;
 mod pipeline;
+mod redirects;
 mod scripts;
 mod session;
 pub(crate) mod shared;

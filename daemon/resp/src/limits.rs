@@ -4,8 +4,8 @@ use std::time::Duration;
 
 /// The most open connections per daemon.
 pub const CONNECTIONS_MAX: usize = 10_000;
-/// The default time within which a command is answered. Jedis waits 2 s, and redis-py resends a command after 5 s.
-pub const TIMEOUT: Duration = Duration::from_millis(1500);
+/// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
+pub const TIMEOUT: Duration = Duration::from_millis(2700);
 /// The most bytes in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
 /// The most words in one request.

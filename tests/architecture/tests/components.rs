@@ -119,7 +119,8 @@ fn modules_have_no_import_cycles() {
     let members = manifest["workspace"]["members"].as_array().unwrap();
     let crates = members.iter().map(|dir| (dir.as_str().unwrap(), &[][..]));
     let nested = [&["node"][..], &["node", "control"], &["directory"]].map(|scope| ("daemon/core", scope));
-    let layers = [&["protocol"][..], &["commands"], &["execution"]].map(|scope| ("daemon/resp", scope));
+    let layers = [&["protocol"][..], &["commands"], &["execution"], &["connections"]]
+        .map(|scope| ("daemon/resp", scope));
     let mut found = Vec::new();
     for (dir, scope) in crates.chain(nested).chain(layers) {
         let graph = cycles(&modules(&root().join(dir).join("src"), &[]), scope);

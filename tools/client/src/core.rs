@@ -274,6 +274,16 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
+    /// Moves an operation's deadline to `now`. A transaction across partitions keeps its deadline.
+    pub fn give_up(&mut self, now: Instant, id: OpId) {
+        if let Some((key, op)) = self.ops.iter_mut().find(|(key, _)| key.id() == id)
+            && op.coordinator().is_none_or(|coordinator| coordinator.participants.is_none())
+        {
+            op.deadline = now;
+            self.wheel.arm(key.place, now);
+        }
+    }
+
     /// Returns the next completed operation.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         let completion = self.completions.pop_oldest()?;
@@ -375,6 +385,13 @@ impl Client {
         self.config.keys = keys;
         self.handle_events(now);
         Ok(())
+    }
+
+    /// Asks the connected daemons for a newer partition map.
+    pub fn refresh_map(&mut self, now: Instant) {
+        let links: Vec<_> =
+            self.servers.iter().filter(|(_, server)| server.member).map(|(link, _)| *link).collect();
+        links.into_iter().for_each(|link| self.ask(now, link));
     }
 
     /// The partition map, once a daemon has sent it.

@@ -158,6 +158,7 @@ impl Server {
                 self.tls = tls;
             }
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
+            Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Stop => {
                 self.listeners.clear();
                 self.gateway.stop(now);

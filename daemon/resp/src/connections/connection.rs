@@ -4,11 +4,13 @@ use std::net::SocketAddr;
 
 use haystack_wire::Instant;
 
+use super::arrival::Arrival;
+use super::awaited::{Awaited, Request};
+use super::discovery::Knowledge;
 use super::pipeline::Run;
-use super::session::Session;
+use super::session::{Exec, Session};
 use super::shared::{Port, Shared};
 use super::stats::Stats;
-use super::work::Awaited;
 use crate::execution::backend::{ConnectionId, Doubt};
 use crate::limits::{ARGUMENTS_MAX, CONNECTION_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::protocol::parser::{Parsed, Parser, ProtocolError};
@@ -26,21 +28,11 @@ const KEPT_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.
 const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 
-/// A request that was taken from the input.
-#[derive(Debug)]
-pub(super) struct Request {
-    pub(super) parsed: Result<Parsed, ProtocolError>,
-    /// The request's byte offset in the input stream.
-    pub(super) position: u64,
-    /// Whether the request is being dispatched again after waiting for the partition map or a script's source.
-    pub(super) is_resumed: bool,
-}
-
 #[derive(Debug, Default)]
 enum Life {
     #[default]
     Open,
-    /// The client has closed its sending side. Commands already received still run.
+    /// The client has closed its sending side. Commands already received still run, unless the client has timed out.
     Ended,
     /// No further command starts. The error, if any, is sent after the reply to the running command.
     Closing(Option<Reply>),
@@ -56,6 +48,8 @@ pub(super) struct Connection {
     /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) session: Session,
+    pub(super) arrival: Arrival,
+    pub(super) knowledge: Knowledge,
     life: Life,
     parser: Parser,
     /// Whether the input holds no complete request.
@@ -63,6 +57,10 @@ pub(super) struct Connection {
     pub(super) held: Option<Request>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
+    /// Set while the current command is an `EXEC`.
+    pub(super) exec: Option<Exec>,
+    /// When the current command started, and when it must be answered.
+    pub(super) started: Instant,
     pub(super) deadline: Instant,
     /// Bytes of the running command.
     pub(super) running_bytes: usize,
@@ -91,12 +89,16 @@ impl Connection {
             port,
             addresses,
             session: Session::new(shared.default_user()),
+            arrival: Arrival::default(),
+            knowledge: Knowledge::new(shared.primaries.generation),
             life: Life::Open,
             parser: Parser::default(),
             is_starved: true,
             held: None,
             run: Run::default(),
             awaited: None,
+            exec: None,
+            started: shared.now,
             deadline: shared.now,
             running_bytes: 0,
             doubts: Vec::new(),
@@ -134,17 +136,43 @@ impl Connection {
 
     pub(super) fn handle_input(&mut self, bytes: &[u8]) {
         match (&self.life, bytes) {
-            (Life::Open, []) => self.life = Life::Ended,
-            (Life::Open, _) => self.parser.push(bytes),
+            (Life::Open, []) => {
+                self.life = Life::Ended;
+                self.arrival.handle_close();
+            }
+            (Life::Open, _) => {
+                if self.awaited.is_none() && self.run.is_empty() && !self.has_input() {
+                    self.arrival = Arrival::default();
+                }
+                self.parser.push(bytes);
+                self.arrival.handle_input(self.parser.buffered() >= READ_AHEAD_BYTES);
+            }
             _ => return,
         }
         self.is_starved = false;
         self.is_paused = !self.wants_input();
     }
 
-    /// The position in the stream up to which bytes have arrived.
-    pub(super) const fn received(&self) -> u64 {
-        self.parser.position() + self.parser.buffered() as u64
+    /// Whether the client has sent more than the requests that were dispatched.
+    const fn has_input(&self) -> bool {
+        self.held.is_some() || self.parser.buffered() > 0
+    }
+
+    /// Whether the current command arrived by itself, and not in a pipeline.
+    pub(super) fn is_lone_command(&self) -> bool {
+        !self.arrival.has_replies && self.run.len() <= 1 && !self.has_input()
+    }
+
+    /// Refuses commands until the input runs out at the end of a command.
+    pub(super) const fn refuse_pipeline(&mut self) {
+        self.refused_below = if self.parser.buffered() == 0 { self.parser.position() } else { u64::MAX };
+    }
+
+    /// Sets the deadline of a command that starts now.
+    pub(super) fn start_timeout(&mut self, shared: &Shared) {
+        self.started = shared.now;
+        self.deadline =
+            self.session.library().deadline(shared.config.timeout, self.arrival.sent_at, shared.now);
     }
 
     pub(super) fn output(&self) -> &[u8] {
@@ -161,6 +189,7 @@ impl Connection {
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
+        self.arrival.has_replies = true;
         if !self.is_abandoned() {
             reply.encode(self.session.protocol, &mut self.output);
         }
@@ -182,6 +211,7 @@ impl Connection {
     }
 
     pub(super) fn disconnect(&mut self) {
+        self.arrival.handle_close();
         self.drop_output(Life::Disconnected);
     }
 
@@ -262,12 +292,19 @@ impl Connection {
         let position = self.parser.position();
         let parsed = self.parser.next(self.session.user.is_none()).transpose();
         self.is_starved = parsed.is_none() || self.parser.buffered() == 0;
+        if self.parser.buffered() == 0 {
+            self.refused_below = self.refused_below.min(self.parser.position());
+        }
         stats.commands += u64::from(parsed.is_some());
         parsed.map(|parsed| Request { parsed, position, is_resumed: false })
     }
 
     /// Begins commands until one must wait. Returns whether it stopped only to let other connections run.
     pub(super) fn advance(&mut self, shared: &mut Shared) -> bool {
+        // A client that has timed out may resend its commands on another connection.
+        if self.arrival.stamp(shared.now) && matches!(self.awaited, Some(Awaited::Unit(_))) {
+            shared.executor.cancel(shared.now, &mut shared.backend, self.id);
+        }
         for _ in 0..COMMANDS_BUDGET {
             if self.awaited.is_some() {
                 return false;
@@ -299,7 +336,7 @@ impl Connection {
         match parsed {
             Ok(Parsed::Request(words)) => {
                 if !is_resumed {
-                    self.deadline = shared.now + shared.config.timeout;
+                    self.start_timeout(shared);
                 }
                 self.running_bytes = size_of_words(&words);
                 if let Err(error) = self.dispatch(shared, words, (position, is_resumed)) {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::connection::{Connection, Request};
-use super::scripts::{self, Loads};
+use super::awaited::{Form, Request, Work};
+use super::connection::Connection;
+use super::loads::Loads;
+use super::scripts::{self, check_flush_mode};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
-use super::work::{Form, Work};
 use crate::commands::op::{Op, integer};
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::backend::Failure;
@@ -17,20 +18,14 @@ use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::parser::Parsed;
-use crate::protocol::reply::{OK, Reply, SYNTAX};
-use crate::protocol::words::{lowercase, size_of_words};
+use crate::protocol::reply::{OK, Reply};
+use crate::protocol::words::size_of_words;
 
 /// The position of a request in the stream, and whether it was [resumed](Request::is_resumed).
 type Origin = (u64, bool);
 
 fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
     user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
-}
-
-/// `ASYNC` and `SYNC` mean the same here.
-pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
-    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
-    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
 
 impl Connection {
@@ -48,6 +43,10 @@ impl Connection {
             ));
         }
         let command = self.admit(&words).inspect_err(|_| self.session.abort_transaction())?;
+        if self.port == Port::Cluster {
+            self.check_topology(shared, command, &words).inspect_err(|_| self.session.abort_transaction())?;
+        }
+        self.exec = self.session.exec().filter(|_| matches!(command.kind, Kind::Exec));
         let is_control = matches!(
             command.kind,
             Kind::Multi | Kind::Exec | Kind::Discard | Kind::Watch | Kind::Quit | Kind::Reset
@@ -142,7 +141,9 @@ impl Connection {
         }
         self.run.push(step, self.running_bytes);
         self.run.has_deadline = true;
+        // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
+            && self.knowledge.redirected_slot(shared.now).is_none()
             && let Some(request) = self.next_request(&mut shared.stats)
         {
             match self.following_step(shared, &request) {

@@ -3,18 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use haystack_client::Error;
 use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
 use super::connection::Connection;
+use super::discovery::Primaries;
 use super::shared::{Config, Port, Shared};
 use super::stats::Stats;
-use super::topology::Peer;
+use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::cache::Cache;
 use crate::commands::script::{Batch, BatchId, Outcomes};
@@ -25,6 +27,8 @@ use crate::limits::BUFFERED_BYTES_MAX;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
+/// The shortest time between two requests for a newer partition map.
+const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
 
 /// The Redis port of one daemon, without I/O.
 ///
@@ -41,6 +45,11 @@ pub struct Gateway {
     last_id: u64,
     runnable: VecDeque<ConnectionId>,
     ready: VecDeque<ConnectionId>,
+    /// The epoch of the node's partition map, and when the native client may next ask for that map.
+    node_epoch: Epoch,
+    map_request_at: Instant,
+    /// The epoch for which the primaries were last computed, unless the peers have changed since.
+    primaries_epoch: Option<Epoch>,
 }
 
 impl Gateway {
@@ -58,6 +67,7 @@ impl Gateway {
             scripts: Cache::default(),
             cursors: Cursors::default(),
             peers: Vec::new(),
+            primaries: Primaries::default(),
             live: BTreeSet::new(),
             resident_bytes: 0,
             refused: None,
@@ -74,6 +84,9 @@ impl Gateway {
             last_id: 0,
             runnable: VecDeque::new(),
             ready: VecDeque::new(),
+            node_epoch: Epoch(0),
+            map_request_at: now,
+            primaries_epoch: None,
         })
     }
 
@@ -98,6 +111,35 @@ impl Gateway {
     /// Sets the daemons that cluster clients are sent to, this one first, and all nodes that are up.
     pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
         (self.shared.peers, self.shared.live) = (peers, live);
+        self.primaries_epoch = None;
+    }
+
+    /// Sets the epoch of the node's partition map. All daemons must divide the slots by the same map, and an idle native
+    /// client would not learn of a new one.
+    pub const fn set_epoch(&mut self, epoch: Epoch) {
+        self.node_epoch = epoch;
+    }
+
+    fn next_map_request(&self) -> Option<Instant> {
+        self.shared
+            .backend
+            .client
+            .map()
+            .filter(|map| map.epoch < self.node_epoch)
+            .map(|_| self.map_request_at)
+    }
+
+    fn update_topology(&mut self, now: Instant) {
+        if self.next_map_request().is_some_and(|at| at <= now) {
+            self.map_request_at = now + MAP_REQUEST_PAUSE;
+            self.client().refresh_map(now);
+        }
+        let Shared { backend, peers, live, primaries, .. } = &mut self.shared;
+        if let Some(map) = backend.client.map()
+            && self.primaries_epoch.replace(map.epoch) != Some(map.epoch)
+        {
+            primaries.update(Topology { map, peers, live });
+        }
     }
 
     /// Sets the memory of the process, which `INFO` reports.
@@ -206,11 +248,17 @@ impl Gateway {
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let Shared { backend, executor, .. } = &self.shared;
         let has_work = !self.runnable.is_empty() || executor.has_done() || backend.has_results();
-        earliest([has_work.then_some(now), backend.client.poll_wakeup(now), executor.poll_timeout()])
+        earliest([
+            has_work.then_some(now),
+            backend.client.poll_wakeup(now),
+            executor.poll_timeout(),
+            self.next_map_request(),
+        ])
     }
 
     /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
+        self.update_topology(now);
         let shared = &mut self.shared;
         (shared.now, shared.unix_ms) = (now, unix_ms);
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {

@@ -1,43 +1,21 @@
-//! Turns `EVAL` and `SCRIPT` into steps, and keeps the gateway's cache of script sources.
+//! Turns `EVAL` and `SCRIPT` into steps.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::awaited::{Form, Work};
 use super::connection::Connection;
-use super::dispatch::check_flush_mode;
+use super::loads::{Loads, no_script};
 use super::shared::Shared;
-use super::work::{Form, Work};
 use crate::commands::op::Op;
 use crate::commands::script::{Call, Hash, RESERVED_PREFIX, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
 use crate::commands::view::View;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::Step;
-use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
-
-/// The scripts that a unit loads. Its later steps assume that these scripts compile, and [`Self::finish`] corrects the
-/// replies where that was wrong. Other connections see the scripts only once the unit has committed.
-#[derive(Debug, Default)]
-pub(super) struct Loads {
-    /// For each script, the index of the first step that loads it, and its source.
-    sources: BTreeMap<Hash, (usize, Bytes)>,
-    uses: Vec<Use>,
-}
-
-/// A reference to a script that only an earlier step of the same unit provides.
-#[derive(Debug)]
-struct Use {
-    step: usize,
-    /// The index among the step's hashes.
-    item: usize,
-    loading_step: usize,
-}
-
-fn no_script() -> Reply {
-    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
-}
 
 /// The script hashes among a command's arguments.
 fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
@@ -53,56 +31,10 @@ pub(super) fn is_flush(words: &[Bytes]) -> bool {
     words[1].eq_ignore_ascii_case(b"flush")
 }
 
-impl Loads {
-    /// Finds the script with the hash `digits`, in the cache or among the loads so far.
-    fn find(&mut self, shared: &Shared, digits: &[u8], step: usize, item: usize) -> Option<(Hash, Bytes)> {
-        let hash = Hash::parse(digits)?;
-        if let Some(source) = shared.scripts.get(&hash) {
-            return Some((hash, source.clone()));
-        }
-        let (loading_step, source) = self.sources.get(&hash)?.clone();
-        self.uses.push(Use { step, item, loading_step });
-        Some((hash, source))
-    }
-
-    /// Caches the scripts that have compiled, and returns the unit's replies as if the other scripts were unknown.
-    pub(super) fn finish(self, shared: &mut Shared, mut replies: Vec<Reply>) -> Vec<Reply> {
-        let is_loaded = |reply: &Reply| matches!(reply, Reply::Encoded(bytes) if !bytes.starts_with(b"-"));
-        for (hash, (_, source)) in self.sources.iter().filter(|(_, (step, _))| is_loaded(&replies[*step])) {
-            shared.cache_script(*hash, source);
-        }
-        for Use { step, item, loading_step } in self.uses {
-            if is_loaded(&replies[loading_step]) {
-                continue;
-            }
-            if let Reply::Array(exists) = &mut replies[step] {
-                exists[item] = Reply::Integer(0);
-            } else if replies[step] == replies[loading_step] {
-                // EVALSHA has failed in the same way as the load, so the script had no effect.
-                replies[step] = no_script();
-            }
-        }
-        replies
-    }
-}
-
-impl Shared {
-    fn cache_script(&mut self, hash: Hash, source: &[u8]) {
-        if self.scripts.get(&hash).is_none() {
-            self.scripts.insert(hash, Bytes::copy_from_slice(source), source.len());
-        }
-    }
-
-    /// Caches the sources that a [lookup](Connection::script_lookup) has found.
-    pub(super) fn cache_found_scripts(&mut self, replies: &[Reply]) {
-        let [Reply::Array(sources)] = replies else { return };
-        for source in sources {
-            // Compute the hash instead of trusting the key, since native clients can write script keys too.
-            if let Reply::Bulk(source) = source {
-                self.cache_script(Hash::of(source), source);
-            }
-        }
-    }
+/// `ASYNC` and `SYNC` mean the same here.
+pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
+    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
+    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
 
 impl Connection {

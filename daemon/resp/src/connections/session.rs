@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::library::Library;
 use super::users::User;
 use crate::commands::table::Command;
 use crate::execution::unit::Watch;
@@ -40,6 +41,13 @@ pub(super) struct Watches {
     pub(super) is_broken: bool,
 }
 
+/// The properties of a transaction that determine how its failure is reported.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Exec {
+    pub(super) commands: usize,
+    pub(super) is_watched: bool,
+}
+
 impl Session {
     pub(super) fn new(user: Option<Arc<User>>) -> Self {
         Self { user, ..Self::default() }
@@ -51,6 +59,18 @@ impl Session {
 
     pub(super) const fn is_in_transaction(&self) -> bool {
         self.multi.is_some()
+    }
+
+    pub(super) fn library(&self) -> Library {
+        Library::named(&self.library[0])
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !self.watches.keys.is_empty() || self.watches.is_broken
+    }
+
+    pub(super) fn exec(&self) -> Option<Exec> {
+        self.multi().map(|multi| Exec { commands: multi.queued.len(), is_watched: self.is_watching() })
     }
 
     pub(super) fn multi(&self) -> Option<&Multi> {

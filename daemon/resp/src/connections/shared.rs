@@ -9,6 +9,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
+use super::discovery::Primaries;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
@@ -72,6 +73,7 @@ pub(super) struct Shared {
     pub(super) cursors: Cursors,
     /// The daemons with a cluster port, starting with this one.
     pub(super) peers: Vec<Peer>,
+    pub(super) primaries: Primaries,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     pub(super) live: BTreeSet<NodeId>,
     /// The resident memory of the process, reported by `INFO`.
@@ -95,6 +97,11 @@ impl Shared {
 
     pub(super) fn topology(&self) -> Option<Topology<'_>> {
         self.backend.client.map().map(|map| Topology { map, peers: &self.peers, live: &self.live })
+    }
+
+    /// Whether the gateway refuses all further commands.
+    pub(super) fn has_stopped(&self) -> bool {
+        self.stop_at.is_some_and(|at| at <= self.now)
     }
 
     /// The user of a connection that has not authenticated.

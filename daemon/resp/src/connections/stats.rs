@@ -38,7 +38,11 @@ impl Stats {
             ("protocol_errors", "Redis connections closed for malformed input.", self.protocol_errors),
             ("auth_failures", "Failed authentications on the Redis port.", self.auth_failures),
             ("tls_failures", "Redis connections closed for a TLS error.", self.tls_failures),
-            ("unavailable", "Redis commands answered with TRYAGAIN.", self.unavailable),
+            (
+                "unavailable",
+                "Redis commands answered with TRYAGAIN or an equivalent error.",
+                self.unavailable,
+            ),
             ("uncertain", "Redis commands answered with UNCERTAIN.", self.uncertain),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
             (

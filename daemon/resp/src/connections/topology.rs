@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use bytes::Bytes;
-use haystack_wire::ids::NodeId;
+use haystack_wire::ids::{Boot, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::slot::{SLOTS, slot_of};
@@ -17,6 +17,8 @@ use crate::protocol::words::{hex, lowercase};
 pub struct Peer {
     /// The daemon's node ID.
     pub node: NodeId,
+    /// The boot number, which reveals a restart that the failure detector has missed.
+    pub boot: Boot,
     /// The address at which clients reach the daemon's cluster port.
     pub addr: SocketAddr,
 }
@@ -40,7 +42,7 @@ impl Peer {
 impl Topology<'_> {
     /// The peer advertised for a partition: its preferred leader, else a reachable replica, else any peer. Every peer
     /// forwards commands.
-    fn owner(&self, partition: &Partition) -> Option<&Peer> {
+    pub(super) fn owner(&self, partition: &Partition) -> Option<&Peer> {
         let replica =
             partition.replicas.iter().find_map(|node| self.peers.iter().find(|peer| peer.node == *node));
         replica.or_else(|| self.peers.iter().min_by_key(|peer| peer.node))

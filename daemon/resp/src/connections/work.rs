@@ -7,13 +7,13 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Query;
 use haystack_wire::slot::slot_of;
 
-use super::connection::{Connection, Request};
+use super::awaited::{Awaited, Form, Work};
+use super::connection::Connection;
 use super::pipeline::Budget;
-use super::scripts::Loads;
 use super::shared::{Port, Shared};
 use crate::execution::backend::{Doubt, Failure, Owner};
 use crate::execution::scan::Walk;
-use crate::execution::unit::{Done, Step, Unit};
+use crate::execution::unit::{Done, Step};
 use crate::limits::BUFFERED_BYTES_MAX;
 use crate::protocol::reply::{OK, Reply};
 
@@ -24,46 +24,6 @@ const IDLE_REQUESTS: usize = 16;
 /// One `SCAN` may use the timeout divided by this.
 const TIMEOUT_SHARE: u32 = 3;
 
-#[derive(Debug)]
-pub(super) enum Work {
-    Reply(Reply),
-    Unit(Unit, Form),
-    Walk(Box<Walk>),
-    Resolve(Doubt),
-    /// The request needs the partition map.
-    Map(Request),
-}
-
-/// The purpose of a unit, which determines how its replies are handled.
-#[derive(Debug)]
-pub(super) enum Form {
-    Single,
-    /// This many commands from the front of the pipeline.
-    Run(usize),
-    Exec(Loads),
-    Watch,
-    /// Fetches the sources of the scripts that the request needs.
-    Lookup(Request),
-    /// `SCRIPT LOAD` outside a transaction.
-    Load(Loads),
-}
-
-#[derive(Debug)]
-pub(super) enum Awaited {
-    Unit(Form),
-    Walk(Box<Walk>),
-    Resolve,
-    Map(Request),
-    /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
-    Fence(u64, Box<Work>),
-}
-
-impl Work {
-    fn into_form(self) -> Form {
-        if let Self::Unit(_, form) = self { form } else { Form::Single }
-    }
-}
-
 impl Connection {
     /// The reason, if any, why the command at this stream offset must not use the store.
     pub(super) fn refusal(&self, shared: &Shared, position: u64) -> Option<Failure> {
@@ -73,7 +33,15 @@ impl Connection {
         if self.is_too_costly(shared) {
             return Some(Failure::busy());
         }
-        shared.stop_at.filter(|at| *at <= shared.now).map(|_| Failure::timeout("the daemon is stopping"))
+        if self.arrival.has_timed_out {
+            return Some(Failure::cancelled());
+        }
+        if self.session.library().is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
+            return Some(Failure::timeout(
+                "its pipeline would outlast the default read timeout of go-redis; send shorter pipelines",
+            ));
+        }
+        shared.has_stopped().then(|| Failure::timeout("the daemon is stopping"))
     }
 
     const fn is_too_costly(&self, shared: &Shared) -> bool {
@@ -98,7 +66,7 @@ impl Connection {
         let map = backend.client.map().filter(|_| config.batches);
         let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();
         if !self.run.has_deadline {
-            self.deadline = *now + config.timeout;
+            self.start_timeout(shared);
         }
         self.running_bytes = self.run.bytes();
         let (count, mut unit) = (steps.len(), self.unit(steps));
@@ -155,7 +123,11 @@ impl Connection {
             return self.fail(shared, &Form::Single, &Failure::no_map());
         };
         let is_partial = self.port == Port::Cluster && !walk.is_of_scripts();
-        match walk.next_request(topology.map, |partition| !is_partial || topology.owns(partition)) {
+        let may_overlap = walk.tolerates_overlap();
+        let includes = |partition: &_| {
+            !is_partial || topology.owns(partition) || may_overlap && self.may_overlook(shared, partition)
+        };
+        match walk.next_request(topology.map, includes) {
             Some(request) => {
                 shared.backend.submit(
                     shared.now,
@@ -174,10 +146,9 @@ impl Connection {
     pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
         match (self.awaited.take(), outcome) {
             (Some(Awaited::Walk(mut walk)), outcome) => {
-                let spare = self.deadline.saturating_since(shared.now);
+                let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
                 // A scan that ended before its first page would return the cursor 0, which means that it is complete.
-                let is_late = spare < shared.config.timeout - shared.config.timeout / TIMEOUT_SHARE
-                    && !matches!(outcome, Err(Failure::Split));
+                let is_late = self.started + share < shared.now && !matches!(outcome, Err(Failure::Split));
                 let handled = walk
                     .handle_answer(outcome)
                     .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
@@ -199,7 +170,7 @@ impl Connection {
             }
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.doubts.retain(|doubt| doubt.id != id);
-                self.start(shared, *work);
+                self.begin(shared, *work, u64::MAX);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
                 let failure = Failure::timeout(
@@ -246,41 +217,5 @@ impl Connection {
                 }
             }
         }
-    }
-
-    /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
-    pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
-        let count = if let Form::Run(count) = form { *count } else { 1 };
-        let reply = failure.reply();
-        for at in 0..count {
-            // A shared ticket cannot tell a conditional command whether its own condition held.
-            if count > 1
-                && matches!(failure, Failure::Uncertain(_))
-                && !self.run.get(at).is_some_and(Step::is_unconditional)
-            {
-                self.reply(&Failure::Uncertain(None).reply());
-            } else {
-                self.reply(&reply);
-            }
-        }
-        match form {
-            Form::Run(_) => self.run.remove(count),
-            Form::Watch => self.session.break_watches(),
-            Form::Lookup(..) if self.session.is_in_transaction() => drop(self.session.end_transaction()),
-            _ => {}
-        }
-        match failure {
-            Failure::Refused(_) => return,
-            Failure::Skipped => return shared.stats.unavailable += count as u64,
-            Failure::Unavailable(_) | Failure::Split | Failure::OldLeader | Failure::Unmergeable => {
-                shared.stats.unavailable += count as u64
-            }
-            Failure::Uncertain(doubt) => {
-                shared.stats.uncertain += count as u64;
-                self.doubts.extend(doubt.clone());
-            }
-        }
-        self.refused_below = self.received();
-        self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
     }
 }

@@ -56,7 +56,7 @@ impl From<Instant> for Deadline {
 pub struct ConnectionId(pub u64);
 
 /// The recipient of a request's result.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Connection(ConnectionId),
     /// The connection's commands, as one native transaction.
@@ -164,14 +164,23 @@ impl Failure {
         }
     }
 
+    pub(crate) fn cancelled() -> Self {
+        Self::timeout("the client closed its connection while it waited")
+    }
+
     pub(crate) fn reply(&self) -> Reply {
+        self.reply_as("TRYAGAIN")
+    }
+
+    /// The error reply, which begins with `code` if a later attempt may succeed.
+    pub(crate) fn reply_as(&self, code: &str) -> Reply {
         match self {
-            Self::Unavailable(reason) => {
-                Reply::error(format!("TRYAGAIN the command had no effect: {reason}"))
+            Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
+            Self::Split => Self::timeout("a partition was split").reply_as(code),
+            Self::OldLeader | Self::Unmergeable => {
+                Self::timeout("its batch could not be retried").reply_as(code)
             }
-            Self::Split => Self::timeout("a partition was split").reply(),
-            Self::OldLeader | Self::Unmergeable => Self::timeout("its batch could not be retried").reply(),
-            Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply(),
+            Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
             Self::Refused(reply) => reply.clone(),
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
@@ -284,6 +293,15 @@ impl Backend {
         match submitted {
             Ok(op) => drop(self.flights.insert(op, Flight { owner, purpose, is_new, deadline })),
             Err(error) => self.ended.push_back((owner, Err(Failure::definite(error)))),
+        }
+    }
+
+    /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
+    pub(super) fn give_up(&mut self, now: Instant, owner: Owner) {
+        let is_its_write =
+            |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write);
+        if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
+            self.client.give_up(now, *op);
         }
     }
 

@@ -145,6 +145,23 @@ impl Executor {
         self.advance(now, backend, id, Job::start);
     }
 
+    /// Keeps an owner's unit from taking effect, if that is still possible. A unit that shares a job runs on.
+    pub(crate) fn cancel(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
+        let probing = self.probing.extract_if(.., |_, (unit, _)| unit.owner == owner).next();
+        if let Some(unit) = probing.map(|(_, (unit, _))| unit).or_else(|| self.queues.take(owner)) {
+            self.finish(&unit, Err(Failure::cancelled()));
+        } else {
+            match self.jobs.iter().find(|(_, job)| job.is_only_for(owner)) {
+                Some((&id, job)) if job.may_abandon() => {
+                    self.end_job(now, backend, id, Some(Failure::cancelled()))
+                }
+                Some((&id, _)) => backend.give_up(now, Owner::Job(id, 0)),
+                None => backend.give_up(now, Owner::Direct(owner)),
+            }
+        }
+        self.resume(now, backend);
+    }
+
     /// Runs a unit again that has had no effect.
     fn retry(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
         if unit.is_queued { self.queues.put_back(unit) } else { self.admit(now, backend, unit) }

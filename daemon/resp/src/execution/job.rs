@@ -14,7 +14,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::turn::CommitOptions;
 
-use super::backend::{Backend, Deadline, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
 use super::evaluation::Evaluation;
 use super::snapshot::{Mode, Round, Seen, release_turn};
 use super::unit::{Done, Unit, Watch};
@@ -98,6 +98,10 @@ impl Job {
     /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) const fn bytes(&self) -> usize {
         self.read_bytes + self.evaluation.bytes()
+    }
+
+    pub(super) fn is_only_for(&self, owner: ConnectionId) -> bool {
+        self.units.iter().all(|unit| unit.owner == owner)
     }
 
     pub(super) const fn has_turn(&self) -> bool {

@@ -95,6 +95,11 @@ impl Queues {
         (!batch.is_empty()).then_some(batch)
     }
 
+    /// Takes an owner's unit if it is waiting. It must still [leave](Self::leave).
+    pub(super) fn take(&mut self, owner: ConnectionId) -> Option<Unit> {
+        self.waiting.remove(&owner)
+    }
+
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }

@@ -132,6 +132,11 @@ impl Walk {
         self.goal == Goal::Delete
     }
 
+    /// Whether the client's result stays correct if several daemons walk the same partition.
+    pub(crate) const fn tolerates_overlap(&self) -> bool {
+        matches!(self.goal, Goal::Scan(_) | Goal::Delete)
+    }
+
     /// Whether the walk implements `SCRIPT FLUSH`.
     pub(crate) fn is_of_scripts(&self) -> bool {
         self.writes() && self.prefixes.iter().any(|prefix| prefix == RESERVED_PREFIX)

@@ -108,6 +108,16 @@ impl Connection {
             }
         })
         .await;
+        // A failed `EXEC` may repeat its error for each of its commands.
+        for reply in &mut replies {
+            if let Reply::Array(items) = reply
+                && let [first @ Reply::Error(text), rest @ ..] = &items[..]
+                && ["TRYAGAIN", "UNCERTAIN", "OOM"].iter().any(|code| text.starts_with(code))
+                && rest.iter().all(|item| item == first)
+            {
+                *reply = first.clone();
+            }
+        }
         if let Some(mark) = mark {
             let last = replies.pop();
             ensure!(last == Some(Reply::Bulk(mark.into())), Integrity, "ECHO was answered with {last:?}");

@@ -1,0 +1,58 @@
+//! What a connection's command can wait for.
+
+use super::loads::Loads;
+use crate::execution::backend::Doubt;
+use crate::execution::scan::Walk;
+use crate::execution::unit::Unit;
+use crate::protocol::parser::{Parsed, ProtocolError};
+use crate::protocol::reply::Reply;
+
+/// A request that was taken from the input.
+#[derive(Debug)]
+pub(super) struct Request {
+    pub(super) parsed: Result<Parsed, ProtocolError>,
+    /// The request's byte offset in the input stream.
+    pub(super) position: u64,
+    /// Whether the request is being dispatched again after waiting for the partition map or a script's source.
+    pub(super) is_resumed: bool,
+}
+
+#[derive(Debug)]
+pub(super) enum Work {
+    Reply(Reply),
+    Unit(Unit, Form),
+    Walk(Box<Walk>),
+    Resolve(Doubt),
+    /// The request needs the partition map.
+    Map(Request),
+}
+
+/// The purpose of a unit, which determines how its replies are handled.
+#[derive(Debug)]
+pub(super) enum Form {
+    Single,
+    /// This many commands from the front of the pipeline.
+    Run(usize),
+    Exec(Loads),
+    Watch,
+    /// Fetches the sources of the scripts that the request needs.
+    Lookup(Request),
+    /// `SCRIPT LOAD` outside a transaction.
+    Load(Loads),
+}
+
+#[derive(Debug)]
+pub(super) enum Awaited {
+    Unit(Form),
+    Walk(Box<Walk>),
+    Resolve,
+    Map(Request),
+    /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
+    Fence(u64, Box<Work>),
+}
+
+impl Work {
+    pub(super) fn into_form(self) -> Form {
+        if let Self::Unit(_, form) = self { form } else { Form::Single }
+    }
+}

@@ -1,0 +1,83 @@
+//! Tracks which primaries a cluster client may not know (docs/internals/redis.md#cursors-and-topology).
+//!
+//! Cluster clients forget a daemon that is down, and most fetch the topology again only after an error. Every daemon
+//! serves every key, so the gateway must provoke that fetch.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{Boot, NodeId, Slot};
+
+use super::topology::{Peer, Topology};
+use crate::cache::Cache;
+
+/// The redirects per connection and generation. redis-py fetches the topology after five.
+const REDIRECTS_MAX: u32 = 5;
+/// A slot stays redirected for this long, so that its later commands cannot overtake the one that the client resends.
+const REDIRECT_TIME: Duration = Duration::from_secs(1);
+
+/// When the primaries appeared. A new generation begins whenever one does.
+#[derive(Debug, Default)]
+pub(super) struct Primaries {
+    pub(super) generation: u64,
+    appeared: BTreeMap<(NodeId, Boot), u64>,
+    /// The generation in which each host first fetched the topology. A client may outlive all its connections.
+    hosts: Cache<IpAddr, u64>,
+}
+
+/// What the client of one connection has been told.
+#[derive(Debug, Default)]
+pub(super) struct Knowledge {
+    /// The generation in which the connection was opened, or last fetched the topology.
+    pub(super) generation: u64,
+    /// The generation of the latest redirect, and the number of redirects in it.
+    redirects: (u64, u32),
+    /// The slot of the latest redirect, and when that redirect ends.
+    redirected: Option<(Slot, Instant)>,
+}
+
+impl Primaries {
+    pub(super) fn update(&mut self, topology: Topology<'_>) {
+        let next = self.generation + u64::from(!self.appeared.is_empty());
+        let owners = topology.map.partitions.iter().filter_map(|partition| topology.owner(partition));
+        self.appeared = owners
+            .map(|peer| (peer.node, peer.boot))
+            .map(|id| (id, self.appeared.get(&id).copied().unwrap_or(next)))
+            .collect();
+        self.generation = self.appeared.values().copied().fold(self.generation, u64::max);
+    }
+
+    pub(super) fn has_appeared_since(&self, peer: &Peer, generation: u64) -> bool {
+        self.appeared.get(&(peer.node, peer.boot)).is_some_and(|appeared| *appeared > generation)
+    }
+
+    pub(super) fn handle_fetch(&mut self, host: IpAddr) {
+        self.hosts.insert(host, self.first_fetch(host), 0);
+    }
+
+    /// The generation of the oldest topology that a client on this host may have from this daemon.
+    pub(super) fn first_fetch(&self, host: IpAddr) -> u64 {
+        self.hosts.get(&host).copied().unwrap_or(self.generation)
+    }
+}
+
+impl Knowledge {
+    pub(super) fn new(generation: u64) -> Self {
+        Self { generation, ..Self::default() }
+    }
+
+    pub(super) fn redirected_slot(&self, now: Instant) -> Option<Slot> {
+        self.redirected.filter(|(_, until)| now < *until).map(|(slot, _)| slot)
+    }
+
+    /// Starts to redirect a slot, unless another redirect is in progress or the client has ignored too many.
+    pub(super) fn try_redirect(&mut self, now: Instant, generation: u64, slot: Slot) {
+        let count = if self.redirects.0 == generation { self.redirects.1 } else { 0 };
+        if count < REDIRECTS_MAX && self.redirected_slot(now).is_none() {
+            self.redirects = (generation, count + 1);
+            self.redirected = Some((slot, now + REDIRECT_TIME));
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Answers failed commands so that no client library repeats a write or misreads the error
+//! (docs/reference/redis.md#failures).
+
+use super::awaited::Form;
+use super::connection::Connection;
+use super::library::Library;
+use super::shared::{Port, Shared};
+use crate::execution::backend::Failure;
+use crate::execution::unit::Step;
+use crate::protocol::reply::{Protocol, Reply};
+
+/// A pipeline counts as complete once the client has been silent for the timeout divided by this.
+const SILENCE_SHARE: u32 = 2;
+
+impl Connection {
+    /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
+    pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
+        let count = if let Form::Run(count) = form { *count } else { 1 };
+        for at in 0..count {
+            let reply = match failure {
+                Failure::Refused(_) => failure.reply(),
+                Failure::Uncertain(_) => {
+                    shared.stats.uncertain += 1;
+                    // A shared ticket cannot tell a conditional command whether its own condition held.
+                    let has_ticket = count == 1 || self.run.get(at).is_some_and(Step::is_unconditional);
+                    if has_ticket { failure.reply() } else { Failure::Uncertain(None).reply() }
+                }
+                _ if self.is_resend_unsafe(shared) => {
+                    shared.stats.uncertain += 1;
+                    failure.reply_as("UNCERTAIN later commands of this pipeline may be applied, but")
+                }
+                _ => {
+                    shared.stats.unavailable += 1;
+                    failure.reply_as(self.no_effect_code())
+                }
+            };
+            self.reply(&self.shape(reply));
+        }
+        match form {
+            Form::Run(_) => self.run.remove(count),
+            Form::Watch => self.session.break_watches(),
+            Form::Lookup(..) if self.session.is_in_transaction() => drop(self.session.end_transaction()),
+            _ => {}
+        }
+        match failure {
+            Failure::Refused(_) | Failure::Skipped => return,
+            Failure::Uncertain(doubt) => self.doubts.extend(doubt.clone()),
+            _ => {}
+        }
+        self.refuse_pipeline();
+        self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
+    }
+
+    /// go-redis resends a whole pipeline whose first reply is `TRYAGAIN`. That is safe only if all of the pipeline has
+    /// arrived and is refused, because the gateway cannot tell a late part of it from new commands.
+    fn is_resend_unsafe(&self, shared: &Shared) -> bool {
+        let may_be_pipeline = match self.session.library() {
+            Library::GoRedis => true,
+            Library::Unnamed => !self.is_lone_command(),
+            _ => false,
+        };
+        let is_first = !self.arrival.has_replies && self.exec.is_none();
+        let is_complete = self.arrival.is_silent_for(shared.config.timeout / SILENCE_SHARE, shared.now);
+        may_be_pipeline && is_first && !is_complete && !shared.has_stopped()
+    }
+
+    fn may_be_phpredis(&self) -> bool {
+        self.session.library() == Library::Unnamed && self.session.protocol == Protocol::V2
+    }
+
+    /// The start of the error for a command that had no effect.
+    fn no_effect_code(&self) -> &'static str {
+        match (self.port, self.exec) {
+            // After `TRYAGAIN`, cluster clients resend a transaction without the `WATCH` that guarded it.
+            (Port::Cluster, Some(exec)) if exec.is_watched => {
+                "EXECABORT Transaction discarded because of: TRYAGAIN"
+            }
+            // The cluster client of phpredis reports any other error as a missing key. It sends no pipelines.
+            (Port::Cluster, None) if self.may_be_phpredis() && self.is_lone_command() => "CLUSTERDOWN",
+            _ => "TRYAGAIN",
+        }
+    }
+
+    /// If `EXEC` returns an error, phpredis 6 reports a `WATCH` conflict, and phpredis 5 waits for more replies. Both
+    /// raise an exception for errors within an array, except for those that begin with `ERR`. Other libraries get the
+    /// plain error, since some of them raise nothing for an array.
+    fn shape(&self, error: Reply) -> Reply {
+        let (Some(exec), Reply::Error(text)) = (self.exec, &error) else { return error };
+        let is_misread = match text.split(' ').next() {
+            Some("ERR") => false,
+            Some("OOM") => exec.is_watched,
+            // phpredis waits for each `QUEUED` before it sends `EXEC`.
+            _ => exec.is_watched || self.is_lone_command(),
+        };
+        if is_misread && exec.commands > 0 && self.port == Port::Standalone && self.may_be_phpredis() {
+            Reply::Array(vec![error; exec.commands])
+        } else {
+            error
+        }
+    }
+}

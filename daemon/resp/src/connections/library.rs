@@ -1,0 +1,61 @@
+//! The client libraries whose default behavior the gateway must allow for (docs/operations/redis.md#client-libraries).
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+
+use crate::limits::TIMEOUT;
+
+/// The cluster client of Jedis resends a command after 2 s, and redis-rb does so after 1 s.
+const JEDIS_TIMEOUT: Duration = Duration::from_millis(1700);
+const REDIS_RB_TIMEOUT: Duration = Duration::from_millis(850);
+/// A command of an unnamed client gets this much time, however old its pipeline is.
+const UNNAMED_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
+/// A command of go-redis does not start with less time than this, since its outcome could remain unknown.
+const START_TIME_MIN: Duration = Duration::from_millis(200);
+
+/// A library, as named by `CLIENT SETINFO LIB-NAME`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Library {
+    /// The client may be phpredis, which sends no name, or an old release of any library.
+    Unnamed,
+    GoRedis,
+    Jedis,
+    RedisPy,
+    RedisRb,
+    Other,
+}
+
+impl Library {
+    /// Libraries append details to their names in parentheses.
+    pub(super) fn named(name: &str) -> Self {
+        match name.split_once('(').map_or(name, |(name, _)| name) {
+            "" | "phpredis" => Self::Unnamed,
+            "go-redis" => Self::GoRedis,
+            "jedis" => Self::Jedis,
+            "redis-py" => Self::RedisPy,
+            "redis-rb" | "redis-client" => Self::RedisRb,
+            _ => Self::Other,
+        }
+    }
+
+    /// When a command that starts `now` must be answered, if the client finished sending its pipeline at `sent_at`.
+    pub(super) fn deadline(self, timeout: Duration, sent_at: Instant, now: Instant) -> Instant {
+        let limit = match self {
+            // An operator who has raised the timeout has raised the clients' timeouts too.
+            _ if timeout > TIMEOUT => now + timeout,
+            // go-redis has one read deadline for a whole pipeline.
+            Self::GoRedis => sent_at + TIMEOUT,
+            Self::Unnamed => (sent_at + TIMEOUT).max(now + UNNAMED_TIMEOUT_MIN),
+            Self::Jedis => now + JEDIS_TIMEOUT,
+            Self::RedisRb => now + REDIS_RB_TIMEOUT,
+            Self::RedisPy | Self::Other => now + timeout,
+        };
+        limit.min(now + timeout)
+    }
+
+    /// Whether the rest of a pipeline must be refused, because the client is about to time out and resend all of it.
+    pub(super) fn is_out_of_time(self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
+        self == Self::GoRedis && timeout <= TIMEOUT && sent_at + TIMEOUT < now + START_TIME_MIN
+    }
+}
