@@ -8,6 +8,7 @@ import socket
 import subprocess
 import time
 import urllib.request
+from contextlib import contextmanager
 from pathlib import Path
 
 HAYSTACKD, HAYSTACKCTL = (Path(os.environ["HAYSTACK_TARGET"], "debug", name) for name in ("haystackd", "haystackctl"))
@@ -54,7 +55,7 @@ def await_primaries(ports):
 
 
 def write_config(path, **settings):
-    path.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items()))
+    path.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in settings.items() if value is not None))
     return path
 
 
@@ -68,7 +69,8 @@ def certificate(directory, name="redis", algorithm="ed25519", days=30):
 class Cluster:
     """A context manager for daemons with these settings, in which paths are relative to `directory`.
 
-    A setting may be a function of the node's number. The last `spares` nodes join instead of bootstrapping.
+    A setting may be a function of the node's number, or None for the default. The last `spares` nodes join instead of
+    bootstrapping.
     """
 
     def __init__(self, directory, nodes=3, spares=0, **settings):
@@ -118,6 +120,31 @@ class Cluster:
     def kill(self, node):
         self.processes[node].kill()
         self.processes[node].wait()
+
+    def rejoin(self, node):
+        """Starts a daemon again, and waits until all partitions are fully replicated."""
+        self.start(node)
+        until(lambda: "ready: every partition" in self.logs[node].read_text())
+        run(*self.ctl, "--timeout", PATIENCE, "rolling-check", "--wait")
+
+    @contextmanager
+    def paused(self, *nodes):
+        """Stalls daemons, and afterwards waits until all partitions have leaders."""
+        try:
+            for node in nodes:
+                self.processes[node].send_signal(signal.SIGSTOP)
+                os.waitpid(self.processes[node].pid, os.WUNTRACED)
+            yield
+        finally:
+            for node in nodes:
+                self.processes[node].send_signal(signal.SIGCONT)
+        run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
+
+    def lead(self, key, node):
+        """Makes a daemon the leader of a key's partition."""
+        group = json.loads(run(*self.ctl, "--json", "where", key))["group"]
+        command = [*self.ctl, "transfer-leader", str(group), f"n{node}"]
+        until(lambda: subprocess.run(command, capture_output=True).returncode == 0)
 
     def get(self, path, node=0):
         """A response of a daemon's HTTP port."""

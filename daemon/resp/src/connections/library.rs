@@ -59,3 +59,32 @@ impl Library {
         self == Self::GoRedis && timeout <= TIMEOUT && sent_at + TIMEOUT < now + START_TIME_MIN
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(millis: u64) -> Instant {
+        Instant::ZERO + Duration::from_millis(millis)
+    }
+
+    #[test]
+    fn deadlines_follow_the_library_unless_the_timeout_is_raised() {
+        for (name, expected) in
+            [("go-redis(,go1.24)", 2700), ("redis-rb", 2850), ("", 3500), ("jedis", 3700), ("ioredis", 4700)]
+        {
+            let deadline = |timeout| Library::named(name).deadline(timeout, at(0), at(2000));
+            assert_eq!(deadline(TIMEOUT), at(expected), "{name}");
+            assert_eq!(deadline(Duration::from_secs(4)), at(6000), "{name}");
+            assert_eq!(deadline(Duration::from_millis(100)), at(2100), "{name}");
+        }
+    }
+
+    #[test]
+    fn only_a_pipeline_of_go_redis_runs_out_of_time() {
+        assert!(!Library::GoRedis.is_out_of_time(TIMEOUT, at(0), at(2500)));
+        assert!(Library::GoRedis.is_out_of_time(TIMEOUT, at(0), at(2501)));
+        assert!(!Library::GoRedis.is_out_of_time(2 * TIMEOUT, at(0), at(60_000)));
+        assert!(!Library::Unnamed.is_out_of_time(TIMEOUT, at(0), at(60_000)));
+    }
+}
