@@ -28,7 +28,15 @@ pub const PATTERN_BYTES_MAX: usize = 512;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// The capacity in bytes of the script cache, and of the cursor cache.
 pub const CACHE_BYTES_MAX: usize = 16 << 20;
-/// The CPU time limit of one script.
+/// The CPU time limit of a script with little input.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
-/// The memory limit of one script, including its garbage.
+/// The memory limit of a script with little input, including its garbage.
 pub const SCRIPT_BYTES_MAX: usize = 32 << 20;
+/// A script's limits grow by one step for each such amount of input: its arguments and the values of its keys.
+pub const SCRIPT_STEP_INPUT_BYTES: usize = 16 << 10;
+/// The CPU time that one step adds.
+pub const SCRIPT_STEP_TIME: Duration = Duration::from_millis(16);
+/// The memory that one step adds. Decoded JSON takes up to 40 times the size of its text.
+pub const SCRIPT_STEP_BYTES: usize = 1 << 20;
+/// The most steps by which a script's limits grow.
+pub const SCRIPT_STEPS_MAX: usize = 64;

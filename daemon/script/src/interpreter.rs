@@ -8,10 +8,13 @@ use haystack_resp::{Protocol, Reply};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Value, Variadic};
 
+use crate::json;
 use crate::values::{self, Budget};
 
 /// Memory that earlier scripts may leave behind, as compiled code and as garbage.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
+/// The most compiled scripts to keep. Each occupies a slot of a Lua stack, whose size is limited.
+const COMPILED_MAX: usize = 4096;
 
 /// The state of the running script, which `redis.call` uses.
 struct Running {
@@ -27,7 +30,7 @@ pub struct Interpreter {
     runner: Function,
     /// Compiled scripts by hash, each with whether it declares itself read-only.
     compiled: BTreeMap<Hash, (Function, bool)>,
-    /// The seed of `math.random`, which differs for each run.
+    /// The first seed of `math.random` in the next Lua state. It advances with each run, so that no seed repeats.
     seed: i32,
 }
 
@@ -35,7 +38,8 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
     lua.app_data_mut().ok_or_else(|| Error::runtime("no script is running"))
 }
 
-fn redis_pcall(lua: &Lua, arguments: &[Value]) -> Result<Value> {
+/// Runs a command for the script. Returns the reply, and whether it is an error.
+fn redis_call(lua: &Lua, arguments: &[Value]) -> Result<(Value, bool)> {
     let mut budget = Budget::new();
     let words = arguments.iter().map(|argument| budget.word(argument)).collect::<Result<Option<Vec<_>>>>()?;
     let mut running = running(lua)?;
@@ -43,17 +47,7 @@ fn redis_pcall(lua: &Lua, arguments: &[Value]) -> Result<Value> {
         Some(words) => running.scope.call(&words),
         None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
-    values::from_reply(lua, &reply, running.protocol)
-}
-
-fn decode_json(lua: &Lua, text: Value) -> Result<(Value, Option<String>)> {
-    let Some(text) = lua.coerce_string(text)? else {
-        return Ok((Value::Nil, Some("bad argument #1 to 'decode' (string expected)".to_owned())));
-    };
-    match values::decode_json(lua, &text.as_bytes())? {
-        Ok(value) => Ok((value, None)),
-        Err(error) => Ok((Value::Nil, Some(format!("invalid JSON: {error}")))),
-    }
+    Ok((values::from_reply(lua, &reply, running.protocol)?, matches!(reply, Reply::Error(_))))
 }
 
 /// Strips an optional first line such as `#!lua flags=no-writes`. Returns the remaining code, and whether `no-writes`
@@ -102,14 +96,14 @@ impl Interpreter {
 
     fn try_new(seed: i32) -> Result<Self> {
         let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::new())?;
-        lua.set_memory_limit(SCRIPT_BYTES_MAX + RETAINED_BYTES_MAX)?;
         let native = lua.create_table()?;
         native.set("null", Value::NULL)?;
         native.set(
             "call",
-            lua.create_function(|lua, arguments: Variadic<Value>| redis_pcall(lua, &arguments))?,
+            lua.create_function(|lua, arguments: Variadic<Value>| redis_call(lua, &arguments))?,
         )?;
-        native.set("decode_json", lua.create_function(decode_json)?)?;
+        native.set("decode_json", lua.create_function(json::decode)?)?;
+        native.set("encode_json", lua.create_function(json::encode)?)?;
         native.set(
             "hash",
             lua.create_function(|_, text: LuaString| Ok(Hash::of(&text.as_bytes()).to_string()))?,
@@ -119,7 +113,7 @@ impl Interpreter {
             Ok(())
         };
         native.set("set_protocol", lua.create_function(set_protocol)?)?;
-        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
+        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call((native, seed))?;
         Ok(Self { lua, runner, compiled: BTreeMap::new(), seed })
     }
 
@@ -131,18 +125,24 @@ impl Interpreter {
         self.try_run(call).map_err(|error| explain(&error))
     }
 
+    /// Whether earlier scripts have left so much behind that the next script would not have its full memory.
+    pub(crate) fn needs_tidying(&self) -> bool {
+        self.lua.used_memory() > RETAINED_BYTES_MAX || self.compiled.len() >= COMPILED_MAX
+    }
+
     /// Recreates the Lua state if it retains too much memory. Call it between scripts, outside their time limits.
     ///
     /// # Errors
     /// As for [`Self::new`].
     pub fn tidy(&mut self) -> std::result::Result<(), String> {
-        if self.lua.used_memory() > RETAINED_BYTES_MAX {
+        if self.needs_tidying() {
             *self = Self::new(self.seed)?;
         }
         Ok(())
     }
 
     fn try_run(&mut self, call: Call) -> Result<Outcome> {
+        self.lua.set_memory_limit(call.memory_limit() + RETAINED_BYTES_MAX)?;
         let Call { source, hash, only_loads, keys, arguments, protocol, mut scope } = call;
         let (function, declares_no_writes) = match self.compile(hash, &source)? {
             Ok(_) if only_loads => {
@@ -154,12 +154,8 @@ impl Interpreter {
         };
         scope.is_read_only |= declares_no_writes;
         self.seed = self.seed.wrapping_add(1);
-        let arguments = (
-            function,
-            values::strings(&self.lua, &keys)?,
-            values::strings(&self.lua, &arguments)?,
-            self.seed,
-        );
+        let arguments =
+            (function, values::strings(&self.lua, &keys)?, values::strings(&self.lua, &arguments)?);
         self.lua.set_app_data(Running { scope, protocol: Protocol::V2 });
         let result = self.runner.call::<(bool, Value)>(arguments);
         let running =

@@ -5,8 +5,9 @@
 //! changing any data.
 
 mod interpreter;
+mod json;
 mod values;
 mod worker;
 
 pub use interpreter::Interpreter;
-pub use worker::{decode_outcome, encode_batch, explain_exit, serve};
+pub use worker::{decode_outcomes, encode_batch, explain_exit, serve};

@@ -1,5 +1,6 @@
 -- The environment of scripts. Scripts of all users share this state, so nothing that they can reach may be changeable.
-local native = ...
+local native, seed = ...
+local call, rawset, setfenv, xpcall = native.call, rawset, setfenv, xpcall
 
 -- A userdata, since rawset and the table library write to a table whatever its metatable says.
 local function refuse_write()
@@ -16,68 +17,35 @@ end
 getmetatable("").__metatable = false
 rawset(string, "dump", nil)
 
-local ESCAPES = {
-  ['"'] = '\\"', ["\\"] = "\\\\", ["/"] = "\\/", ["\b"] = "\\b", ["\f"] = "\\f", ["\n"] = "\\n", ["\r"] = "\\r", ["\t"] = "\\t",
-}
-local JSON_DEPTH_MAX = 128
-
-local function escape(byte)
-  return ESCAPES[byte] or ("\\u%04x"):format(byte:byte())
-end
-
--- The length of a table whose keys are all positive integers, or else 0. `level` is that of the script, for errors.
-local function array_length(value, level)
-  local length, count = 0, 0
-  for key in pairs(value) do
-    if type(key) ~= "number" or key < 1 or key % 1 ~= 0 then
-      return 0
+-- Seeding takes longer than a short script, so it waits until a script looks up one of the generator's functions.
+local generator, is_seeded = { random = math.random, randomseed = math.randomseed }, false
+rawset(math, "random", nil)
+rawset(math, "randomseed", nil)
+setmetatable(math, {
+  __index = function(_, name)
+    if generator[name] and not is_seeded then
+      seed = (seed + 1) % 2 ^ 31
+      generator.randomseed(seed)
+      is_seeded = true
     end
-    length, count = math.max(length, key), count + 1
-  end
-  if length > 10 and length > 2 * count then
-    error("Cannot serialise table: excessively sparse array", level + 1)
-  end
-  return length
-end
-
-local function encode(value, depth)
-  local kind, level = type(value), depth + 3
-  if kind == "string" then
-    return '"' .. value:gsub('[%z%c"\\/]', escape) .. '"'
-  elseif kind == "number" and value - value ~= 0 then
-    error("Cannot serialise number: must not be NaN or Inf", level)
-  elseif kind == "number" or kind == "boolean" then
-    return tostring(value)
-  elseif value == nil or value == native.null then
-    return "null"
-  elseif kind ~= "table" then
-    error("Cannot serialise " .. kind .. ": type not supported", level)
-  elseif depth >= JSON_DEPTH_MAX then
-    error("Cannot serialise, excessive nesting (" .. depth + 1 .. ")", level)
-  end
-  local parts, length = {}, array_length(value, level)
-  if length > 0 then
-    for index = 1, length do
-      parts[index] = encode(rawget(value, index), depth + 1)
-    end
-    return "[" .. table.concat(parts, ",") .. "]"
-  end
-  for key, item in pairs(value) do
-    if type(key) ~= "string" and type(key) ~= "number" then
-      error("Cannot serialise " .. type(key) .. ": table key must be a number or string", level)
-    end
-    parts[#parts + 1] = encode(tostring(key), depth) .. ":" .. encode(item, depth + 1)
-  end
-  return "{" .. table.concat(parts, ",") .. "}"
-end
+    return generator[name]
+  end,
+})
 
 local cjson = { null = native.null }
 
 function cjson.encode(value)
-  return encode(value, 0)
+  local text, problem = native.encode_json(value)
+  if problem then
+    error(problem, 2)
+  end
+  return text
 end
 
 function cjson.decode(text)
+  if type(text) ~= "string" and type(text) ~= "number" then
+    error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
+  end
   local value, problem = native.decode_json(text)
   if problem then
     error(problem, 2)
@@ -86,15 +54,18 @@ function cjson.decode(text)
 end
 
 local redis = {
-  pcall = native.call,
   REDIS_VERSION = "7.2.4", REDIS_VERSION_NUM = 0x070204,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_REPLICA = 2, REPL_SLAVE = 2, REPL_ALL = 3,
 }
 
+function redis.pcall(...)
+  return (call(...))
+end
+
 function redis.call(...)
-  local reply = native.call(...)
-  if type(reply) == "table" and reply.err then
+  local reply, is_error = call(...)
+  if is_error then
     error(reply)
   end
   return reply
@@ -161,13 +132,20 @@ function globals.collectgarbage(option)
   return collectgarbage(option == "count" and "count" or "collect")
 end
 
+local environment_meta = { __index = globals, __newindex = refuse_write, __metatable = false }
+
+-- A script can add to its table of globals only through _G. The table is reused until a script has looked up _G.
+local environment, is_reusable = nil, false
+
 setmetatable(globals, {
   __index = function(_, name)
+    if name == "_G" then
+      is_reusable = false
+      return rawset(environment, "_G", environment)
+    end
     error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
   end,
 })
-
-local environment = { __index = globals, __newindex = refuse_write, __metatable = false }
 
 -- Returns the text of an error, with the script's line as Redis gives it.
 local function describe(problem)
@@ -185,12 +163,14 @@ local function describe(problem)
   return { text, "?" }
 end
 
--- Runs a compiled script in a new table of globals.
-return function(script, keys, arguments, seed)
-  math.randomseed(seed)
-  local own = { KEYS = keys, ARGV = arguments }
-  own._G = own
-  local succeeded, result = xpcall(setfenv(script, setmetatable(own, environment)), describe)
-  setfenv(script, {})
-  return succeeded, result
+-- Runs a compiled script. Returns true and its result, or false and its error.
+return function(script, keys, arguments)
+  if not is_reusable then
+    environment = setmetatable({}, environment_meta)
+  end
+  -- The previous script may have set these to nil, after which an assignment would be refused.
+  rawset(environment, "KEYS", keys or {})
+  rawset(environment, "ARGV", arguments or {})
+  is_reusable, is_seeded = true, false
+  return xpcall(setfenv(script, environment), describe)
 end

@@ -1,4 +1,4 @@
-//! Converts between Lua's values, replies and JSON, by the rules of Redis.
+//! Converts between Lua's values and replies, by the rules of Redis.
 
 use bytes::Bytes;
 use haystack_resp::limits::RESULT_BYTES_MAX;
@@ -12,10 +12,9 @@ fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
     lua.create_table_from([(tag, value)]).map(Value::Table)
 }
 
-pub(crate) fn strings(lua: &Lua, words: &[Bytes]) -> Result<Table> {
-    let table = lua.create_table_with_capacity(words.len(), 0)?;
-    words.iter().try_for_each(|word| table.raw_push(lua.create_string(word)?))?;
-    Ok(table)
+/// Converts words to a Lua array. Returns `None` for no words, since Lua code creates an empty table more cheaply.
+pub(crate) fn strings(lua: &Lua, words: &[Bytes]) -> Result<Option<Table>> {
+    (!words.is_empty()).then(|| lua.create_sequence_from(words.iter().map(LuaString::wrap))).transpose()
 }
 
 /// Converts a command's reply to the Lua value that `redis.pcall` returns.
@@ -66,7 +65,9 @@ impl Budget {
     pub(crate) fn word(&mut self, value: &Value) -> Result<Option<Bytes>> {
         Ok(match value {
             Value::String(text) => Some(self.copy(&text.as_bytes())?),
-            Value::Integer(number) => Some(number.to_string().into()),
+            Value::Integer(number) => {
+                Some(Bytes::copy_from_slice(itoa::Buffer::new().format(*number).as_bytes()))
+            }
             Value::Number(number) => Some(Reply::digits(*number).into()),
             _ => None,
         })
@@ -121,53 +122,4 @@ impl Budget {
         }
         table.sequence_values().map(|value| convert(value?)).collect::<Result<_>>().map(Reply::Array)
     }
-}
-
-/// The first of the private-use code points that stand for raw bytes. cjson accepts any bytes but `serde_json` needs
-/// UTF-8, so the non-ASCII bytes of other input are mapped to this range for parsing.
-const BYTE_CHARS: u32 = 0x10_ff00;
-
-/// Decodes JSON into a Lua value. The inner error is a parse error.
-pub(crate) fn decode_json(lua: &Lua, text: &[u8]) -> Result<serde_json::Result<Value>> {
-    let widen = |byte: &u8| char::from_u32(u32::from(*byte) + if byte.is_ascii() { 0 } else { BYTE_CHARS });
-    let (json, is_binary) = match str::from_utf8(text) {
-        Ok(text) => (serde_json::from_str(text), false),
-        Err(_) => (serde_json::from_str(&text.iter().filter_map(widen).collect::<String>()), true),
-    };
-    json.map_or_else(|error| Ok(Err(error)), |json| from_json(lua, &json, is_binary).map(Ok))
-}
-
-fn json_string(lua: &Lua, text: &str, is_binary: bool) -> Result<LuaString> {
-    if !is_binary {
-        return lua.create_string(text);
-    }
-    let mut bytes = Vec::new();
-    for char in text.chars() {
-        match u32::from(char).checked_sub(BYTE_CHARS) {
-            Some(byte) => bytes.push(byte as u8),
-            None => bytes.extend(char.encode_utf8(&mut [0; 4]).bytes()),
-        }
-    }
-    lua.create_string(bytes)
-}
-
-fn from_json(lua: &Lua, json: &serde_json::Value, is_binary: bool) -> Result<Value> {
-    use serde_json::Value as Json;
-    let (string, value) = (|text| json_string(lua, text, is_binary), |json| from_json(lua, json, is_binary));
-    Ok(match json {
-        Json::Null => Value::NULL,
-        Json::Bool(truth) => Value::Boolean(*truth),
-        Json::Number(number) => Value::Number(number.as_f64().unwrap_or(f64::NAN)),
-        Json::String(text) => Value::String(string(text)?),
-        Json::Array(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            items.iter().try_for_each(|item| table.raw_push(value(item)?))?;
-            Value::Table(table)
-        }
-        Json::Object(fields) => {
-            let table = lua.create_table()?;
-            fields.iter().try_for_each(|(name, field)| table.raw_set(string(name)?, value(field)?))?;
-            Value::Table(table)
-        }
-    })
 }

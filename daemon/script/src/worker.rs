@@ -1,4 +1,4 @@
-//! The script worker process. It reads length-prefixed calls from standard input, and writes outcomes to standard
+//! The script worker process. It reads length-prefixed batches from standard input, and writes outcomes to standard
 //! output.
 
 use std::collections::BTreeMap;
@@ -6,6 +6,7 @@ use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
+use std::time::{Duration, Instant};
 
 use haystack_resp::limits::SCRIPT_TIME_MAX;
 use haystack_resp::script::{Batch, Outcomes};
@@ -19,8 +20,12 @@ use serde::Serialize;
 use crate::Interpreter;
 
 const LENGTH_BYTES: usize = 4;
-/// The maximum size of an encoded outcome. It leaves room for the largest reply plus all of a script's writes.
-const OUTCOME_BYTES_MAX: usize = 128 << 20;
+/// The default capacity of a pipe (pipe(7)), so that one read empties it.
+const READ_BYTES: usize = 64 << 10;
+/// A batch starts no further script after this time, so that slow scripts do not hold back the finished ones.
+const BATCH_TIME_MAX: Duration = Duration::from_millis(5);
+/// The maximum size of a batch's outcomes. It leaves room for the largest reply plus all of a script's writes.
+const OUTCOMES_BYTES_MAX: usize = 128 << 20;
 /// The CPU timer's signal. Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
 /// Signals that are meant for the daemon. A worker blocks them, and exits when its standard input closes.
@@ -53,18 +58,18 @@ fn frame(message: &impl Serialize) -> Vec<u8> {
 }
 
 /// Encodes a batch as a length-prefixed frame for a worker's standard input.
-pub fn encode_batch(call: &Batch) -> Vec<u8> {
-    frame(call)
+pub fn encode_batch(batch: &Batch) -> Vec<u8> {
+    frame(batch)
 }
 
-/// Decodes a worker's output, or returns `None` while it is incomplete. The inner error is why the script was aborted.
+/// Decodes a worker's output, or returns `None` while it is incomplete. The inner error is why no script could run.
 ///
 /// # Errors
-/// If the bytes are not an outcome. The worker must not be used again.
-pub fn decode_outcome(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, String>>> {
+/// If the bytes are not outcomes. The worker must not be used again.
+pub fn decode_outcomes(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, String>>> {
     let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*len) as usize {
-        len if len > OUTCOME_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
+        len if len > OUTCOMES_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
         len if body.len() < len => Ok(None),
         _ => postcard::from_bytes(body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into()),
     }
@@ -88,6 +93,31 @@ fn confine() -> Result<(), Box<dyn std::error::Error>> {
     Ok(seccompiler::apply_filter(&program)?)
 }
 
+/// Runs the first script of a batch, and the following ones for as long as each still gets its full time and memory.
+#[expect(clippy::disallowed_methods, reason = "the worker process drives the interpreter")]
+fn run_batch(
+    interpreter: &mut Interpreter,
+    batch: Batch,
+    mut set_timer: impl FnMut(Duration) -> nix::Result<()>,
+) -> Outcomes {
+    let (started, mut armed_limit) = (Instant::now(), None);
+    batch.run(|call| {
+        // The elapsed time is an upper bound on the CPU time, and reading it needs no system call.
+        if armed_limit.is_some() && (started.elapsed() > BATCH_TIME_MAX || interpreter.needs_tidying()) {
+            return None;
+        }
+        // Scripts with the same limit share one timer, which also covers the time before the last of them starts.
+        let limit = call.time_limit();
+        if armed_limit != Some(limit)
+            && let Err(error) = set_timer(limit + BATCH_TIME_MAX)
+        {
+            return Some(Err(format!("cannot set its timer: {error}")));
+        }
+        armed_limit = Some(limit);
+        Some(interpreter.run(call))
+    })
+}
+
 /// Runs scripts until standard input closes. The kernel kills the process if a script exceeds its CPU time limit.
 ///
 /// # Errors
@@ -96,7 +126,7 @@ pub fn serve(seed: i32) -> io::Result<()> {
     // Block the daemon's signals: a service manager may send them to workers too, but running scripts must finish
     // before the daemon stops. Replacing the inherited mask also unblocks the timer's signal.
     SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
-    let mut input = BufReader::new(io::stdin());
+    let mut input = BufReader::with_capacity(READ_BYTES, io::stdin());
     let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
     let notify = SigevNotify::SigevSignal { signal: TIME_SIGNAL, si_value: 0 };
     let mut timer = Timer::new(ClockId::CLOCK_THREAD_CPUTIME_ID, SigEvent::new(notify))?;
@@ -114,13 +144,12 @@ pub fn serve(seed: i32) -> io::Result<()> {
         let mut body = vec![0; u32::from_be_bytes(len) as usize];
         input.read_exact(&mut body)?;
         let batch: Batch = postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData)?;
-        set_timer(SCRIPT_TIME_MAX)?;
-        let outcome = interpreter
-            .as_mut()
-            .map_err(|error| error.clone())
-            .map(|interpreter| batch.run(|call| Some(interpreter.run(call))));
-        set_timer(std::time::Duration::ZERO)?;
-        output.write_all(&frame(&outcome))?;
+        let outcomes = match &mut interpreter {
+            Ok(interpreter) => Ok(run_batch(interpreter, batch, &mut set_timer)),
+            Err(reason) => Err(reason.clone()),
+        };
+        set_timer(Duration::ZERO)?;
+        output.write_all(&frame(&outcomes))?;
         interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));
     }
     // Dropping the timer would make a system call that the sandbox forbids.

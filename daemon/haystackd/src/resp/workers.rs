@@ -1,4 +1,4 @@
-//! The child processes that run scripts. Each is started on demand, and exits when its socket closes.
+//! The child processes that run scripts. Each is started on demand, and exits when its standard input closes.
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::fd::OwnedFd;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use haystack_resp::Gateway;
 use haystack_resp::script::{BatchId, Outcomes};
 use haystack_wire::Instant;
-use mio::net::UnixStream;
+use mio::unix::pipe::{Receiver, Sender};
 use mio::{Interest, Registry, Token};
 
 /// The number of script workers: more than one, so that a looping script blocks no other, but few, since each may use a
@@ -20,9 +20,11 @@ const STALL_MAX: Duration = Duration::from_secs(5);
 
 struct Worker {
     process: Child,
-    socket: UnixStream,
-    /// The running script, and the deadline at which it is aborted.
-    call: Option<(BatchId, Instant)>,
+    /// Pipes are used because reading from a Unix socket needlessly wakes the process that wrote to it.
+    input: Sender,
+    output: Receiver,
+    /// The running batch, and the deadline at which it is aborted.
+    batch: Option<(BatchId, Instant)>,
     request: Vec<u8>,
     sent: usize,
     response: Vec<u8>,
@@ -36,23 +38,26 @@ pub(super) struct Workers {
 
 impl Worker {
     fn start(registry: &Registry, token: Token) -> io::Result<Self> {
-        let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
-        ours.set_nonblocking(true)?;
-        let (mut socket, theirs) = (UnixStream::from_std(ours), OwnedFd::from(theirs));
-        registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
+        let ((stdin, input), (output, stdout)) = (io::pipe()?, io::pipe()?);
+        let (mut input, mut output) =
+            (Sender::from(OwnedFd::from(input)), Receiver::from(OwnedFd::from(output)));
+        input.set_nonblocking(true)?;
+        output.set_nonblocking(true)?;
+        registry.register(&mut input, token, Interest::WRITABLE)?;
+        registry.register(&mut output, token, Interest::READABLE)?;
         // Run the current executable, even if its file has been replaced. Use a separate process group, so that Ctrl-C
         // does not reach the worker.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
-        let process = command.stdin(theirs.try_clone()?).stdout(theirs).stderr(Stdio::null()).spawn()?;
-        Ok(Self { process, socket, call: None, request: Vec::new(), sent: 0, response: Vec::new() })
+        let process = command.stdin(stdin).stdout(stdout).stderr(Stdio::null()).spawn()?;
+        Ok(Self { process, input, output, batch: None, request: Vec::new(), sent: 0, response: Vec::new() })
     }
 
-    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcome once it is
+    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcomes once they are
     /// complete. After an error the worker must be discarded.
     fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcomes, String>>> {
         while self.sent < self.request.len() {
-            match self.socket.write(&self.request[self.sent..]) {
+            match self.input.write(&self.request[self.sent..]) {
                 Ok(len) => self.sent += len,
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
@@ -63,15 +68,15 @@ impl Worker {
         }
         let mut buffer = [0; 16 << 10];
         loop {
-            match self.socket.read(&mut buffer) {
+            match self.output.read(&mut buffer) {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(len) => self.response.extend_from_slice(&buffer[..len]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
-            if let Some(outcome) = haystack_script::decode_outcome(&self.response)? {
+            if let Some(outcomes) = haystack_script::decode_outcomes(&self.response)? {
                 (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
-                return Ok(Some(outcome));
+                return Ok(Some(outcomes));
             }
         }
     }
@@ -95,7 +100,7 @@ impl Workers {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.slots.iter().flatten().filter_map(|worker| Some(worker.call?.1)).min()
+        self.slots.iter().flatten().filter_map(|worker| Some(worker.batch?.1)).min()
     }
 
     pub(super) fn handle_event(&mut self, now: Instant, at: usize, gateway: &mut Gateway) {
@@ -104,14 +109,14 @@ impl Workers {
 
     fn serve(&mut self, now: Instant, at: usize, reads: bool, gateway: &mut Gateway) {
         let Some(worker) = &mut self.slots[at] else { return };
-        let is_stalled = worker.call.is_some_and(|(_, limit)| limit <= now);
-        let (outcome, has_ended) = match worker.exchange(reads) {
-            Ok(Some(outcome)) => (outcome, false),
+        let is_stalled = worker.batch.is_some_and(|(_, limit)| limit <= now);
+        let (outcomes, has_ended) = match worker.exchange(reads) {
+            Ok(Some(outcomes)) => (outcomes, false),
             Ok(None) if !is_stalled => return,
             Ok(None) | Err(_) => (Err(worker.end()), true),
         };
-        if let Some((id, _)) = worker.call.take() {
-            gateway.handle_scripts(now, id, outcome);
+        if let Some((id, _)) = worker.batch.take() {
+            gateway.handle_scripts(now, id, outcomes);
         }
         self.slots[at].take_if(|_| has_ended);
     }
@@ -119,18 +124,19 @@ impl Workers {
     /// Assigns waiting scripts to idle workers, and kills stalled workers.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
         for at in 0..WORKERS_MAX {
-            if self.slots[at].as_ref().and_then(|worker| worker.call).is_some_and(|(_, limit)| limit <= now) {
+            if self.slots[at].as_ref().and_then(|worker| worker.batch).is_some_and(|(_, limit)| limit <= now)
+            {
                 self.serve(now, at, true, gateway);
             }
-            while self.slots[at].as_ref().is_none_or(|worker| worker.call.is_none())
-                && let Some((id, call)) = gateway.poll_scripts()
+            while self.slots[at].as_ref().is_none_or(|worker| worker.batch.is_none())
+                && let Some((id, batch)) = gateway.poll_scripts()
             {
                 let start = || Worker::start(&self.registry, Token(self.first_token + at));
                 match self.slots[at].take().map_or_else(start, Ok) {
                     Ok(worker) => {
                         let worker = self.slots[at].insert(worker);
-                        (worker.call, worker.request) =
-                            (Some((id, now + STALL_MAX)), haystack_script::encode_batch(&call));
+                        (worker.batch, worker.request) =
+                            (Some((id, now + STALL_MAX)), haystack_script::encode_batch(&batch));
                         self.serve(now, at, false, gateway);
                     }
                     Err(error) => {

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::message::data::Expiry;
@@ -15,6 +16,10 @@ use super::op::Context;
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
 use super::view::View;
+use crate::limits::{
+    SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
+    SCRIPT_TIME_MAX,
+};
 use crate::protocol::reply::{Protocol, Reply, echoed};
 use crate::protocol::words;
 
@@ -77,6 +82,24 @@ pub struct Call {
     pub scope: Scope,
 }
 
+impl Call {
+    /// The CPU time that the script may use.
+    pub fn time_limit(&self) -> Duration {
+        SCRIPT_TIME_MAX + SCRIPT_STEP_TIME * self.input_steps() as u32
+    }
+
+    /// The bytes of memory that the script may use.
+    pub fn memory_limit(&self) -> usize {
+        SCRIPT_BYTES_MAX + SCRIPT_STEP_BYTES * self.input_steps()
+    }
+
+    fn input_steps(&self) -> usize {
+        let values = self.keys.iter().filter_map(|key| Some(&self.scope.view.get(key)?.value));
+        let bytes: usize = values.chain(&self.arguments).map(Bytes::len).sum();
+        (bytes / SCRIPT_STEP_INPUT_BYTES).min(SCRIPT_STEPS_MAX)
+    }
+}
+
 /// The keys of a running script, and its rights.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Scope {
@@ -130,6 +153,9 @@ impl Batch {
                 call.source.clone()
             });
             for key in &call.keys {
+                if part.has(key) {
+                    continue;
+                }
                 let entry = view.get(key);
                 self.bytes += entry.map_or(0, |entry| entry.value.len());
                 part.load(key, entry.cloned());
@@ -148,9 +174,10 @@ impl Batch {
     pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, String>>) -> Outcomes {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (mut view, calls) in self.sequences {
+            let is_single = calls.len() == 1;
             for (following, mut call) in (0..calls.len()).rev().zip(calls) {
                 call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
-                call.scope.view = view.part(&call.keys);
+                call.scope.view = if is_single { std::mem::take(&mut view) } else { view.part(&call.keys) };
                 let keys = (following > 0).then(|| call.keys.clone());
                 let Some(outcome) = (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) else {
                     return outcomes;
@@ -230,5 +257,48 @@ impl Scope {
         reply.encode(protocol, &mut encoded);
         self.view.retain_written();
         Outcome { reply: encoded.into(), written: self.view }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn call(argument_bytes: usize) -> Call {
+        let context = Context { unix_ms: 0, value_limit: 1 << 20 };
+        let scope =
+            Scope { view: View::default(), context, may_read: true, may_write: true, is_read_only: false };
+        let (keys, arguments) = (vec!["k".into()], vec![vec![0; argument_bytes].into()]);
+        Call {
+            source: Bytes::new(),
+            hash: Hash::of(b""),
+            only_loads: false,
+            keys,
+            arguments,
+            protocol: Protocol::V2,
+            scope,
+        }
+    }
+
+    #[test]
+    fn limits_grow_with_the_input_up_to_a_maximum() {
+        let limits = [1000, 1 << 20, 8 << 20]
+            .map(call)
+            .map(|call| (call.time_limit().as_millis(), call.memory_limit() >> 20));
+        assert_eq!(limits, [(100, 32), (1124, 96), (1124, 96)]);
+    }
+
+    #[test]
+    fn script_sees_only_the_writes_of_its_own_sequence() {
+        let mut batch = Batch::default();
+        for len in [2, 1] {
+            batch.add(&View::default(), std::iter::repeat_n(&call(0), len));
+        }
+        let outcomes = batch.run(|Call { mut scope, protocol, .. }| {
+            let reply = scope.call(&["incr".into(), "k".into()]);
+            Some(Ok(scope.finish(&reply, protocol)))
+        });
+        let replies: Vec<Bytes> = outcomes.into_iter().map(|outcome| outcome.unwrap().reply).collect();
+        assert_eq!(replies.concat(), b":1\r\n:2\r\n:1\r\n");
     }
 }

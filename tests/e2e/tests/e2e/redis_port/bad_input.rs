@@ -192,12 +192,61 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
 }
 
 #[test]
+fn looping_script_in_a_pipeline_fails_alone() {
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            let good = encode(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]).repeat(20);
+            let looping = encode(&["EVAL", "redis.call('incr', KEYS[1]) while true do end", "1", "k"]);
+            redis.send(&[&good[..], &looping, &good].concat());
+            let mut replies: Vec<String> = (0..41).map(|_| redis.next().unwrap().line).collect();
+            assert_error(&replies.remove(20), "ran for more than 100 ms");
+            assert_eq!(replies, (1..=40).map(|count| format!(":{count}")).collect::<Vec<_>>());
+        },
+    );
+}
+
+#[test]
+fn memory_of_earlier_scripts_in_a_pipeline_does_not_count_against_later_ones() {
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            // Each script differs, and leaves 4 MB reachable from its compiled function.
+            let code =
+                "local s = ('x'):rep(1e3):rep(1e3) rawset(_G, 1, s .. s .. s .. s .. ARGV[1]) return 1";
+            let request =
+                |number: u8| encode(&["EVAL", &format!("{code} -- {number}"), "1", "k", &number.to_string()]);
+            redis.send(&(0..20).flat_map(request).collect::<Vec<_>>());
+            (0..20).for_each(|_| assert_eq!(redis.next().unwrap().line, ":1"));
+        },
+    );
+}
+
+#[test]
+fn script_can_decode_and_encode_json_of_the_largest_value_size() {
+    let script = "local d = cjson.decode(redis.call('get', KEYS[1])) return #cjson.encode(d)";
+    let item =
+        r#"{"id":1234,"name":"item 1234","tags":["a","b"],"price":1851.5,"note":"a line\nand another line"}"#;
+    let document = format!("[{}]", vec![item; (1 << 20) / (item.len() + 1)].join(","));
+    survives(
+        |_| {},
+        |store| {
+            let mut redis = store.raw(0);
+            assert_eq!(redis.ask(&["SET", "k", &document]), "+OK");
+            assert_eq!(redis.ask(&["EVAL", script, "1", "k"]), format!(":{}", document.len()));
+        },
+    );
+}
+
+#[test]
 fn script_cannot_access_the_host_or_affect_later_scripts() {
     let refused = [
         ("local function f() return 1 + f() end f()", "stack"),
         ("local function f() string.gsub('a', 'a', f) end f()", "stack"),
         ("local t = {} t[1] = t return cjson.encode(t)", "nesting"),
-        ("return cjson.decode(('['):rep(1e5))", "JSON"),
+        ("return cjson.decode(('['):rep(1e5))", "too many nested"),
         ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "compiling"),
         ("return string.dump(function() end)", "dump"),
         ("return ('').dump(function() end)", "dump"),
@@ -226,6 +275,14 @@ fn script_cannot_access_the_host_or_affect_later_scripts() {
             for name in absent.split(' ') {
                 assert_error(&eval(&format!("return {name}")), "nonexistent global variable");
             }
+            eval("KEYS[1] = 1 ARGV = nil");
+            assert_eq!(eval("return #KEYS + #ARGV"), ":0");
+            let draw = "return {math.random(1e9), math.random(1e9)}";
+            let seeded = format!("math.randomseed(7) {draw}");
+            let chosen = eval(&seeded);
+            assert_eq!(eval(&seeded), chosen);
+            eval("math.randomseed(7)");
+            assert_ne!(eval(draw), chosen);
             assert_eq!(eval(probe), "*4 $1 A $1 B $1 1 :1");
         },
     );

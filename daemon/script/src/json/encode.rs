@@ -1,0 +1,132 @@
+//! Writes Lua values as JSON. Metatables are ignored, so no code of the script runs meanwhile.
+
+use haystack_resp::limits::RESULT_BYTES_MAX;
+use mlua::{Lua, Table, Value};
+
+use super::{DEPTH_MAX, Error};
+
+/// Larger integers have more than 14 digits, and are written with an exponent.
+const PLAIN_INTEGER_MAX: u64 = 99_999_999_999_999;
+/// A longer array must be at least half full.
+const SPARSE_LENGTH_MAX: i64 = 10;
+
+struct Encoder<'a> {
+    lua: &'a Lua,
+    text: Vec<u8>,
+}
+
+pub(super) fn document(lua: &Lua, value: &Value) -> Result<Value, Error> {
+    let mut encoder = Encoder { lua, text: Vec::new() };
+    encoder.value(value, 0)?;
+    Ok(Value::String(lua.create_string(encoder.text)?))
+}
+
+fn refusal(type_name: &str, reason: &str) -> Error {
+    Error::Invalid(format!("Cannot serialise {type_name}: {reason}"))
+}
+
+/// The highest key of a table whose keys are all positive integers, or else 0.
+fn array_length(table: &Table) -> Result<i64, Error> {
+    let (mut length, mut count) = (0, 0);
+    // Reading the values as booleans avoids creating a reference to each.
+    for pair in table.pairs::<Value, bool>() {
+        let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
+        (length, count) = (index.max(length), count + 1);
+    }
+    if length > SPARSE_LENGTH_MAX && length > 2 * count {
+        return Err(refusal("table", "excessively sparse array"));
+    }
+    Ok(length)
+}
+
+impl Encoder<'_> {
+    /// The text needs its own limit, because it is outside Lua's memory and can repeat a table any number of times.
+    fn put(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.text.len() + bytes.len() > RESULT_BYTES_MAX {
+            return Err(refusal("value", &format!("the JSON is longer than {RESULT_BYTES_MAX} bytes")));
+        }
+        self.text.extend_from_slice(bytes);
+        Ok(())
+    }
+
+    /// Writes a value that is inside `depth` tables.
+    fn value(&mut self, value: &Value, depth: usize) -> Result<(), Error> {
+        match value {
+            Value::String(text) => self.string(&text.as_bytes()),
+            Value::Integer(_) | Value::Number(_) => self.number(value),
+            Value::Boolean(true) => self.put(b"true"),
+            Value::Boolean(false) => self.put(b"false"),
+            Value::Table(_) if depth == DEPTH_MAX => {
+                Err(Error::Invalid(format!("Cannot serialise, excessive nesting ({})", depth + 1)))
+            }
+            Value::Table(table) => match array_length(table)? {
+                0 => self.object(table, depth + 1),
+                length => self.array(table, length, depth + 1),
+            },
+            _ if value.is_nil() || value.is_null() => self.put(b"null"),
+            _ => Err(refusal(value.type_name(), "type not supported")),
+        }
+    }
+
+    fn number(&mut self, number: &Value) -> Result<(), Error> {
+        match number {
+            Value::Integer(integer) if integer.unsigned_abs() <= PLAIN_INTEGER_MAX => {
+                self.put(itoa::Buffer::new().format(*integer).as_bytes())
+            }
+            Value::Number(float) if !float.is_finite() => Err(refusal("number", "must not be NaN or Inf")),
+            // Lua and cjson both format numbers with `%.14g`.
+            _ => self.put(&self.lua.unpack::<mlua::LuaString>(number.clone())?.as_bytes()),
+        }
+    }
+
+    fn string(&mut self, mut rest: &[u8]) -> Result<(), Error> {
+        let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+        self.put(b"\"")?;
+        while let Some(at) = rest.iter().position(|byte| matches!(byte, 0..0x20 | 0x7f | b'"' | b'\\' | b'/'))
+        {
+            self.put(&rest[..at])?;
+            match rest[at] {
+                byte @ (b'"' | b'\\' | b'/') => self.put(&[b'\\', byte]),
+                0x08 => self.put(b"\\b"),
+                0x0c => self.put(b"\\f"),
+                b'\n' => self.put(b"\\n"),
+                b'\r' => self.put(b"\\r"),
+                b'\t' => self.put(b"\\t"),
+                byte => self.put(&[b'\\', b'u', b'0', b'0', digit(byte >> 4), digit(byte & 0xf)]),
+            }?;
+            rest = &rest[at + 1..];
+        }
+        self.put(rest)?;
+        self.put(b"\"")
+    }
+
+    fn array(&mut self, table: &Table, length: i64, depth: usize) -> Result<(), Error> {
+        for index in 1..=length {
+            self.put(if index == 1 { b"[" } else { b"," })?;
+            self.value(&table.raw_get(index)?, depth)?;
+        }
+        self.put(b"]")
+    }
+
+    fn object(&mut self, table: &Table, depth: usize) -> Result<(), Error> {
+        self.put(b"{")?;
+        for (at, pair) in table.pairs::<Value, Value>().enumerate() {
+            let (key, value) = pair?;
+            if at > 0 {
+                self.put(b",")?;
+            }
+            match &key {
+                Value::String(name) => self.string(&name.as_bytes())?,
+                Value::Integer(_) | Value::Number(_) => {
+                    self.put(b"\"")?;
+                    self.number(&key)?;
+                    self.put(b"\"")?;
+                }
+                _ => return Err(refusal(key.type_name(), "table key must be a number or string")),
+            }
+            self.put(b":")?;
+            self.value(&value, depth)?;
+        }
+        self.put(b"}")
+    }
+}
