@@ -1,7 +1,8 @@
 //! Requests for clients that read keys, compute, and then commit on condition that the keys are unchanged
 //! (docs/internals/operations.md#turns).
 //!
-//! None of this enters the log, so it needs no feature level. A leader of version 0.1.0 refuses it as `Malformed`.
+//! None of this enters the log, so it needs only the feature level of transactions. A leader of version 0.1.0 refuses
+//! it as `Malformed`.
 
 use bytes::Bytes;
 

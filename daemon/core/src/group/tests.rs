@@ -15,6 +15,7 @@ use super::*;
 mod backups;
 mod leases;
 mod splits;
+mod turns;
 
 const ORIGIN: ReplyTo = ReplyTo { handle: [7, 0], forwarded: false, received: Instant::ZERO };
 

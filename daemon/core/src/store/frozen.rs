@@ -10,8 +10,8 @@
 //! the boundary keys may differ between replicas. A partition whose clock has started uses format 3, which inserts the
 //! clock, each table's row count and the subscriptions before the boundary keys.
 //!
-//! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is `seq
-//! - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
+//! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
+//! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
 //! written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value, 6 transaction.
 //! Kinds 3 and 5 add the version (group, index) of the record that was found. Kind 5 then adds its value, and kind 6
 //! adds the decision, each as length and bytes.

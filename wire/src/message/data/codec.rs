@@ -26,9 +26,10 @@ const STAMPED: u8 = 6;
 pub enum Kind {
     /// A [`Command`](crate::message::client::Command) of the first release, or nothing valid.
     Command,
-    /// A [`Call`].
+    /// A [`Call`], possibly in an [`Envelope`](crate::message::turn::Envelope).
     Call,
-    /// A [`Query`] or a [`BackupRequest`](crate::message::backup::BackupRequest).
+    /// A [`Query`], a [`TurnRequest`](crate::message::turn::TurnRequest) or a
+    /// [`BackupRequest`](crate::message::backup::BackupRequest).
     Query,
 }
 

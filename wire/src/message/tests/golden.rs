@@ -11,6 +11,7 @@ mod maintenance;
 mod membership;
 mod plan;
 mod storage;
+mod turn;
 
 use core::net::SocketAddr;
 
@@ -20,6 +21,7 @@ use super::read;
 use crate::codec::{Encode, encode_whole};
 use crate::ids::*;
 use crate::message::admin::{AdminReply, AdminRequest, ClusterEvent, EventRecord, ReplicaReport, SlotRange};
+use crate::message::backup::BackupReply;
 use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
@@ -446,7 +448,8 @@ fn requests_match_golden_bytes() {
 #[test]
 fn outcomes_match_golden_bytes() {
     check(&outcomes());
-    has_all_kinds(&[outcomes(), data::outcomes()].concat(), 0, 10);
+    let backup = vec![(BackupReply::Done.into(), "0b 01")];
+    has_all_kinds(&[outcomes(), data::outcomes(), backup].concat(), 0, 11);
     has_all_kinds(&outcomes()[10..], 1, 11);
 }
 

@@ -170,6 +170,8 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
         let bytes = encode_whole(&call);
         assert_eq!((Kind::of(&bytes), read::<Command>(&bytes).ok()), (Kind::Call, None));
         assert_eq!(Call::is_prepare(&bytes), matches!(call, Call::Prepare { .. }));
+        assert_eq!(Call::is_execute(&bytes), matches!(call, Call::Execute { .. }));
+        assert_eq!(Call::is_subscribe(&bytes), matches!(call, Call::Subscribe { .. }));
     }
     for (query, _) in queries() {
         let bytes = encode_whole(&query);

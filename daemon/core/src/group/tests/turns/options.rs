@@ -1,0 +1,115 @@
+//! Envelopes, their options, and access rights.
+
+use super::*;
+
+const MERGED: CommitOptions = CommitOptions { is_merged: true, ..PLAIN };
+const IMMEDIATE: CommitOptions = CommitOptions { is_immediate: true, ..PLAIN };
+
+fn watch(pattern: Pattern) -> Query {
+    Query::Watch { slots: OLD, history: HistoryId(0), pattern, from: None, wait_ms: 0 }
+}
+
+#[test]
+fn merged_write_of_a_watched_key_is_refused_even_before_the_subscription_is_applied() {
+    for pattern in [Pattern::Key("a".into()), Pattern::Prefix("a".into())] {
+        let mut leader = Leader::new();
+        leader.submit(encode_whole(&watch(pattern)));
+        for call in [leader.increment(1, "ab"), leader.increment(1, "ab"), prepare(1, "ab")] {
+            assert_eq!(leader.commit(MERGED, &call), Some(Refusal::Forbidden));
+        }
+        let reads_watched_key = Transaction {
+            conditions: vec![Condition { key: "a".into(), test: Test::Absent }],
+            then: vec![
+                Op { key: "a".into(), action: Action::Get },
+                Op { key: "b".into(), action: Action::Delete },
+            ],
+            otherwise: Vec::new(),
+        };
+        assert_eq!(leader.commit(MERGED, &leader.transact(1, reads_watched_key)), None);
+    }
+}
+
+#[test]
+fn retry_of_an_applied_merged_call_is_answered_although_its_key_is_now_watched() {
+    let mut leader = Leader::new();
+    let calls = [leader.increment(1, "a"), prepare(1, "a")];
+    let first = calls.each_ref().map(|call| leader.send_with(MERGED, call));
+    leader.send(&watch(Pattern::Key("a".into())));
+    for (call, first) in calls.iter().zip(first) {
+        let retry = leader.send_with(MERGED, call);
+        assert!(leader.is_served(retry));
+        assert_eq!(leader.outcomes[&retry], leader.outcomes[&first]);
+    }
+}
+
+#[test]
+fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
+    for is_lock_applied in [true, false] {
+        let mut leader = Leader::new();
+        leader.inherit(&prepare(1, "a"));
+        if is_lock_applied {
+            leader.settle();
+        }
+        let merged = leader.submit(Envelope::encode_call(MERGED, &leader.increment(1, "a")));
+        assert_eq!(leader.commit(IMMEDIATE, &prepare(2, "a")), Some(Refusal::Overloaded));
+        leader.send(&watch(Pattern::Key("a".into())));
+        assert!(leader.waits(merged));
+        leader.send(&finish(1, "a"));
+        assert_eq!((leader.refusal(merged), leader.store().locks()), (Some(Refusal::Forbidden), 0));
+    }
+}
+
+#[test]
+fn immediate_call_is_refused_during_another_turn_but_not_during_its_own() {
+    let mut leader = Leader::new();
+    leader.send(&take(1, "a"));
+    leader.send(&take(2, "a"));
+    assert_eq!(leader.commit(IMMEDIATE, &prepare(1, "a")), Some(Refusal::Overloaded));
+    assert_eq!(leader.commit(CommitOptions { turn: Some(1), ..IMMEDIATE }, &prepare(2, "a")), None);
+}
+
+#[test]
+fn commit_that_a_full_store_refuses_ends_its_turn() {
+    let mut leader = Leader::new();
+    leader.alone.group.set_headroom(Some(Headroom { total: 0, available: 0 }));
+    assert!(leader.serves(&take(1, "a")));
+    assert_eq!(leader.commit(in_turn(1), &leader.increment(1, "a")), Some(Refusal::Full));
+    assert!(leader.serves(&take(2, "a")));
+}
+
+#[test]
+fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
+    let mut leader = Leader::new();
+    let contents = [
+        encode_whole(&finish(1, "a")),
+        encode_whole(&leader.put(1, "a")),
+        encode_whole(&take(1, "a")),
+        Envelope::encode_call(MERGED, &prepare(1, "a")),
+        encode_whole(&prepare(1, "a")).slice(..3),
+        Bytes::new(),
+    ];
+    for content in contents {
+        let id = leader.submit(Envelope::wrap(in_turn(1), &content));
+        leader.settle();
+        assert_eq!(leader.refusal(id), Some(Refusal::Malformed));
+    }
+}
+
+#[test]
+fn turn_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
+    let cases = [
+        (encode_whole(&TurnRequest::Peek { keys: wanted("a") }), [true, false, true]),
+        (encode_whole(&take(1, "a")), [false, false, true]),
+        (encode_whole(&release(1)), [false, true, true]),
+        (Envelope::encode_call(MERGED, &prepare(1, "a")), [false, false, true]),
+        (Envelope::encode_call(MERGED, &Leader::new().increment(1, "a")), [false, true, true]),
+    ];
+    let rights = [(true, false), (false, true), (true, true)].map(|(read, write)| Rights {
+        read,
+        write,
+        admin: false,
+    });
+    for (command, expected) in cases {
+        assert_eq!(rights.map(|rights| is_permitted(rights, &request(1, command.clone()))), expected);
+    }
+}

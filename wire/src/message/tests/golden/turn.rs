@@ -1,0 +1,40 @@
+//! Golden samples of turn requests and envelopes.
+
+use super::*;
+use crate::message::data::{Call, Kind, Query, TransactionId, Wanted};
+use crate::message::turn::*;
+
+#[test]
+fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
+    let keys = vec![Wanted { key: text("k"), needs_value: true }];
+    let samples = [
+        (TurnRequest::Peek { keys: keys.clone() }, "25 01 01 'k' 01"),
+        (TurnRequest::Take { turn: NONCE, hold_ms: 1000, keys }, "26 0102030405060708 43e8 01 01 'k' 01"),
+        (TurnRequest::Release { turn: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
+    ];
+    check(&samples);
+    for (request, _) in samples {
+        let bytes = encode_whole(&request);
+        assert!(TurnRequest::matches(&bytes));
+        assert_eq!((Kind::of(&bytes), read::<Query>(&bytes).ok()), (Kind::Query, None));
+    }
+}
+
+#[test]
+fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
+    let id = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
+    let call = Call::Prepare { id, patience_ms: 1000, growth: 0, keys: Vec::new() };
+    let (plain, encoded) = (CommitOptions::default(), encode_whole(&call));
+    assert_eq!(Envelope::encode_call(plain, &call), encoded);
+    for (options, header) in [
+        (CommitOptions { turn: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00"),
+        (CommitOptions { is_merged: true, ..plain }, "1f 00 01 00"),
+        (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01"),
+    ] {
+        let bytes = Envelope::encode_call(options, &call);
+        assert_eq!(bytes, unhex(&format!("{header} 11 05 40c8 07 0102 43e8 00 00")));
+        assert_eq!(Envelope::wrap(options, &encoded), bytes);
+        assert_eq!(Envelope::open(&bytes), Some(Envelope { options, call: encoded.clone() }));
+        assert_eq!((Kind::of(&bytes), read::<Call>(&bytes).ok()), (Kind::Call, None));
+    }
+}
