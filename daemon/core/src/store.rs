@@ -47,6 +47,7 @@
 //! `Full`: a longer record, or a CAS whose reply may retain a value. Unapplied entries ([`Pending`]) count with their
 //! worst-case growth, and a request is credited with the replies that it acknowledges. DELETE, fences, and opening and
 //! closing sessions stay allowed: their overhead is bounded by other limits, and they are needed to free memory.
+//! Transactions that delete keys stay allowed too, and those that replace data may use [`Limits::overdraft`].
 //!
 //! If a session's cached replies would exceed [`Limits::pinned`] bytes of values, a CAS that may fail is refused as
 //! `Overloaded` until the client acknowledges some. At most [`Limits::sessions`] sessions are open, excluding those
@@ -128,6 +129,9 @@ pub const PINNED_LIMIT: u64 = 8 * 1024 * 1024;
 pub struct Limits {
     /// Bytes of state ([`Store::bytes`]) beyond which writes that grow are refused.
     pub memory: u64,
+    /// Bytes that a transaction may use regardless of `memory`, if it is expected to leave the records no larger. The
+    /// caller lowers this by as much as the node already exceeds its limit.
+    pub overdraft: u64,
     /// Longest key, in bytes, at most [`KEY_LIMIT`].
     pub key: usize,
     /// Longest value, in bytes, at most [`haystack_wire::message::client::VALUE_LIMIT`].
@@ -147,6 +151,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             memory: u64::MAX,
+            overdraft: 0,
             key: KEY_LIMIT,
             value: 1024 * 1024,
             sessions: 100_000,
@@ -249,7 +254,7 @@ impl Store {
             tables: Box::new(Table::ALL.map(|table| Records::new(group, shape).with_prefix(table.prefix()))),
             reserved: 0,
             subscriptions: Box::default(),
-            removals: Removals::default(),
+            removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),
             overlays: Overlays::default(),

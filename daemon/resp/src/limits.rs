@@ -9,7 +9,7 @@ pub const TIMEOUT: Duration = Duration::from_millis(2700);
 /// The most bytes in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
 /// The most words in one request.
-pub const ARGUMENTS_MAX: usize = 32_768;
+pub const ARGUMENTS_MAX: usize = 65_536;
 /// The most bytes in an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The most bytes in a request before authentication.
@@ -20,8 +20,10 @@ pub const RESULT_BYTES_MAX: usize = 16 << 20;
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// Bytes that all connections may buffer, and separately the values that all running commands may hold.
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// The limit on keys per command, transaction or script, on commands per transaction, and on watches per connection.
-pub const KEYS_MAX: usize = haystack_wire::message::data::OPERATIONS_MAX;
+/// The limit on keys per command, transaction or script, and on watches per connection.
+pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
+/// The most commands in one transaction.
+pub const COMMANDS_MAX: usize = 2 * KEYS_MAX;
 /// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.
 pub const PATTERN_BYTES_MAX: usize = 512;
 /// The most bytes in a connection's name.

@@ -5,7 +5,7 @@ use std::io;
 
 use bytes::Bytes;
 use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId, Slot};
-use haystack_wire::message::client::Refusal;
+use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
 use thiserror::Error;
 
 use crate::ClusterConflict;
@@ -145,7 +145,7 @@ pub enum Usage {
         limit: usize,
     },
     /// The value, or the value that a CAS expects, is too long.
-    #[error("the value has {bytes} bytes; the maximum is {limit}")]
+    #[error("the value has {bytes} bytes; the maximum is {limit}: compress it, or split it across keys")]
     ValueTooLong {
         /// The actual length in bytes.
         bytes: usize,
@@ -224,10 +224,13 @@ impl fmt::Display for Reason<'_> {
                  status` shows which). For a disk, free up space on it or enlarge it. For memory, delete keys, add \
                  nodes, or raise `memory_limit`. Keys, values, sessions and cached replies count towards the memory limit",
             ),
+            Refusal::TooLarge { limit } if *limit > VALUE_LIMIT as u64 => {
+                write!(f, "the transaction reads or writes more than {limit} bytes: split it")
+            }
             Refusal::TooLarge { limit } => write!(
                 f,
                 "the value exceeds the limit of {limit} bytes: shorten it, or raise `value_limit` in the daemons' \
-                 configuration"
+                 configuration (to at most {VALUE_LIMIT} bytes) and restart them"
             ),
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
             Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader, as during an election or while a majority of its replicas is down, or a restore is unfinished; see `haystackctl status`"),

@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Sets a key that expires after `ttl`, and returns its new version. A time to live is rounded up to milliseconds,
-    /// and must be positive and at most 10 years. Keys never expire early.
+    /// and must be positive and at most 100,000 years. Keys never expire early.
     pub async fn put_with_ttl(
         &self,
         key: impl AsRef<[u8]>,

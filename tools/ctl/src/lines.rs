@@ -103,7 +103,7 @@ impl fmt::Display for BadLine {
             Self::Other(problem) => f.write_str(problem),
             Self::Ttl => write!(
                 f,
-                "`ttl_ms` must be a whole number from 1 to {TTL_MAX_MS} (10 years); omit it for a key that does not expire"
+                "`ttl_ms` must be a whole number from 1 to {TTL_MAX_MS} (100,000 years); omit it for a key that does not expire"
             ),
             Self::Base64(field) => write!(f, "`{field}` is not base64"),
             Self::Fields(plain, base64) => write!(f, "it must have either `{plain}` or `{base64}`"),

@@ -18,11 +18,17 @@ pub use transaction::{
 };
 
 /// Maximum conditions and operations of one transaction, both branches together.
-pub const OPERATIONS_MAX: usize = 10_000;
+pub const OPERATIONS_MAX: usize = 100_000;
+/// Maximum distinct keys of one transaction, and maximum keys of one query.
+pub const KEYS_MAX: usize = 32_000;
+/// The longest list that a [`Call`] may hold at feature level 3.
+pub const LEVEL_3_OPERATIONS_MAX: usize = 10_000;
 /// Maximum bytes of an encoded [`Call::Execute`], and of its encoded [`Decision`]: 3.5 MiB, which holds a CAS of the longest values.
 pub const TRANSACTION_BYTES_MAX: usize = 3584 * 1024;
-/// Longest time to live: 10 years.
-pub const TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
+/// Longest time to live: 100,000 years. It is exact as a JSON number, and a deadline in microseconds fits 62 bits.
+pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
+/// Longest time to live at feature level 3: 10 years.
+pub const LEVEL_3_TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
 pub const PATIENCE_MAX_MS: u32 = 30_000;
 /// Longest time for which a leader holds a [`Query::Watch`] that has no changes to return.
@@ -201,6 +207,25 @@ pub enum Call {
     },
     /// Drops some of the oldest recorded changes, because memory is short. Only leaders propose it.
     TrimHistory,
+}
+
+impl Call {
+    /// Whether the call has a list or a time to live that a replica of feature level 3 could not decode.
+    pub fn exceeds_level_3(&self) -> bool {
+        let is_long = |expiry| matches!(expiry, Some(Expiry::After(ms)) if ms > LEVEL_3_TTL_MAX_MS);
+        match self {
+            Self::Execute { transaction, remote, .. } => {
+                transaction.keys().count().max(remote.len()) > LEVEL_3_OPERATIONS_MAX
+                    || transaction.ops().any(|op| is_long(op.action.expiry()))
+            }
+            Self::Prepare { keys, .. } => keys.len() > LEVEL_3_OPERATIONS_MAX,
+            Self::Finish { updates, unchanged, .. } => {
+                updates.len().max(unchanged.len()) > LEVEL_3_OPERATIONS_MAX
+                    || updates.iter().any(|update| is_long(update.change.expiry()))
+            }
+            _ => false,
+        }
+    }
 }
 
 /// A read-only request. It requires the read right, but no session.

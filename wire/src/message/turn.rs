@@ -7,14 +7,14 @@
 use bytes::Bytes;
 
 use super::client::KEY_LIMIT;
-use super::data::{Call, OPERATIONS_MAX, Wanted};
+use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;
 
-const KEYS: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
+const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 
 /// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -36,6 +36,25 @@ pub struct Headroom {
     /// The free bytes after allowing for writes in flight. A larger write is refused as `Overloaded`, which clients
     /// retry.
     pub available: i64,
+    /// Bytes beyond the limit that transactions may use to replace or remove data. See [`Limits::overdraft`].
+    pub overdraft: u64,
+}
+
+impl Headroom {
+    /// The smallest overdraft, which holds the largest reply.
+    pub const OVERDRAFT_MIN: u64 = 4 << 20;
+    /// The headroom of a partition whose data must not grow.
+    pub const EXHAUSTED: Self = Self { total: 0, available: 0, overdraft: Self::OVERDRAFT_MIN };
+
+    /// The headroom that satisfies both limits.
+    #[must_use]
+    pub fn least(self, other: Self) -> Self {
+        Self {
+            total: self.total.min(other.total),
+            available: self.available.min(other.available),
+            overdraft: self.overdraft.min(other.overdraft),
+        }
+    }
 }
 
 /// A client's command on its way to the log.
@@ -305,12 +324,13 @@ impl Requests {
     /// Decides whether a client's command may be appended.
     fn admit(&mut self, cx: &mut Context<'_>, command: &Bytes) -> Result<Admitted, Refusal> {
         let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
-        let Some(Headroom { total, available }) = self.headroom else {
+        let Some(Headroom { total, available, overdraft }) = self.headroom else {
             return store.admit(command, self.proposals.reservations());
         };
         let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
         let mut admit_within = |headroom| {
-            store.set_limits(Limits { memory: size.saturating_add_signed(headroom), ..limits });
+            let [memory, overdraft] = [size, overdraft].map(|bytes| bytes.saturating_add_signed(headroom));
+            store.set_limits(Limits { memory, overdraft, ..limits });
             store.admit(command, self.proposals.reservations())
         };
         let verdict = match admit_within(available) {

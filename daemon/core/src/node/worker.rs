@@ -22,7 +22,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::keys::Rights;
@@ -31,11 +33,12 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Kind, Response};
+use haystack_wire::message::data::{Call, Kind, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::GroupHeartbeat;
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
+use haystack_wire::message::turn::Envelope;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
@@ -45,7 +48,7 @@ use slog::Logger;
 use crate::config::Config;
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine};
 use crate::faults::Injector;
-use crate::group::{Group, Handled, Heard, Out, ReplyTo, Sink};
+use crate::group::{Group, Handled, Headroom, Heard, Out, ReplyTo, Sink};
 use crate::stats::Stats;
 use crate::storage::Journal;
 use dirty::Dirty;
@@ -152,7 +155,7 @@ impl Worker {
             }
         }
         let Some(group) = self.groups.get_mut(&request.group) else { return Handled::NotLeader(None) };
-        group.set_headroom(disk_headroom.or(headroom));
+        group.set_headroom(disk_headroom.into_iter().chain(headroom).reduce(Headroom::least));
         let reserved = group.reserved_bytes();
         let handled =
             group.submit(now, to, rights, request, || self.faults.forgets_reply(), &mut self.outputs);
@@ -180,10 +183,10 @@ impl Worker {
     /// level yet.
     fn level_allows(&self, request: &Request) -> bool {
         let id = request.group;
-        if self.mode.level >= LEVEL_BACKUP {
+        if self.mode.level >= LEVEL_MAX {
             return true;
         }
-        if matches!(&request.body, RequestBody::Command(bytes) if BackupRequest::matches(bytes)) {
+        if matches!(&request.body, RequestBody::Command(bytes) if exceeds_level(bytes, self.mode.level)) {
             return !self.groups.get(&id).is_some_and(Group::leads);
         }
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
@@ -467,4 +470,13 @@ impl Worker {
 
 const fn is_refused_as_full(output: &Out) -> bool {
     matches!(output, Out::Reply { reply: Reply { outcome: Outcome::Refused(Refusal::Full), .. }, .. })
+}
+
+/// Whether a call or query uses a feature that was added after `LEVEL_DATA`, and that `level` lacks.
+fn exceeds_level(command: &Bytes, level: u32) -> bool {
+    if BackupRequest::matches(command) {
+        return level < LEVEL_BACKUP;
+    }
+    let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
+    level < LEVEL_LIMITS && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
 }

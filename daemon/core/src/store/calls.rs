@@ -163,6 +163,18 @@ impl Store {
         self.remember(id, ack_below, CachedReply { seq, slot, answer })
     }
 
+    /// Evaluates a transaction on the applied state, without changing that state.
+    pub(super) fn evaluate<'t>(
+        &self,
+        transaction: &'t Transaction,
+        remotes: &Remotes<'_>,
+    ) -> (Verdict, BTreeMap<&'t Bytes, Change>) {
+        transaction.evaluate(|key, needs_value| match remotes.get(key) {
+            Some(locked) => locked.item.clone(),
+            None => self.item(key, needs_value, self.clock),
+        })
+    }
+
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
     fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
         // Fast path for a single local operation, such as an increment: it avoids allocating a map of changes.
@@ -175,10 +187,7 @@ impl Store {
             return self
                 .decide(&Decision { updates: Vec::new(), verdict }, change.map(|change| (&op.key, change)));
         }
-        let (verdict, mut changes) = transaction.evaluate(|key, needs_value| match remotes.get(key) {
-            Some(locked) => locked.item.clone(),
-            None => self.item(key, needs_value, self.clock),
-        });
+        let (verdict, mut changes) = self.evaluate(transaction, remotes);
         // `Touch` rewrites values that are not in the entry, so the entry's size limit does not bound them.
         let written = changes
             .values()
@@ -206,10 +215,7 @@ impl Store {
         for (key, change) in changes {
             self.free_if_expired(key);
             self.change(key, &change);
-            deadlines += usize::from(matches!(
-                change,
-                Change::Put { expiry: Expiry::After(_), .. } | Change::Expire(Expiry::After(_))
-            ));
+            deadlines += usize::from(matches!(change.expiry(), Some(Expiry::After(_))));
         }
         self.free_due(deadlines * FREED_PER_DEADLINE);
         encode_whole(decision)
@@ -230,6 +236,9 @@ impl Store {
                 self.set_expiry(key, Expiry::Never);
                 if self.set_row(None, key, None) {
                     self.record(key, Happened::Deleted);
+                } else {
+                    // The net change to an absent key is a deletion only if the transaction has set the key first.
+                    self.removals.note(key, self.current_version().index);
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! The partition's clock, the keys' deadlines, and freeing what has expired. Times are microseconds on that clock.
 
-use haystack_wire::message::data::Expiry;
+use haystack_wire::message::data::{Expiry, KEYS_MAX};
 
 use super::Store;
 use super::history::Happened;
@@ -8,6 +8,10 @@ use super::tables::{Table, leading_number};
 
 /// The maximum number of rows that one log entry frees, even if it requests more.
 const FREE_MAX: usize = 1024;
+// The watch history numbers an entry's changes in 16 bits. Each key of a transaction can expire and then be set.
+const _: () = assert!(2 * KEYS_MAX + FREE_MAX <= u16::MAX as usize);
+/// Deadlines more than a year ahead get no timer yet, because timers count nanoseconds and could overflow.
+const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 /// A log entry stops freeing expired keys once their total length reaches this, so that its changes fit in one reply to
 /// a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
@@ -34,9 +38,10 @@ impl Store {
         self.clock != 0 && (!self.subscriptions.is_empty() || self.tables.iter().any(|rows| rows.len() > 0))
     }
 
-    /// The earliest time at which an expired key or an outdated watch change can be freed.
+    /// The earliest time at which an expired key or an outdated watch change can be freed, if that is within a year.
     pub fn next_due(&self) -> Option<u64> {
-        self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min()
+        let due = self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min();
+        due.filter(|due| *due <= self.clock + TIMER_HORIZON)
     }
 
     /// How many rows can be freed at `time`, counted up to `limit`.

@@ -8,8 +8,8 @@ use haystack_wire::codec::{Decode, Encode, Reader};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
-    Call, Locked, OPERATIONS_MAX, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update,
-    Wanted,
+    Call, LEVEL_3_OPERATIONS_MAX, Locked, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId,
+    Update, Wanted,
 };
 use haystack_wire::slot::slot_of;
 
@@ -71,7 +71,8 @@ impl Store {
         let mut bytes = 0;
         let unchanged: Vec<Bytes> = (keys.into_iter())
             .filter(|key| self.lock_of(id, key).is_some() && !updated.contains(key))
-            .take(OPERATIONS_MAX)
+            // The leader appends this call without checking the feature level.
+            .take(LEVEL_3_OPERATIONS_MAX)
             .take_while(|key| {
                 bytes += key.len();
                 bytes <= RELEASE_BYTES_MAX

@@ -67,7 +67,7 @@ impl Restore {
     /// fewer slots.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
-        (store.applied, store.removals) = (id.index, Removals::starting_at(id.index));
+        (store.applied, store.removals) = (id.index, Removals::new(store.slots(), id.index));
         Self {
             id,
             store,
@@ -164,6 +164,7 @@ impl Restore {
             return Err(RestoreError::Malformed("wrong group or slot range"));
         }
         (self.store.first, self.store.last) = (first, last);
+        self.store.removals.shrink_to(self.store.slots());
         self.store.digest = Digest::new(group, first, last);
         (self.sessions, self.records) = (sessions, records);
         if format == FORMAT_TABLES {

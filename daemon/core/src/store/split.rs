@@ -85,6 +85,8 @@ impl Store {
             stats: StoreStats::default(),
         };
         self.last = last;
+        self.removals.shrink_to(self.slots());
+        store.removals.shrink_to(store.slots());
         self.count_reserved();
         store.count_reserved();
         Some(store)

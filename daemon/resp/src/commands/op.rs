@@ -342,7 +342,7 @@ fn splice(
     let start = offset.unwrap_or(old.len());
     let end = start.saturating_add(value.len());
     if end > limit {
-        return Err(parse::value_too_long(limit));
+        return Err(parse::value_too_long(end, limit));
     }
     let mut new = BytesMut::zeroed(end.max(old.len()));
     new[..old.len()].copy_from_slice(&old);

@@ -347,7 +347,7 @@ impl Connection {
                 self.session.abort_transaction();
                 self.reply(&Reply::error(format!(
                     "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes in {ARGUMENTS_MAX} arguments, \
-                     and {} bytes for a value",
+                     and {} bytes for a value; split the request or the value",
                     shared.config.value_limit
                 )));
             }

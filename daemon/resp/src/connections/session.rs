@@ -9,7 +9,7 @@ use super::library::Library;
 use super::users::User;
 use crate::commands::table::Command;
 use crate::execution::unit::Watch;
-use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{COMMANDS_MAX, KEYS_MAX, REQUEST_BYTES_MAX};
 use crate::protocol::reply::{Protocol, Reply};
 use crate::protocol::words::size_of_words;
 
@@ -85,9 +85,9 @@ impl Session {
         let Some(multi) = self.multi.as_mut().filter(|multi| !multi.is_aborted) else { return Ok(()) };
         multi.bytes += size_of_words(&words);
         multi.queued.push((command, words));
-        if multi.bytes > REQUEST_BYTES_MAX || multi.queued.len() > KEYS_MAX {
+        if multi.bytes > REQUEST_BYTES_MAX || multi.queued.len() > COMMANDS_MAX {
             return Err(Reply::error(format!(
-                "ERR the transaction is too large: the maximum is {KEYS_MAX} commands and {REQUEST_BYTES_MAX} bytes"
+                "ERR the transaction is too large: the maximum is {COMMANDS_MAX} commands and {REQUEST_BYTES_MAX} bytes"
             )));
         }
         Ok(())

@@ -18,7 +18,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
 use crate::cache::Cache;
-use crate::limits::RESULT_BYTES_MAX;
+use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
 use crate::protocol::reply::Reply;
 
 /// A write's timeout divided by this is reserved for resolving its outcome.

@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{self, Transaction, Verdict, Wanted};
+use haystack_wire::codec::Encode as _;
+use haystack_wire::message::data::{Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
@@ -26,6 +27,8 @@ use crate::limits::BUFFERED_BYTES_MAX;
 /// The maximum number of units in one job, and of uses of keys by those units.
 const BATCH_UNITS_MAX: usize = 256;
 const BATCH_KEYS_MAX: usize = 2048;
+/// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
+const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
 
@@ -180,12 +183,17 @@ impl Executor {
         outcome: Result<Answer, Failure>,
     ) {
         let Some(unit) = self.direct.remove(&owner) else { return };
+        if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
+            && let Some(key) = unit.home_key()
+        {
+            backend.acknowledge(now, key.clone());
+        }
         match outcome {
             Ok(Answer::Executed { verdict, .. }) => match verdict {
                 Verdict::Then(results) => self.finish(&unit, Ok(unit.replies(true, &results))),
                 Verdict::Otherwise(results) => self.finish(&unit, Ok(unit.replies(false, &results))),
-                Verdict::Failed(data::Failure::TooLarge) => self.finish(&unit, Err(Failure::too_large())),
                 // A failed increment has discarded the whole transaction, but in Redis the other commands take effect.
+                // A transaction that was too large may fit as a job, whose commit carries no old values.
                 Verdict::Failed(_) => self.retry(now, backend, Unit { must_read: true, ..unit }),
             },
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::data::OpResult;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::slot::slot_of;
 
 use super::backend::ConnectionId;
 use super::snapshot::Seen;
@@ -102,6 +103,13 @@ impl Unit {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches.iter().for_each(|watch| visit(&watch.key, false));
         self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
+    }
+
+    /// A key of the partition that decides the unit's transaction.
+    pub(super) fn home_key(&self) -> Option<&Bytes> {
+        let mut home = None;
+        self.for_each_key(|key, _| home = home.max(Some((slot_of(key), key))));
+        home.map(|(_, key)| key)
     }
 
     fn key_uses(&self) -> usize {

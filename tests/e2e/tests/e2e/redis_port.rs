@@ -6,6 +6,7 @@ mod batching;
 mod contention;
 mod differential;
 mod library;
+mod ordinary;
 mod raw;
 
 use std::net::SocketAddr;

@@ -169,14 +169,12 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             data::check(transaction, limits)
         }
         Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
-        Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > OPERATIONS_MAX => {
-            Err(Invalid::TooManyOperations { count: keys.len(), limit: OPERATIONS_MAX })
+        Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > KEYS_MAX => {
+            Err(Invalid::TooManyKeys { count: keys.len(), limit: KEYS_MAX })
         }
         Request::Query(query) => Ok(keys_of(query).try_for_each(|key| data::check_key(key, limits))?),
         Request::Turn(request) => match request.keys().count() {
-            count if count > OPERATIONS_MAX => {
-                Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX })
-            }
+            count if count > KEYS_MAX => Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }),
             _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
         },
         Request::Backup(_) => Ok(()),

@@ -22,8 +22,8 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::data::{
-    Action, Expiry, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test, Transaction,
-    Verdict,
+    Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
+    Transaction, Verdict,
 };
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
@@ -138,12 +138,22 @@ pub enum Invalid {
         limit: usize,
     },
     /// A time to live is out of range.
-    #[error("the time to live is {ms} ms; it must be at least {min_ms} ms and at most 10 years")]
+    #[error(
+        "the time to live is {ms} ms; it must be at least {min_ms} ms and at most 100,000 years, or 10 years for a lock"
+    )]
     Ttl {
         /// The requested time to live in milliseconds.
         ms: u64,
         /// The minimum time to live in milliseconds.
         min_ms: u64,
+    },
+    /// A transaction or query has too many distinct keys.
+    #[error("the request has {count} keys; the maximum is {limit}: split it")]
+    TooManyKeys {
+        /// The number of keys.
+        count: usize,
+        /// The maximum number of keys.
+        limit: usize,
     },
 }
 
@@ -155,6 +165,9 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
     let count = transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len();
     if count > OPERATIONS_MAX {
         return Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX });
+    }
+    if let Some(count) = transaction.excessive_key_count() {
+        return Err(Invalid::TooManyKeys { count, limit: KEYS_MAX });
     }
     let check_value = |value: &Bytes| match value.len() {
         bytes if bytes > limits.value => Err(Usage::ValueTooLong { bytes, limit: limits.value }),
@@ -170,9 +183,7 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
         if let Action::Put { value, .. } = &op.action {
             check_value(value)?;
         }
-        if let Action::Put { expiry: Expiry::After(ms), .. }
-        | Action::Expire(Expiry::After(ms))
-        | Action::Touch(Expiry::After(ms)) = op.action
+        if let Some(Expiry::After(ms)) = op.action.expiry()
             && !(1..=TTL_MAX_MS).contains(&ms)
         {
             return Err(Invalid::Ttl { ms, min_ms: 1 });

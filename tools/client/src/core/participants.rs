@@ -111,7 +111,7 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
-        Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => key.len(),
+        // Deadlines are not counted, so that a full partition can still renew locks and expire keys.
         Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) | Action::Touch(_) => 0,
     }
 }

@@ -19,10 +19,10 @@ pub enum ClientError {
     /// The request was refused, timed out, or has an unknown outcome.
     #[error(transparent)]
     Request(#[from] Error),
-    /// The operation needs feature level 3, and the cluster is below it.
+    /// The operation needs a higher feature level than the cluster's.
     #[error(
-        "this operation needs feature level 3, which the cluster has not reached: upgrade all daemons, then run \
-         `haystackctl upgrade finalize`"
+        "this operation needs feature level 3 (level 4 for over 10,000 operations or a time to live over 10 years), \
+         which the cluster has not reached: upgrade all daemons, then run `haystackctl upgrade finalize`"
     )]
     FeatureLevel,
     /// A transaction or a time to live exceeds a limit.

@@ -12,7 +12,7 @@ use super::{ClientError, own};
 /// A transaction: conditions, the operations to run if all of them hold, and those to run otherwise.
 ///
 /// It is atomic and strictly serializable, also across partitions. Each operation sees the earlier ones. A transaction
-/// has at most 10,000 conditions and operations, and reads and writes at most 3.5 MiB.
+/// has at most 100,000 conditions and operations on 32,000 keys, and reads and writes at most 3.5 MiB.
 ///
 /// ```
 /// use haystack_client::{Condition, Op, Txn};

@@ -187,7 +187,7 @@ pub(crate) struct Dump {
 /// whether a bare number means seconds or milliseconds.
 pub(crate) fn ttl_ms(text: &str) -> Result<u64, String> {
     let invalid = |problem: &str| format!("invalid time to live `{text}`: {problem}");
-    let range = "use a duration from 1ms to 10 years, such as 30s, 5min, 12h or 7d";
+    let range = "use a duration from 1ms to 100,000 years, such as 30s, 5min, 12h or 7d";
     if text.trim().parse::<f64>().is_ok_and(|number| number.is_finite() && number > 0.0) {
         return Err(invalid(&format!("it needs a unit, as in {0}s or {0}ms", text.trim())));
     }

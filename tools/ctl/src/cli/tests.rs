@@ -215,7 +215,7 @@ fn a_time_to_live_without_a_unit_or_out_of_range_is_rejected_with_the_reason() {
         ("0.1s", 100),
         ("1m30s", 90_000),
         ("1MIN", 60_000),
-        ("3653d", 3653 * 86_400_000),
+        ("36525000d", 36_525_000 * 86_400_000),
     ] {
         assert_eq!(ttl_ms(text), Ok(ms), "{text}");
     }
@@ -228,9 +228,9 @@ fn a_time_to_live_without_a_unit_or_out_of_range_is_rejected_with_the_reason() {
         ("1M", "minutes or months"),
         ("1h5M3s", "minutes or months"),
         ("999us", "too short"),
-        ("3654d", "too long"),
-        ("99999999999999999999d", "1ms to 10 years"),
-        ("soon", "1ms to 10 years"),
+        ("36525001d", "too long"),
+        ("99999999999999999999d", "1ms to 100,000 years"),
+        ("soon", "1ms to 100,000 years"),
     ] {
         for command in [
             "put k v --ttl T",

@@ -147,7 +147,9 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
         .read_to_end(&mut bytes)
         .map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
     if bytes.len() > VALUE_LIMIT {
-        let message = format!("standard input exceeds the maximum value size of {VALUE_LIMIT} bytes");
+        let message = format!(
+            "standard input exceeds the maximum value size of {VALUE_LIMIT} bytes: compress it, or split it across keys"
+        );
         return Err(Failure::new(Exit::Refused, message));
     }
     Ok(bytes.into())

@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, Listed, Locked,
-    OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test, Transaction,
-    TransactionId, Update, Verdict, Wanted,
+    Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, KEYS_MAX, Listed,
+    Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test,
+    Transaction, TransactionId, Update, Verdict, Wanted,
 };
 use crate::codec::{DecodeError, Reader, put_varint};
 use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
@@ -16,6 +16,8 @@ const KEY: Blob = Blob(KEY_LIMIT);
 const VALUE: Blob = Blob(VALUE_LIMIT);
 /// The format of a list with at most one element per operation of a transaction.
 const LIST: Many<Plain> = Many::of(OPERATIONS_MAX, 1, Plain);
+/// The format of a list with at most one element per key of a transaction or query.
+const PER_KEY: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
 /// The list format of a page, limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 4, 4, Plain);
 /// The first byte of a stamped entry.
@@ -124,9 +126,9 @@ impl Decision {
 }
 
 tagged!(Call {
-    16 => Execute { session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: LIST },
-    17 => Prepare { id: Plain, patience_ms: Amount, growth: Amount, keys: LIST },
-    18 => Finish { id: Plain, updates: LIST, unchanged: Many::of(OPERATIONS_MAX, 1, KEY) },
+    16 => Execute { session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY },
+    17 => Prepare { id: Plain, patience_ms: Amount, growth: Amount, keys: PER_KEY },
+    18 => Finish { id: Plain, updates: PER_KEY, unchanged: Many::of(KEYS_MAX, 1, KEY) },
     19 => Recover { id: Plain },
     20 => Subscribe { slots: Plain, pattern: Plain, from: Maybe(Plain) },
     21 => Tick { free: Amount },
@@ -135,25 +137,25 @@ tagged!(Call {
 });
 
 tagged!(Query {
-    32 => Read { keys: LIST },
+    32 => Read { keys: PER_KEY },
     33 => List { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
-    35 => Observe { keys: LIST },
+    35 => Observe { keys: PER_KEY },
     36 => Count { slots: Plain },
 });
 
 tagged!(Response {
-    1 => Items { at: Plain, items: Many::of(OPERATIONS_MAX, 1, Maybe(Plain)) },
+    1 => Items { at: Plain, items: Many::of(KEYS_MAX, 1, Maybe(Plain)) },
     2 => TooLarge,
-    3 => Prepared(locked: LIST),
+    3 => Prepared(locked: PER_KEY),
     4 => Finished { id: Plain, slot: Maybe(Plain) },
-    5 => Recovered { id: Plain, updates: LIST },
+    5 => Recovered { id: Plain, updates: PER_KEY },
     6 => Page { at: Plain, entries: PAGE, more: Flag },
     7 => Changes { next: Plain, events: PAGE },
     8 => HistoryLost,
     9 => TooManyWatchers,
     10 => Skipped(key: KEY),
-    11 => Observed { at: Plain, keys: LIST },
+    11 => Observed { at: Plain, keys: PER_KEY },
     12 => Count(keys: Amount),
 });
 
@@ -194,6 +196,6 @@ record!(Wanted { key: KEY, needs_value: Flag });
 record!(Locked { lock: Plain, item: Maybe(Plain) });
 record!(Remote { key: KEY, locked: Plain });
 record!(Update { key: KEY, lock: Plain, change: Plain });
-record!(Decision { updates: LIST, verdict: Plain });
+record!(Decision { updates: PER_KEY, verdict: Plain });
 record!(Listed { key: KEY, item: Plain });
 record!(Event { key: KEY, version: Plain, kind: Plain });

@@ -1,10 +1,10 @@
 //! Transactions and their evaluation, which replicas and clients share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Item, UNCOMMITTED};
+use super::{Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
 use crate::slot::slot_of;
 
@@ -180,6 +180,14 @@ impl Action {
         matches!(self, Self::Get | Self::Increment(_) | Self::Touch(_))
     }
 
+    /// The expiry that the action sets, if any.
+    pub const fn expiry(&self) -> Option<Expiry> {
+        match self {
+            Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
+            Self::Get | Self::Inspect | Self::Delete | Self::Increment(_) => None,
+        }
+    }
+
     /// Whether the action only reads.
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Get | Self::Inspect)
@@ -203,6 +211,14 @@ impl Expiry {
 }
 
 impl Change {
+    /// The expiry that the change sets, if any.
+    pub const fn expiry(&self) -> Option<Expiry> {
+        match self {
+            Self::Put { expiry, .. } | Self::Expire(expiry) => Some(*expiry),
+            Self::Delete => None,
+        }
+    }
+
     /// The item after this change.
     pub fn applied_to(&self, item: Option<Item>) -> Option<Item> {
         let before = item.as_ref().and_then(|item| item.ttl_ms);
@@ -254,6 +270,12 @@ impl Transaction {
     pub fn keys(&self) -> impl Iterator<Item = (&Bytes, bool)> {
         let tested = self.conditions.iter().map(|condition| (&condition.key, condition.test.needs_value()));
         tested.chain(self.ops().map(|op| (&op.key, op.action.needs_value())))
+    }
+
+    /// The number of distinct keys, if it exceeds [`KEYS_MAX`].
+    pub fn excessive_key_count(&self) -> Option<usize> {
+        let distinct = || self.keys().map(|(key, _)| key).collect::<BTreeSet<_>>().len();
+        (self.keys().count() > KEYS_MAX).then(distinct).filter(|count| *count > KEYS_MAX)
     }
 
     /// A key with the highest slot, and that slot. The partition that owns it decides the transaction.

@@ -248,7 +248,7 @@ impl Worker {
                 Refusal::Overloaded
             });
         }
-        Ok((is_short || self.lacks_space(self.me)).then_some(Headroom { total: 0, available: 0 }))
+        Ok((is_short || self.lacks_space(self.me)).then_some(Headroom::EXHAUSTED))
     }
 
     /// Withholds the announcement of this group's new history until it is on disk.

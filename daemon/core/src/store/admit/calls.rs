@@ -1,21 +1,26 @@
 //! Admission control for [`Call`]s.
 
 use bytes::Bytes;
-use haystack_wire::codec::decode_whole;
+use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
-    Action, Call, Expiry, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX, Transaction,
+    Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
+    Transaction, Wanted, parse_number,
 };
 use haystack_wire::slot::slot_of;
 
 use super::{Admitted, Request, bytes_of, record_bytes};
-use crate::store::calls::{local_keys, remotes};
+use crate::store::calls::{Remotes, local_keys, remotes};
 use crate::store::sessions::{Window, window};
 use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 
 /// Maximum locked keys per partition. Prepares that are appended but not yet applied are not counted.
-const LOCKS_MAX: u64 = 16 * 1024;
+const LOCKS_MAX: u64 = 2 * KEYS_MAX as u64;
+/// Reading a value copies up to about this many bytes. Longer values are shared.
+const COPY_BYTES: u64 = 2048;
+/// The most bytes that a transaction's reads may copy. Applying it would only find out afterwards that it is too large.
+const COPIED_BYTES_MAX: u64 = 32 << 20;
 /// The maximum size of a `Finish` call: a transaction's updates, plus the keys that it unlocks unchanged.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
 /// Bytes of an operation's result, excluding its value.
@@ -52,7 +57,9 @@ impl Store {
                 if self.locks() + keys.len() as u64 > LOCKS_MAX {
                     return Err(Refusal::Overloaded);
                 }
-                self.check_growth(growth.into(), pending)?;
+                if !self.fits(growth.into(), 0, pending) && !self.may_replace(&keys, growth.into()) {
+                    return Err(Refusal::Full);
+                }
                 u64::from(growth) + keys.iter().map(|wanted| row_bytes(&wanted.key)).sum::<u64>()
             }
             // A decided transaction must be applied, so no size or memory limit refuses it here.
@@ -84,7 +91,8 @@ impl Store {
         remote: &[Remote],
         pending: &mut Pending,
     ) -> Result<Admitted, Refusal> {
-        let is_allowed = transaction.keys().count() <= OPERATIONS_MAX;
+        let is_allowed =
+            transaction.keys().count() <= OPERATIONS_MAX && transaction.excessive_key_count().is_none();
         let (_, home) = transaction.home().filter(|_| is_allowed).ok_or(Refusal::Malformed)?;
         let session = match self.find_session(id) {
             Ok(session) => session,
@@ -104,25 +112,33 @@ impl Store {
         // Bytes of values that `Touch` rewrites. They count towards the session's reply limit, to bound how much data
         // its pending entries copy.
         let mut touched = 0;
+        // Bytes of the keys that are deleted in other partitions. The reply lists them, but their records were larger.
+        let mut deleted = 0;
+        let mut copied = 0;
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
             longest = longest.max(len);
+            let stored = matches!(action, Action::Get | Action::Touch(_)).then(|| self.records.get(key));
+            let stored = stored.flatten().map_or(0, |record| record.value.len() as u64);
+            copied += stored.min(COPY_BYTES);
             // A `Get` may return what an earlier operation has written.
             pins += match (remotes.get(key), action) {
                 (Some(locked), Action::Get | Action::Touch(_)) => {
                     longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
+                (Some(_), Action::Delete) => {
+                    deleted += key.len() as u64;
+                    0
+                }
                 (Some(_), _) => key.len() as u64 + len,
                 (None, Action::Get) => {
                     let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
-                    longest
-                        .max(coming)
-                        .max(self.records.get(key).map_or(0, |record| record.value.len() as u64))
+                    longest.max(coming).max(stored)
                 }
                 (None, Action::Touch(_)) => {
-                    touched += self.records.get(key).map_or(0, |record| record.value.len() as u64);
+                    touched += stored;
                     0
                 }
                 (None, _) => {
@@ -131,21 +147,31 @@ impl Store {
                 }
             };
         }
+        if copied > COPIED_BYTES_MAX {
+            return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
+        }
         if let Some(key) = local_keys(transaction, &remotes).find(|key| self.blocks_writes(key)) {
             return Ok(Admitted::Wait(key.clone()));
         }
-        let pins = pins.min(TRANSACTION_BYTES_MAX as u64);
-        let large_reply = if pins > SMALL_REPLY_BYTES { pins } else { 0 };
+        let large_reply = if pins > SMALL_REPLY_BYTES { pins.min(TRANSACTION_BYTES_MAX as u64) } else { 0 };
+        let pins = (pins + deleted).min(TRANSACTION_BYTES_MAX as u64);
+        let request = Request { session, id, ack_below, slot };
         // The session's oldest operation is exempt from the reply limit: the client cannot acknowledge later replies
         // before it has this one.
         if pins + touched > SMALL_REPLY_BYTES && seq != ack_below {
-            self.check_pins(&Request { session, id, ack_below, slot }, pins + touched, pending)?;
+            self.check_pins(&request, pins + touched, pending)?;
         }
-        if self.check_growth(grown + large_reply, pending).is_err() {
-            // Near the memory limit, refine the estimate by subtracting the records that the writes replace.
+        if !self.fits(grown + large_reply, 0, pending) {
+            // Near the memory limit, refine the estimate by subtracting the records that the writes replace, and the
+            // replies that the request acknowledges.
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             grown = local.map(|op| self.growth_of(&op.key, &op.action, true)).sum();
-            self.check_growth(grown + large_reply, pending)?;
+            let freed = session.map_or(0, |session| session.freed(request.forgets_below(pending)));
+            if !self.fits(grown + large_reply, freed, pending)
+                && !self.may_exceed_limit(transaction, &remotes, grown, large_reply)
+            {
+                return Err(Refusal::Full);
+            }
         }
         Ok(Admitted::Append(Admission {
             slot: Some(slot),
@@ -157,13 +183,14 @@ impl Store {
         }))
     }
 
-    /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and increments of existing
-    /// keys count as 0, so a full partition can still renew locks and expire keys.
+    /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and updates of existing
+    /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.records.get(key)).flatten();
         match action {
             Action::Increment(_) if old.is_some() => 0,
+            Action::Put { .. } if old.is_some_and(|old| is_number(old.value)) && is_number(value) => 0,
             Action::Put { expiry: Expiry::After(_), .. } if old.is_none() => {
                 record_bytes(key, value) + row_bytes(key)
             }
@@ -171,10 +198,63 @@ impl Store {
         }
     }
 
-    fn check_growth(&self, grown: u64, pending: &Pending) -> Result<(), Refusal> {
+    /// Whether the memory limit allows a command that adds `grown` bytes and frees `freed` bytes.
+    fn fits(&self, grown: u64, freed: u64, pending: &Pending) -> bool {
         let used = self.bytes().saturating_add(pending.growth);
-        if grown > 0 && used.saturating_add(grown) > self.limits.memory { Err(Refusal::Full) } else { Ok(()) }
+        grown == 0 || used.saturating_add(grown) <= self.limits.memory.saturating_add(freed)
     }
+
+    /// Whether a full partition admits a transaction that may add `grown` bytes of records and `reply` bytes of cached
+    /// reply. A trial evaluation must leave the records no larger.
+    fn may_exceed_limit(
+        &self,
+        transaction: &Transaction,
+        remotes: &Remotes<'_>,
+        grown: u64,
+        reply: u64,
+    ) -> bool {
+        let (verdict, changes) = self.evaluate(transaction, remotes);
+        let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64);
+        for (key, change) in changes {
+            let old = self.records.get(key);
+            match (remotes.get(key), &change) {
+                (Some(locked), Change::Delete) => {
+                    let freed = locked.item.as_ref().map_or(0, |item| item.value.len() as u64);
+                    cached = cached.saturating_sub(freed + RESULT_OVERHEAD);
+                }
+                (Some(_), _) => cached += (key.len() + change.encoded_len()) as u64,
+                (None, Change::Delete) => removed += bytes_of(old),
+                (None, Change::Put { value, .. }) => {
+                    added += record_bytes(key, value);
+                    removed += bytes_of(old);
+                }
+                (None, Change::Expire(_)) => {}
+            }
+        }
+        // Pending entries can change the outcome, so the overdraft must cover the worst case. A transaction that only
+        // moves values into its reply needs none, and therefore works however far the node is over its limit.
+        let fits_overdraft = grown + reply <= self.limits.overdraft;
+        if grown == 0 {
+            fits_overdraft || added + cached <= removed
+        } else {
+            fits_overdraft && added <= removed
+        }
+    }
+
+    /// Whether a full partition admits a `Prepare` whose `growth` may only replace the records that it locks. The call
+    /// does not say which keys will be written, so the overdraft bounds the growth that a wrong guess allows.
+    fn may_replace(&self, keys: &[Wanted], growth: u64) -> bool {
+        let replaceable = |Wanted { key, .. }: &Wanted| {
+            let value = self.records.get(key)?.value;
+            // Clients announce the longest number for an increment.
+            Some((key.len() + if is_number(value) { NUMBER.len() } else { value.len() }) as u64)
+        };
+        growth <= self.limits.overdraft && growth <= keys.iter().filter_map(replaceable).sum()
+    }
+}
+
+fn is_number(value: &[u8]) -> bool {
+    parse_number(value).is_some()
 }
 
 /// The longest value that an operation may write.

@@ -1,5 +1,7 @@
 //! Deadlines, transaction locks and watch history.
 
+mod limits;
+
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{

@@ -1,6 +1,7 @@
 //! Checks the arguments of the commands that read and write keys. The errors, and their order, are those of Redis.
 
 use bytes::Bytes;
+use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Expiry, TTL_MAX_MS, parse_number};
 use serde::{Deserialize, Serialize};
 
@@ -74,9 +75,16 @@ pub(crate) fn check_database(index: &[u8]) -> Result<(), Reply> {
     }
 }
 
-pub(super) fn value_too_long(limit: usize) -> Reply {
+pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {
+    let setting = if bytes <= VALUE_LIMIT {
+        "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
+    } else {
+        "No setting allows this size, since `value_limit` is at most"
+    };
     Reply::error(format!(
-        "ERR string exceeds maximum allowed size ({limit} bytes; see `value_limit` in the daemon's config)"
+        "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
+         {setting} {}KiB",
+        VALUE_LIMIT >> 10
     ))
 }
 
@@ -181,33 +189,29 @@ impl Name {
 impl<'a> Request<'a> {
     fn value(&self, at: usize) -> Result<Bytes, Reply> {
         let (value, limit) = (&self.words[at], self.context.value_limit);
-        if value.len() > limit { Err(value_too_long(limit)) } else { Ok(value.clone()) }
+        if value.len() > limit { Err(value_too_long(value.len(), limit)) } else { Ok(value.clone()) }
     }
 
-    fn invalid_time(&self, detail: &str) -> Reply {
-        Reply::error(format!("ERR invalid expire time in '{}' command{detail}", self.command))
+    fn invalid_time(&self) -> Reply {
+        Reply::error(format!("ERR invalid expire time in '{}' command", self.command))
     }
 
-    /// Converts a time argument to milliseconds from now, which may be negative.
+    /// Converts a time argument to milliseconds from now, which may be negative and is capped at [`TTL_MAX_MS`].
     fn ttl_ms(&self, time: Time, number: i64) -> Result<i64, Reply> {
         let now = self.context.unix_ms.cast_signed();
         let ms = number.checked_mul(time.unit_ms().cast_signed());
         let ms = ms
             .filter(|ms| time.is_absolute() || ms.checked_add(now).is_some())
-            .ok_or_else(|| self.invalid_time(""))?;
-        match if time.is_absolute() { ms.saturating_sub(now) } else { ms } {
-            ttl_ms if ttl_ms > TTL_MAX_MS.cast_signed() => {
-                Err(self.invalid_time(": the maximum is 10 years from now"))
-            }
-            ttl_ms => Ok(ttl_ms),
-        }
+            .ok_or_else(|| self.invalid_time())?;
+        let ttl_ms = if time.is_absolute() { ms.saturating_sub(now) } else { ms };
+        Ok(ttl_ms.min(TTL_MAX_MS.cast_signed()))
     }
 
     fn deadline(&self, option: TtlOption<'_>) -> Result<Deadline, Reply> {
         match option {
             TtlOption::Fixed(expiry) => Ok(Deadline::Set(expiry)),
             TtlOption::Given(time, word) => match integer(word)? {
-                ..=0 => Err(self.invalid_time("")),
+                ..=0 => Err(self.invalid_time()),
                 number => self.ttl_ms(time, number).map(Deadline::after),
             },
         }

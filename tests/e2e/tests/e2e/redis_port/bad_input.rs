@@ -72,7 +72,7 @@ fn malformed_requests_get_one_error_and_end_their_connection() {
 #[test]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
     let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(9 << 20), "x\r\n+OK\r\n");
-    let many: Vec<String> = (0..40_000).map(|number| number.to_string()).collect();
+    let many: Vec<String> = (0..70_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
     let cases: [(&[&str], &str); 20] = [
         (&["SET", "k", &huge], "too large"),
@@ -80,7 +80,7 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
         (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
         (&["GET", &mib], "key"),
         (&many, "too large"),
-        (&many[..20_000], "10000"),
+        (&many[..40_000], "32000"),
         (&["MSET", "{k}1", &mib, "{k}2", &mib, "{k}3", &mib, "{k}4", &mib], "the maximum is"),
         (&["KEYS", &mib], "pattern is longer"),
         (&["CONFIG", "GET", &mib], "patterns are longer"),

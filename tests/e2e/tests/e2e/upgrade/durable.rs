@@ -97,7 +97,19 @@ fn a_rolling_upgrade_under_load_can_be_rolled_back_until_it_is_finalized() {
         });
         new.run("upgrade finalize", "", 3);
         restart("n1", binary("haystackd"));
+        let deletes = vec![r#"{"op": "delete", "key": "long"}"#; 10_001].join(",");
+        let beyond_level_3 =
+            [("put long v --ttl 3654d", String::new()), ("txn", format!(r#"{{"then": [{deletes}]}}"#))];
+        for (line, input) in &beyond_level_3 {
+            let said = text(&feed(&mut new.command(line), input.as_bytes()).stderr);
+            assert!(said.contains("level 4") && said.contains("upgrade finalize"), "{line}: {said}");
+        }
         assert_eq!(new.json("upgrade finalize")["level"], LEVEL_MAX);
+        for (line, input) in &beyond_level_3 {
+            poll("the level to reach the leader", || {
+                feed(&mut new.command(line), input.as_bytes()).status.success().then_some(())
+            });
+        }
         check_operations(old);
     });
     // Check the logs too: a node that could not read its state directory would quarantine it and be rebuilt by its

@@ -1,6 +1,7 @@
 //! Checks whether a backup can be restored into a cluster.
 
 use haystack_client::Status;
+use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::slot::{SLOTS, slot_of};
 
@@ -27,15 +28,23 @@ pub(super) struct Sizes {
     longest: (u64, Vec<u8>),
     /// The number of records with a time to live, including any that are dropped.
     pub(super) expiring: u64,
+    /// The number of records whose time to live is too long for feature level 3.
+    pub(super) long_lived: u64,
 }
 
 impl Sizes {
     pub(super) fn new() -> Self {
-        Self { slots: vec![Totals::default(); SLOTS.into()], longest: (0, Vec::new()), expiring: 0 }
+        Self {
+            slots: vec![Totals::default(); SLOTS.into()],
+            longest: (0, Vec::new()),
+            expiring: 0,
+            long_lived: 0,
+        }
     }
 
     pub(super) fn add(&mut self, Record { key, value, ttl_ms }: &Record) {
         self.expiring += u64::from(ttl_ms.is_some());
+        self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
         self.slots[usize::from(slot_of(key).0)].add(key, value);
         if value.len() as u64 > self.longest.0 {
             self.longest = (value.len() as u64, key.to_vec());

@@ -13,7 +13,7 @@ use haystack_wire::history::{LEVEL_TIMED, TIMED_MIN, counted_at, covering, first
 use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
-use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_RESTORE};
+use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_LIMITS, LEVEL_RESTORE};
 
 use super::super::ask::{self, Denial};
 use super::super::backup::source::Source;
@@ -78,16 +78,20 @@ impl<'a> Target<'a> {
                 Err(pending) => return Ok(Some(pending)),
             };
             let is_below = |status: &Status, level| Levels::current(status) < Some(level);
-            if sizes.expiring > 0
-                && let Some(behind) = statuses.iter().find(|status| is_below(status, LEVEL_DATA))
+            let (keys, detail, level) = match sizes.long_lived {
+                0 => (sizes.expiring, "", LEVEL_DATA),
+                keys => (keys, " over 10 years", LEVEL_LIMITS),
+            };
+            if keys > 0
+                && let Some(behind) = statuses.iter().find(|status| is_below(status, level))
             {
-                if statuses.iter().any(|status| !is_below(status, LEVEL_DATA)) {
+                if statuses.iter().any(|status| !is_below(status, level)) {
                     return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
                 }
                 return Err(refused(&format!(
-                    "it has {} with a time to live, which needs feature level {LEVEL_DATA}. Upgrade all nodes, then run \
+                    "it has {} with a time to live{detail}, which needs feature level {level}. Upgrade all nodes, then run \
                      `haystackctl upgrade finalize`",
-                    count(sizes.expiring, "key")
+                    count(keys, "key")
                 )));
             }
             if statuses.iter().all(|status| is_below(status, LEVEL_RESTORE)) {

@@ -8,6 +8,9 @@ use haystack_wire::message::memory::{MemoryReport, MemoryUsage, WRITE_GROWTH_MAX
 use super::{Groups, STEPS};
 use crate::group::{Group, Headroom};
 
+/// A node's [overdraft](Headroom::overdraft) is its memory limit divided by this number.
+const OVERDRAFT_DIVISOR: u64 = 20;
+
 /// The estimated memory usage of one node: this node, or a peer that shares a partition with it.
 #[derive(Clone, Copy, Debug)]
 struct Account {
@@ -26,6 +29,7 @@ impl Account {
         Headroom {
             total,
             available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
+            overdraft: (self.usage.limit / OVERDRAFT_DIVISOR).max(Headroom::OVERDRAFT_MIN),
         }
     }
 }
@@ -111,9 +115,7 @@ impl Budget {
             return None;
         }
         let accounts = groups.get(&group)?.holders().filter_map(|node| self.accounts.get(&node));
-        accounts
-            .map(Account::headroom)
-            .reduce(|a, b| Headroom { total: a.total.min(b.total), available: a.available.min(b.available) })
+        accounts.map(Account::headroom).reduce(Headroom::least)
     }
 
     /// The holder of `group` with the least free memory, as of the last [`Self::headroom`].

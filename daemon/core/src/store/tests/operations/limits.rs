@@ -1,0 +1,156 @@
+//! Transactions at the limits on memory, keys and time to live.
+
+use haystack_wire::message::data::{KEYS_MAX, LEVEL_3_OPERATIONS_MAX, LEVEL_3_TTL_MAX_MS, TTL_MAX_MS};
+
+use super::*;
+
+fn transaction<'k>(ops: impl IntoIterator<Item = (&'k Bytes, Action)>) -> Transaction {
+    let then = ops.into_iter().map(|(key, action)| Op { key: key.clone(), action }).collect();
+    Transaction { then, ..Transaction::default() }
+}
+
+fn keys_in(slots: impl std::ops::RangeBounds<Slot>, count: usize) -> Vec<Bytes> {
+    (0..)
+        .map(|n| Bytes::from(format!("k{n}")))
+        .filter(|key| slots.contains(&slot_of(key)))
+        .take(count)
+        .collect()
+}
+
+impl Log {
+    fn for_all(&self, keys: &[Bytes], action: &Action) -> Call {
+        self.execute(transaction(keys.iter().map(|key| (key, action.clone()))), Vec::new())
+    }
+
+    fn admits(&self, call: &Call) -> Result<(), Refusal> {
+        self.store.admit(&encode_whole(call), &mut Pending::default()).map(drop)
+    }
+
+    /// Whether a full store admits the call once its overdraft is spent, and while it has some left.
+    fn admits_when_full(&mut self, call: &Call) -> [bool; 2] {
+        [0, 1 << 20].map(|overdraft| {
+            self.store.set_limits(Limits { memory: 0, overdraft, ..Limits::default() });
+            self.admits(call).inspect_err(|refusal| assert_eq!(*refusal, Refusal::Full)).is_ok()
+        })
+    }
+}
+
+const ALWAYS: [bool; 2] = [true, true];
+const WITH_OVERDRAFT: [bool; 2] = [false, true];
+const NEVER: [bool; 2] = [false, false];
+
+#[test]
+fn full_partition_admits_only_transactions_that_leave_its_records_no_larger() {
+    let (mut log, [large, counter, new]) = (Log::new(), [0, 1, 2].map(|n| key(true, n)));
+    log.plain(put(&large, &"v".repeat(10_000)));
+    log.plain(put(&counter, "0"));
+    let text = |len| set(&"v".repeat(len), Expiry::Never);
+    for (case, ops, expected) in [
+        ("take a value", vec![(&large, Action::Get), (&large, Action::Delete)], ALWAYS),
+        ("set a counter", vec![(&counter, set("-1", Expiry::Keep))], ALWAYS),
+        (
+            "read and renew",
+            vec![(&large, Action::Get), (&large, Action::Touch(Expiry::After(9)))],
+            WITH_OVERDRAFT,
+        ),
+        ("trade for less", vec![(&large, Action::Delete), (&new, text(9000))], WITH_OVERDRAFT),
+        (
+            "delete twice",
+            vec![(&large, Action::Delete), (&large, Action::Delete), (&new, text(11_000))],
+            NEVER,
+        ),
+        ("recreate", vec![(&large, Action::Delete), (&large, text(10_000)), (&new, text(1))], NEVER),
+    ] {
+        assert_eq!(log.admits_when_full(&log.execute(transaction(ops), Vec::new())), expected, "{case}");
+    }
+    assert_eq!(log.admits_when_full(&prepare(&large)), WITH_OVERDRAFT);
+    assert_eq!(log.admits_when_full(&prepare(&counter)), NEVER);
+    assert_eq!(log.admits_when_full(&prepare(&new)), NEVER);
+}
+
+#[test]
+fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
+    let (mut log, home, others) = (Log::new(), key(true, 0), keys_in(..FIRST, 500));
+    log.plain(put(&home, "value"));
+    let locked = Locked { lock: version(0), item: log.store.item(&home, true, 0) };
+    for (action, expected) in [(Action::Delete, ALWAYS), (Action::Touch(Expiry::After(9)), WITH_OVERDRAFT)] {
+        let remote = others.iter().map(|key| Remote { key: key.clone(), locked: locked.clone() }).collect();
+        let ops = others.iter().chain([&home]).map(|key| (key, action.clone()));
+        assert_eq!(log.admits_when_full(&log.execute(transaction(ops), remote)), expected);
+    }
+}
+
+#[test]
+fn watcher_gets_every_change_of_the_largest_transaction_in_one_page() {
+    let (mut log, keys) = (Log::new(), keys_in(FIRST..=LAST, KEYS_MAX + 2000));
+    let write = set("v", Expiry::After(1));
+    assert_eq!(log.admits(&log.for_all(&keys[..=KEYS_MAX], &write)), Err(Refusal::Malformed));
+    keys.chunks(KEYS_MAX).for_each(|keys| _ = log.call(1, &log.for_all(keys, &write)));
+    let from = log.subscribe(1, EVERYTHING);
+    let call = log.for_all(&keys[..KEYS_MAX], &write);
+    assert_eq!(log.admits(&call), Ok(()));
+    log.call(SECOND, &call);
+    let events = kinds(&log.store, from);
+    let (own, freed) = events.split_at(2 * KEYS_MAX);
+    assert!(own.chunks(2).all(|pair| pair == [EventKind::Expired, EventKind::Put(bytes("v"))]));
+    assert_eq!(freed.len() + log.store.len() as usize, keys.len());
+}
+
+#[test]
+fn transaction_that_would_copy_far_too_much_is_refused_before_it_is_appended() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.plain(put(&key, &"v".repeat(2000)));
+    let reads = log.for_all(&vec![key; 20_000], &Action::Get);
+    assert!(matches!(log.admits(&reads), Err(Refusal::TooLarge { .. })));
+}
+
+#[test]
+fn long_lists_and_times_to_live_exceed_level_3_but_a_leaders_own_unlock_does_not() {
+    let mut log = Log::new();
+    for extra in [0, 1] {
+        let keys = keys_in(FIRST..=LAST, LEVEL_3_OPERATIONS_MAX + extra);
+        let expiry = Expiry::After(LEVEL_3_TTL_MAX_MS + extra as u64);
+        let update = Update { key: keys[0].clone(), lock: version(0), change: Change::Expire(expiry) };
+        let wanted = keys.iter().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+        let calls = [
+            Call::Prepare { id: FOREIGN, patience_ms: 1, growth: 0, keys: wanted },
+            log.for_all(&keys, &Action::Delete),
+            log.for_all(&keys[..1], &set("v", expiry)),
+            Call::Finish { id: FOREIGN, updates: vec![update], unchanged: Vec::new() },
+            Call::Finish { id: FOREIGN, updates: Vec::new(), unchanged: keys.clone() },
+        ];
+        assert_eq!(calls.each_ref().map(Call::exceeds_level_3), [extra > 0; 5]);
+        log.call(1, &calls[0]);
+        assert!(!log.store.finish_call(FOREIGN, Vec::new(), keys).unwrap().exceeds_level_3());
+    }
+}
+
+#[test]
+fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.run(SECOND, &key, set("v", Expiry::After(TTL_MAX_MS)));
+    assert_eq!(
+        (log.store.item(&key, true, 0).unwrap().ttl_ms, log.store.next_due()),
+        (Some(TTL_MAX_MS), None)
+    );
+    log.run(SECOND, &key, Action::Expire(Expiry::After(LEVEL_3_TTL_MAX_MS)));
+    log.call(LEVEL_3_TTL_MAX_MS * 1000, &Call::Tick { free: 1 });
+    assert_eq!(log.store.next_due(), Some(LEVEL_3_TTL_MAX_MS * 1000 + SECOND));
+}
+
+#[test]
+fn observe_detects_keys_set_and_deleted_in_one_transaction_and_few_others_even_after_a_split() {
+    let (mut log, keys) = (Log::new(), keys_in(FIRST..=LAST, 1200));
+    let (before, (touched, others)) = (log.store.applied(), keys.split_at(200));
+    let changed = |store: &Store, keys: &[Bytes]| {
+        let is_changed = |key: &&Bytes| matches!(store.observe(key, false, 0), Observed::Absent { unset_from } if unset_from > before);
+        keys.iter().filter(|key| store.owned_slot(key).is_ok()).filter(is_changed).count()
+    };
+    log.call(1, &log.for_all(&keys, &Action::Delete));
+    assert_eq!(changed(&log.store, &keys), 0, "deleting an absent key changes nothing");
+    let ops = touched.iter().flat_map(|key| [(key, set("v", Expiry::Never)), (key, Action::Delete)]);
+    log.call(1, &log.execute(transaction(ops), Vec::new()));
+    assert!(changed(&log.store, others) < 50, "200 of 8,192 buckets have changed");
+    let half = log.store.divide(LogIndex(log.next), Slot(6000), GroupId(4)).unwrap();
+    assert_eq!(changed(&log.store, touched) + changed(&half, touched), touched.len());
+}

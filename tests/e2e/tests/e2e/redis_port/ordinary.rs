@@ -1,0 +1,211 @@
+//! Ordinary requests near the limits: a full store, tens of thousands of keys, long times to live and large values.
+
+use std::time::Duration;
+
+use haystack_client::{BlockingClient, EventKind};
+use haystack_e2e::{Cluster, feed, poll, text};
+
+use super::raw::{Frame, Raw, encode};
+use super::reserve_address;
+
+const BULK: usize = 20_000;
+const PATIENCE: Duration = Duration::from_secs(60);
+/// The last second of the year 9999.
+const FAR_FUTURE: u64 = 253_402_300_799;
+
+/// Starts a cluster, and returns it with a function that connects to its first daemon.
+fn start(nodes: usize, partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
+    let shape = [format!("--partitions={partitions}"), format!("--replicas={nodes}")];
+    let (mut cluster, port) = (Cluster::unstarted(nodes, &[&shape[0], &shape[1], flag]), reserve_address());
+    cluster.add_flags("n1", &["--resp", &port.to_string(), "--resp-timeout", "30s"]);
+    cluster.start_all();
+    (cluster, move || Raw::connect(port))
+}
+
+/// Sends commands that are separated by semicolons as one pipeline, and returns the last reply.
+fn run(redis: &mut Raw, commands: &str) -> Frame {
+    let encoded = |command: &str| encode(&command.split_whitespace().collect::<Vec<_>>());
+    redis.send(&commands.split(';').map(encoded).collect::<Vec<_>>().concat());
+    commands.split(';').fold(None, |_, _| redis.next()).unwrap()
+}
+
+#[track_caller]
+fn check(redis: &mut Raw, commands: &str, expected: &str) {
+    let reply = run(redis, commands).to_string();
+    assert!(reply == expected, "{commands:.80}: expected {expected:.80}, got {reply:.300}");
+}
+
+/// Repeats a template, with each `#` replaced by the repetition's number.
+fn each(count: usize, template: &str) -> String {
+    (0..count).map(|n| template.replace('#', &n.to_string()) + " ").collect()
+}
+
+fn array(count: usize, item: &str) -> String {
+    format!("*{count}{}", format!(" {item}").repeat(count))
+}
+
+/// Adds keys until not even a tiny one fits.
+fn fill(redis: &mut Raw, round: usize) {
+    for size in [500_000, 50_000, 5000, 500, 1] {
+        let set = |n| redis.ask(&["SET", &format!("fill{round}.{size}.{n}"), &"x".repeat(size)]);
+        let refusal = (0..1000).map(set).find(|reply| reply != "+OK").expect("the store never filled up");
+        assert!(refusal.starts_with("-OOM"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_full_store_lets_clients_free_release_and_renew() {
+    const UNLOCK: &str = "for _, key in ipairs(KEYS) do if redis.call('get', key) == ARGV[1] then \
+                          redis.call('del', key) end end return redis.call('exists', unpack(KEYS))";
+    for partitions in [1, 64] {
+        let (_cluster, connect) = start(1, partitions, "--memory-limit=16MiB");
+        let (redis, large) = (&mut connect(), "x".repeat(300_000));
+        let small = each(100, "a# value b# value lock# owner n# 0");
+        check(redis, &format!("MSET {small} {}", each(4, &format!("large# {large}"))), "+OK");
+        fill(redis, 0);
+        let unlock = redis.call(&["SCRIPT", "LOAD", UNLOCK]).body;
+        let whole = format!("$300000 {large}");
+        let cases = [
+            (format!("MULTI; {} EXEC", each(100, "DECR n#;")), array(100, ":-1")),
+            (format!("MSET {}", each(100, "a# less")), "+OK".into()),
+            (format!("MULTI; {} EXEC", each(100, "EXPIRE lock# 900;")), array(100, ":1")),
+            (format!("MULTI; {} EXEC", each(100, "EXPIRE absent# 900;")), array(100, ":0")),
+            (format!("WATCH a0; MULTI; {} EXEC", each(4, "EXPIRE large# 900;")), array(4, ":1")),
+            (format!("EVALSHA {unlock} 100 {} owner", each(100, "lock#")), ":0".into()),
+            (format!("DEL {}", each(100, "a#")), ":100".into()),
+            (format!("WATCH n0; MULTI; UNLINK {}; DECR n0; EXEC", each(100, "b#")), "*2 :100 :-2".into()),
+            ("GETEX large0 EX 900".into(), whole.clone()),
+            ("GETSET large0 less".into(), whole.clone()),
+            (format!("DELIFEQ large1 {large}"), ":1".into()),
+            ("MULTI; DEL large2; SET {large2}done 1; EXEC".into(), "*2 :1 +OK".into()),
+            ("GETDEL large3".into(), whole),
+        ];
+        for (round, (commands, expected)) in (1..).zip(cases) {
+            fill(redis, round);
+            check(redis, &commands, &expected);
+        }
+        poll("GETDEL to free memory", || {
+            (redis.ask(&["SET", "new", &large[..200_000]]) == "+OK").then_some(())
+        });
+        fill(redis, 99);
+        let growing = run(redis, &format!("MSET {}", each(100, &format!("n# {large:.10000}"))));
+        assert!(growing.line.starts_with("-OOM"), "{growing}");
+        check(redis, "FLUSHDB; DBSIZE", ":0");
+    }
+}
+
+/// A participant cannot tell a copy of a locked key from an overwrite, so it admits copies until its overdraft is spent.
+#[test]
+fn copies_overfill_a_store_by_at_most_its_overdraft_and_can_be_deleted() {
+    let (_cluster, connect) = start(1, 4, "--memory-limit=16MiB");
+    let redis = &mut connect();
+    check(redis, &format!("SET {{b}}original {}", "x".repeat(256 << 10)), "+OK");
+    fill(redis, 0);
+    let copy = |n| run(redis, &format!("MULTI; COPY {{b}}original {{b}}{n}; GET a; EXEC"));
+    let copies = (0..=16).map(copy).position(|reply| reply.line.starts_with("-OOM")).unwrap();
+    check(redis, &format!("DEL a {}", each(1000, "{b}#")), &format!(":{copies}"));
+}
+
+/// Runs `export` on one cluster, and feeds its output to `import` on a new cluster.
+fn transfer(from: &Cluster, export: &[&str], import: &str) -> (Cluster, Raw) {
+    let (to, connect) = start(1, 2, "--durable=false");
+    let exported = from.ctl(&[export, &["--timeout=60"]].concat());
+    let imported = feed(&mut to.ctl_command(&[import, "-", "--timeout=60"]), &exported.stdout);
+    assert!(imported.status.success(), "{}{}", text(&exported.stderr), text(&imported.stderr));
+    (to, connect())
+}
+
+fn check_bulk_commands(partitions: usize) {
+    let (mut cluster, connect) = start(3, partitions, "--durable=true");
+    let (redis, keys) = (&mut connect(), each(BULK, "key#"));
+    let client = BlockingClient::connect(cluster.client()).unwrap().with_timeout(PATIENCE);
+    let mut watch = client.watch_prefix("key").unwrap();
+    let set_many = format!("MULTI; MSET {}; {} EXEC", each(BULK, "key# 1"), each(BULK, "EXPIRE key# 900;"));
+    check(redis, &set_many, &format!("*{} +OK{}", BULK + 1, " :1".repeat(BULK)));
+    for _ in 0..BULK {
+        assert!(matches!(watch.next_timeout(PATIENCE).unwrap().unwrap().kind, EventKind::Put { .. }));
+    }
+    drop((watch, client));
+
+    let increment = format!("MULTI; {} EXEC", each(BULK, "INCR key#;"));
+    check(redis, &format!("WATCH {keys}; SET key7 1; {increment}"), "*-1");
+    check(redis, &format!("WATCH {keys}; {increment}"), &array(BULK, ":2"));
+    check(redis, &format!("MSETNX {} key7 3", each(BULK, "new# 3")), ":0");
+
+    cluster.kill_all();
+    cluster.start_all();
+    let (_restored, mut copy) = transfer(&cluster, &["backup", "-"], "restore");
+    for redis in [&mut connect(), &mut copy] {
+        check(redis, &format!("MGET {keys}"), &array(BULK, "$1 2"));
+        check(redis, &format!("DEL {keys}"), &format!(":{BULK}"));
+        check(redis, "DBSIZE", ":0");
+    }
+}
+
+#[test]
+fn commands_on_20_000_keys_of_one_partition_reach_watchers_disks_and_backups() {
+    check_bulk_commands(1);
+}
+
+#[test]
+fn commands_on_20_000_keys_of_64_partitions_reach_watchers_disks_and_backups() {
+    check_bulk_commands(64);
+}
+
+#[test]
+fn long_times_to_live_survive_restarts_dumps_and_backups() {
+    let (mut cluster, connect) = start(1, 4, "--durable=true");
+    let redis = &mut connect();
+    check(redis, "MULTI; SET a v EX 999999999; TTL a; EXEC", "*2 +OK :999999999");
+    check(
+        redis,
+        &format!("MULTI; SET b v; EXPIREAT b {FAR_FUTURE}; EXPIRETIME b; GET a; EXEC"),
+        &format!("*4 +OK :1 :{FAR_FUTURE} $1 v"),
+    );
+    check(
+        redis,
+        &format!("MULTI; SET c v PXAT {}; RENAME c d; TTL d; EXEC", i64::MAX),
+        "*3 +OK +OK :3155760000000",
+    );
+    check(redis, &format!("EXPIRE a {}", i64::MAX), "-ERR invalid expire time in 'expire' command");
+
+    cluster.kill_all();
+    cluster.start_all();
+    let (_loaded, loaded) = transfer(&cluster, &["dump"], "load");
+    let (_restored, restored) = transfer(&cluster, &["backup", "-"], "restore");
+    for mut redis in [connect(), loaded, restored] {
+        for (command, expected) in
+            [("TTL a", 999_999_999), ("EXPIRETIME b", FAR_FUTURE), ("TTL d", 3_155_760_000_000)]
+        {
+            let seconds: u64 = run(&mut redis, command).line[1..].parse().unwrap();
+            assert!(seconds.abs_diff(expected) < 600, "{command}: {seconds}");
+        }
+    }
+}
+
+#[test]
+fn an_oversized_value_gets_advice_that_works() {
+    let (mut cluster, connect) = start(1, 1, "--durable=true");
+    let set = |bytes| connect().ask(&["SET", "k", &"x".repeat(bytes)]);
+    assert!(set(1536 << 10).ends_with("restart them; it can be up to 1536KiB"));
+    assert!(set((1536 << 10) + 1).contains("split it across keys. No setting allows this size"));
+    let config = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&config, "value_limit = \"1536KiB\"").unwrap();
+    cluster.kill_all();
+    cluster.add_flags("n1", &["--config", config.path().to_str().unwrap()]);
+    cluster.start_all();
+    assert_eq!(set(1536 << 10), "+OK");
+    assert_eq!(connect().call(&["GETDEL", "k"]).body.len(), 1536 << 10);
+}
+
+#[test]
+fn watch_notices_a_key_that_one_transaction_sets_and_deletes() {
+    let (_cluster, connect) = start(1, 4, "--durable=false");
+    let (watcher, writer) = (&mut connect(), &mut connect());
+    // The extra command makes the transaction span partitions, or run optimistically.
+    for extra in ["PING", "SET a v", "APPEND a v"] {
+        check(watcher, "WATCH b", "+OK");
+        assert_eq!(run(writer, &format!("MULTI; SET b v; DEL b; {extra}; EXEC")).line, "*3");
+        check(watcher, "MULTI; SET b mine; EXEC", "*-1");
+    }
+}
