@@ -196,9 +196,6 @@ impl Connection {
             {
                 self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
             }
-            // A client may need the script to release a lock in a full store. This daemon has cached it, and the
-            // `NOSCRIPT` of other daemons makes clients load it there.
-            (Form::Store(hash), Err(Failure::Refused(_))) => self.reply(&Reply::bulk(hash)),
             (form, Err(failure)) => self.fail(shared, &form, &failure),
             (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
             (_, Ok(Done::Watches(watches))) => {

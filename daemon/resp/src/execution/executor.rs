@@ -249,7 +249,7 @@ impl Executor {
         let (units, Evaluation { results, writers, .. }) =
             job.end(&mut Context { now, backend, contended: &mut self.contended });
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
-        for (at, unit) in units.into_iter().enumerate() {
+        for (at, mut unit) in units.into_iter().enumerate() {
             match (&failure, results.next()) {
                 (None, Some(done)) => self.finish(&unit, Ok(done)),
                 (None, None) => self.retry(now, backend, unit),
@@ -261,6 +261,8 @@ impl Executor {
                 (Some(Failure::OldLeader), _) if !unit.is_pipeline => self.retry(now, backend, unit),
                 // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
                 (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
+                // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
+                (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
                 (Some(failure), _) => self.finish(&unit, Err(failure.clone())),
             }
         }

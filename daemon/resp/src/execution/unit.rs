@@ -130,6 +130,19 @@ impl Unit {
         self.steps.iter().any(Step::writes)
     }
 
+    /// Makes the unit load scripts only into this gateway's cache. Returns whether it would have stored any.
+    pub(super) fn make_loads_local(&mut self) -> bool {
+        let mut would_store = false;
+        for step in &mut self.steps {
+            if let Step::Script(call) = step
+                && call.only_loads
+            {
+                would_store |= std::mem::take(&mut call.scope.may_write);
+            }
+        }
+        would_store
+    }
+
     pub(super) fn has_script(&self) -> bool {
         self.steps.iter().any(|step| matches!(step, Step::Script(_)))
     }

@@ -164,6 +164,10 @@ fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
 }
 
 fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
+    // Many long keys can make a query too large for a daemon to decode.
+    if matches!(request, Request::Query(_) | Request::Turn(_)) && request.bytes() > TRANSACTION_BYTES_MAX {
+        return Err(Invalid::TooLarge { bytes: request.bytes(), limit: TRANSACTION_BYTES_MAX });
+    }
     match request {
         Request::Transaction(transaction) | Request::Commit(transaction, _) => {
             data::check(transaction, limits)

@@ -66,8 +66,10 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     let port = reserve_address();
     cluster.add_flags("n1", &["--resp", &port.to_string()]);
     cluster.start_all();
-    let mut places: Vec<_> =
-        haystack_e2e::spread_keys("k", 8).iter().map(|key| cluster.ask(&["where", key])).collect();
+    let mut places: Vec<_> = haystack_e2e::operations::spread_keys("k", 8)
+        .iter()
+        .map(|key| cluster.ask(&["where", key]))
+        .collect();
     places.sort_by_key(|place| place["slot"].as_u64());
     let keys_of = |name| {
         places.iter().filter(move |it| it["leader"]["name"] == name).map(|it| it["key"].as_str().unwrap())

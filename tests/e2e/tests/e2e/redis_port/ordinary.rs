@@ -6,7 +6,7 @@ use haystack_client::{BlockingClient, EventKind};
 use haystack_e2e::{Cluster, feed, poll, text};
 
 use super::raw::{Frame, Raw, encode};
-use super::reserve_address;
+use super::{PATIENT, reserve_address};
 
 const BULK: usize = 20_000;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -17,7 +17,7 @@ const FAR_FUTURE: u64 = 253_402_300_799;
 fn start(nodes: usize, partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
     let shape = [format!("--partitions={partitions}"), format!("--replicas={nodes}")];
     let (mut cluster, port) = (Cluster::unstarted(nodes, &[&shape[0], &shape[1], flag]), reserve_address());
-    cluster.add_flags("n1", &["--resp", &port.to_string(), "--resp-timeout", "30s"]);
+    cluster.add_flags("n1", &[&["--resp", &port.to_string()], PATIENT].concat());
     cluster.start_all();
     (cluster, move || Raw::connect(port))
 }
@@ -72,6 +72,10 @@ fn a_full_store_lets_clients_free_release_and_renew() {
             (format!("MULTI; {} EXEC", each(100, "EXPIRE absent# 900;")), array(100, ":0")),
             (format!("WATCH a0; MULTI; {} EXEC", each(4, "EXPIRE large# 900;")), array(4, ":1")),
             (format!("EVALSHA {unlock} 100 {} owner", each(100, "lock#")), ":0".into()),
+            (
+                "MULTI; SCRIPT LOAD return; DECR n1; EXEC".into(),
+                "*2 $40 63143b6f8007b98c53ca2149822777b3566f9241 :-2".into(),
+            ),
             (format!("DEL {}", each(100, "a#")), ":100".into()),
             (format!("WATCH n0; MULTI; UNLINK {}; DECR n0; EXEC", each(100, "b#")), "*2 :100 :-2".into()),
             ("GETEX large0 EX 900".into(), whole.clone()),
