@@ -16,7 +16,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Request, RequestBody};
-use haystack_wire::message::data::{OPERATIONS_MAX, TransactionId, Wanted};
+use haystack_wire::message::data::{self, TransactionId, Wanted};
 
 use super::blocked::Blocked;
 use super::context::Context;
@@ -34,7 +34,7 @@ pub(super) use writer::Writer;
 /// The maximum number of places. This bounds the cost of checking them all after every batch of entries.
 const PLACES_MAX: usize = 4096;
 /// The maximum number of keys of all places.
-const KEYS_MAX: usize = 8 * OPERATIONS_MAX;
+const KEYS_MAX: usize = 8 * data::KEYS_MAX;
 /// The maximum bytes of the keys and commands of all places.
 const BYTES_MAX: usize = 32 << 20;
 /// A lock counts as old, and so as possibly abandoned, after one to two of these periods.

@@ -11,6 +11,7 @@ use haystack_wire::message::data::{
     Call, Change, Decision, Expiry, Failure, Kind, Locked, Remote, Response, TRANSACTION_BYTES_MAX,
     Transaction, TransactionId, Update, Verdict,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Store;
 use super::history::Happened;
@@ -20,11 +21,26 @@ use crate::mutation::mutated;
 /// Expired keys that an entry frees for each deadline that it sets.
 const FREED_PER_DEADLINE: usize = 2;
 
-/// The keys of a transaction that other partitions have locked.
-pub(super) type Remotes<'a> = BTreeMap<&'a Bytes, &'a Locked>;
+/// The keys of a transaction that other partitions have locked. They are ordered by hash first, because comparing
+/// keys would dominate the cost of a large transaction.
+pub(super) struct Remotes<'a>(BTreeMap<(u64, &'a [u8]), &'a Locked>);
+
+impl Remotes<'_> {
+    fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Locked> {
+        if self.is_empty() { None } else { self.0.get(&(xxh3_64(key), key)).copied() }
+    }
+
+    pub(super) fn contains_key(&self, key: &[u8]) -> bool {
+        self.get(key).is_some()
+    }
+}
 
 pub(super) fn remotes(remote: &[Remote]) -> Remotes<'_> {
-    remote.iter().map(|remote| (&remote.key, &remote.locked)).collect()
+    Remotes(remote.iter().map(|Remote { key, locked }| ((xxh3_64(key), &key[..]), locked)).collect())
 }
 
 /// The keys of a transaction that no other partition has locked, and that its home partition must therefore own.
@@ -187,7 +203,7 @@ impl Store {
             return self
                 .decide(&Decision { updates: Vec::new(), verdict }, change.map(|change| (&op.key, change)));
         }
-        let (verdict, mut changes) = self.evaluate(transaction, remotes);
+        let (verdict, changes) = self.evaluate(transaction, remotes);
         // `Touch` rewrites values that are not in the entry, so the entry's size limit does not bound them.
         let written = changes
             .values()
@@ -195,10 +211,14 @@ impl Store {
         if written.sum::<usize>() > TRANSACTION_BYTES_MAX {
             return too_large();
         }
-        let updates = changes.extract_if(.., |key, _| remotes.contains_key(key));
-        let updates =
-            updates.map(|(key, change)| Update { key: key.clone(), lock: remotes[key].lock, change });
-        self.decide(&Decision { updates: updates.collect(), verdict }, changes)
+        let (mut updates, mut local) = (Vec::new(), Vec::new());
+        for (key, change) in changes {
+            match remotes.get(key) {
+                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.lock, change }),
+                None => local.push((key, change)),
+            }
+        }
+        self.decide(&Decision { updates, verdict }, local)
     }
 
     /// Applies a decision's local changes and returns the encoded decision. An oversized decision changes nothing and

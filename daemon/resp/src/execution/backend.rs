@@ -305,6 +305,13 @@ impl Backend {
         }
     }
 
+    /// Lets the key's partition drop the replies that it has cached for this gateway. Only a later write acknowledges
+    /// them, so this sends one that changes nothing. If it fails, the next write has the same effect.
+    pub(super) fn acknowledge(&mut self, now: Instant, key: Bytes) {
+        let request = Request::Transaction(Transaction::single(key, Action::Expire(Expiry::Keep)));
+        let _ = self.client.submit_data(now, request, now + TIMEOUT);
+    }
+
     pub(crate) fn doubt(&self, id: u64) -> Option<Doubt> {
         self.doubts.get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone() })
     }

@@ -12,8 +12,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
 use haystack_wire::message::data::{
-    Call, Decision, EventKind, Item, OPERATIONS_MAX, OpResult, Query, Response, UNCOMMITTED, Verdict,
-    WATCH_WAIT_MAX_MS,
+    Call, Decision, EventKind, Item, KEYS_MAX, OpResult, Query, Response, TRANSACTION_BYTES_MAX, UNCOMMITTED,
+    Verdict, WATCH_WAIT_MAX_MS,
 };
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::queue::Queue as _;
@@ -39,6 +39,12 @@ pub(super) enum Data {
     Part(Part),
     /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
     Fence(Ticket, Box<Participants>),
+}
+
+/// A generous estimate of how long a partition works on a request, counted in whole thousands of its `operations`.
+pub(super) fn work_time(operations: usize) -> Duration {
+    const PER_THOUSAND: Duration = Duration::from_millis(15);
+    PER_THOUSAND * (operations / 1000) as u32
 }
 
 /// The smallest range that contains all of `slots`, or `None` if there are none.
@@ -108,6 +114,21 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
             Self::Part(_) | Self::Fence(..) | Self::Turn(_) => true,
             Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
+        }
+    }
+
+    /// The extra time to wait for the answer to a request with very many keys. Resending it any earlier would only
+    /// multiply the work.
+    pub(super) fn work_time(&self) -> Duration {
+        match self {
+            Self::Transaction(coordinator) => coordinator.work_time(),
+            Self::Query(Query::Read { keys } | Query::Observe { keys })
+            | Self::Turn(TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. })
+            | Self::Part(Part { call: Call::Prepare { keys, .. }, .. }) => work_time(keys.len()),
+            Self::Part(Part { call: Call::Finish { updates, unchanged, .. }, .. }) => {
+                work_time(updates.len() + unchanged.len())
+            }
+            _ => Duration::ZERO,
         }
     }
 

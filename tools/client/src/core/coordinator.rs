@@ -11,6 +11,7 @@
 //!   session is abandoned: it is neither used nor closed, and the servers finish the transaction.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -24,7 +25,7 @@ use haystack_wire::message::data::{
 use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
 
-use super::calls::{Data, decode_decision, fence, span, take_response};
+use super::calls::{Data, decode_decision, fence, span, take_response, work_time};
 use super::data::{Answer, Completion};
 use super::ops::{Key, Op, State};
 use super::participants::{Locking, Participants};
@@ -92,6 +93,12 @@ impl Coordinator {
             slow_tries: 0,
             refusal: None,
         }
+    }
+
+    /// See [`Data::work_time`].
+    pub(super) fn work_time(&self) -> Duration {
+        let Transaction { conditions, then, otherwise } = &self.transaction;
+        work_time(conditions.len() + then.len() + otherwise.len())
     }
 
     pub(super) const fn is_new(&self) -> bool {

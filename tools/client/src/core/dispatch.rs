@@ -227,6 +227,7 @@ impl Client {
         }
         let Some(Route { link, retry: usual, is_blocked, .. }) = route else { return self.park(now, key) };
         let Some(op) = self.ops.get_mut(key) else { return };
+        let usual = op.work.data().map_or(usual, |data| usual + data.work_time());
         // Keep a timeout that earlier unanswered attempts have increased.
         op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
         op.wake = now + op.work.wait().map_or(op.retry, |wait| wait + op.retry);

@@ -115,8 +115,10 @@ impl Client {
     /// Passes the decision on to all participants. The try ends when they have answered.
     pub(super) fn finish_decided(&mut self, now: Instant, key: Key, updates: Vec<Update>) {
         let Some(op) = self.ops.get_mut(key) else { return };
-        let deadline = op.deadline.max(now + FINISH_GRACE);
+        let deadline = op.deadline;
         let Some(mut participants) = op.coordinator().and_then(|all| all.participants.take()) else { return };
+        // The servers take over only when the locks time out, so keep trying for at least that long.
+        let deadline = deadline.max(now + participants.patience().max(FINISH_GRACE));
         // Start the count of pending `Finish` calls at one, so that the try cannot complete before all calls have been
         // sent.
         (participants.finishing, participants.unapplied) = (1, updates.len());

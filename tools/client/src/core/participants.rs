@@ -9,19 +9,20 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{ClusterId, GroupId, HistoryId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
-    self, Action, Call, Expiry, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
+    self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 
 use super::calls::Data;
+use super::calls::work_time;
 use super::coordinator::distinct_keys;
 use super::operation::Work;
 use super::ops::{Bound, Key, Op};
 
 /// The base time for which a transaction's first try may hold its locks before the servers can abort it.
-/// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved.
+/// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved, and more time for very many keys.
 const PATIENCE: Duration = Duration::from_secs(1);
 const PATIENCE_ROUND_TRIPS: u32 = 3;
 /// The maximum number of a try's `Prepare` calls in flight that fetch values for `Get`. Each reply can be as large as a
@@ -156,7 +157,8 @@ impl Participants {
     }
 
     pub(super) fn set_patience(&mut self, partitions: usize, round_trip: Duration, doublings: u32) {
-        let first = PATIENCE + round_trip * PATIENCE_ROUND_TRIPS * partitions as u32;
+        let first =
+            PATIENCE + (round_trip * partitions as u32 + work_time(self.keys.len())) * PATIENCE_ROUND_TRIPS;
         self.patience_ms = (first.as_millis() << doublings.min(16)).min(PATIENCE_MAX_MS.into()) as u32;
     }
 

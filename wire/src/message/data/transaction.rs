@@ -1,5 +1,6 @@
 //! Transactions and their evaluation, which replicas and clients share.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
@@ -301,9 +302,10 @@ impl Transaction {
         let mut results = Vec::with_capacity(ops.len());
         for op @ Op { key, action } in ops {
             let stored = read(key, action.needs_value());
-            let item = match changes.get(key) {
-                Some(change) => change.applied_to(stored),
-                None => stored,
+            let entry = changes.entry(key);
+            let item = match &entry {
+                Entry::Occupied(earlier) => earlier.get().applied_to(stored),
+                Entry::Vacant(_) => stored,
             };
             let (result, change) = match op.perform(item) {
                 Ok(effect) => effect,
@@ -311,11 +313,9 @@ impl Transaction {
             };
             results.push(result);
             if let Some(change) = change {
-                let combined = match changes.remove(key) {
-                    Some(earlier) => change.after(earlier),
-                    None => change,
-                };
-                changes.insert(key, combined);
+                entry
+                    .and_modify(|earlier| *earlier = change.clone().after(earlier.clone()))
+                    .or_insert(change);
             }
         }
         (if succeeded { Verdict::Then(results) } else { Verdict::Otherwise(results) }, changes)
