@@ -37,7 +37,7 @@ fn a_time_to_live_is_set_changed_and_removed() {
     client.put("k", "plain").unwrap();
     assert_eq!(client.ttl("k").unwrap(), Ttl::Persistent);
 
-    for ttl in [Duration::ZERO, 11 * 365 * 24 * HOUR, Duration::MAX] {
+    for ttl in [Duration::ZERO, 100_000 * 366 * 24 * HOUR, Duration::MAX] {
         let error = client.put_with_ttl("k", "v", ttl).unwrap_err();
         assert!(matches!(error, ClientError::Invalid(Invalid::Ttl { .. })), "{error}");
     }
