@@ -121,7 +121,7 @@ fn late_prepare_of_a_committed_transaction_does_not_lock_a_contended_key() {
 
 #[test]
 fn full_queue_refuses_further_waiters_but_grants_turns_on_free_keys() {
-    let many_keys = "a".repeat(data::OPERATIONS_MAX);
+    let many_keys = "a".repeat(data::KEYS_MAX);
     for (names, fitting) in [("a", 2048), (many_keys.as_str(), 4)] {
         let mut leader = Leader::new();
         leader.send(&prepare(1, "a"));

@@ -71,7 +71,7 @@ fn immediate_call_is_refused_during_another_turn_but_not_during_its_own() {
 #[test]
 fn commit_that_a_full_store_refuses_ends_its_turn() {
     let mut leader = Leader::new();
-    leader.alone.group.set_headroom(Some(Headroom { total: 0, available: 0 }));
+    leader.alone.group.set_headroom(Some(Headroom::EXHAUSTED));
     assert!(leader.serves(&take(1, "a")));
     assert_eq!(leader.commit(in_turn(1), &leader.increment(1, "a")), Some(Refusal::Full));
     assert!(leader.serves(&take(2, "a")));
