@@ -209,6 +209,21 @@ mutations! {
         /// A partition that has lost its frozen state freezes a newer one and continues.
         OnePartitionRetried,
     }
+    /// Mutations of the Redis gateway, which only the simulator can enable.
+    GATEWAY {
+        /// Independent writes share a commit although one of their keys is watched.
+        MergeIgnoresWatchers,
+        /// The merged commands of a pipeline run in reverse order.
+        PipelineReordered,
+        /// When a job commits only the first commands of a pipeline, the others are dropped.
+        PipelineTailDropped,
+        /// A write across partitions locks keys without checking that all its partitions are available.
+        PartitionsNotProbed,
+        /// After a conflict, a job tries again without taking a turn.
+        TurnNotTaken,
+        /// A job that has taken a turn commits without checking the versions that it read.
+        TurnReplacesValidation,
+    }
 }
 
 /// A set of [`Mutation`]s, empty unless the feature `mutations` is on.

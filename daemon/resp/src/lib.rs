@@ -10,6 +10,7 @@ mod commands;
 mod connections;
 mod execution;
 pub mod limits;
+mod mutation;
 mod protocol;
 
 pub use commands::script;

@@ -60,6 +60,8 @@ pub enum Property {
     Cut,
     /// After healing the cluster makes progress.
     Live,
+    /// Commands on healthy partitions succeed under bounded contention. Unlike `Live`, this counts in mutation runs.
+    Progress,
     /// An unvalidated address never receives more bytes than it sent.
     Amplification,
     /// Memory limits are respected.
@@ -94,6 +96,7 @@ impl fmt::Display for Property {
             Self::Lock => "LOCK",
             Self::Cut => "CUT",
             Self::Live => "LIVE",
+            Self::Progress => "PROGRESS",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",
             Self::Assertion => "ASSERT",

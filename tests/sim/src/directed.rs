@@ -11,6 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
+use crate::lab::redis::{batching, progress};
 use crate::lab::{copies, durable};
 
 /// A schedule with a name.
@@ -36,7 +37,7 @@ macro_rules! schedules {
 
 impl Schedule {
     /// All schedules.
-    pub const ALL: [Self; 43] = schedules! {
+    pub const ALL: [Self; 48] = schedules! {
         DecideUnsynced => once(consensus::decided_before_the_sync),
         AdoptByLength => once(consensus::a_long_tail_of_an_old_leader),
         AcceptedRoundEarly => once(consensus::a_sync_that_breaks_off),
@@ -80,6 +81,11 @@ impl Schedule {
         BackupIgnoresLockVersion => once(backups::a_backup_of_a_duplicate_lock),
         OverlayDroppedEarly => once(backups::a_backup_page_that_is_lost),
         OnePartitionRetried => once(backups::a_backup_source_that_dies),
+        MergeIgnoresWatchers => over_seeds(batching::batching_on_and_off),
+        TurnNotTaken => over_seeds(progress::a_contended_bank),
+        TurnNotTaken => over_seeds(progress::a_hot_key),
+        TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
+        PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
     };
 
     /// Looks up a schedule by name.

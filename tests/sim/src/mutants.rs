@@ -1,7 +1,7 @@
 //! The simulator's self-test: a seed or a directed schedule must catch every mutation.
 //!
-//! Each search runs in a child process, since a failed assertion may abort. Liveness violations do not count, because
-//! the mutations break safety.
+//! Each search runs in a child process, since a failed assertion may abort. LIVE violations do not count, because a
+//! mutation must be caught by the check of the rule that it breaks.
 
 use std::collections::VecDeque;
 use std::process::Command;
@@ -17,14 +17,17 @@ const SEEDS: u64 = 20;
 /// The number of `--views` seeds per mutation. A thousand take a few seconds.
 const VIEWS: &str = "20000";
 
-/// The number of seeds per mutation of durable mode or feature level 3. Most of these mutations are caught within the
-/// first few seeds.
+/// The number of seeds per mutation of durable mode, feature level 3 or the gateway. Most of these mutations are caught
+/// within the first few seeds.
 const TARGETED: &str = "100";
 
 /// Explains why no random seed can catch `mutation`, or returns `None` if a seed can.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
+        Mutation::TurnNotTaken | Mutation::PartitionsNotProbed => {
+            Some("random faults may make any command fail")
+        }
         _ => None,
     }
 }
@@ -103,6 +106,12 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             run(&name, &args)
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }),
+        // Few seeds stall a gateway during its turn, so the search would be slow.
+        None if mutation == Mutation::TurnReplacesValidation => None,
+        None if Mutation::GATEWAY.contains(&mutation) => {
+            run(&name, &["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"])
+                .map(|found| Report { subject: format!("redis {}", found.subject), ..found })
+        }
         None if Mutation::BACKUPS.contains(&mutation) => None,
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {

@@ -52,8 +52,7 @@ pub(crate) fn run_phases(sim: &mut Cluster, until: u64) -> Check {
     }
     core_recovers(sim)?;
     all_recover(sim)?;
-    settle_gateways(sim)?;
-    settle_operations(sim)
+    if sim.world.scenario.redis.is_some() { settle_gateways(sim) } else { settle_operations(sim) }
 }
 
 /// Starts the durable daemons that are down, and waits for them.

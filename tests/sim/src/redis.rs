@@ -1,8 +1,11 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
-mod connection;
+pub(crate) mod connection;
 mod driver;
+pub(crate) mod events;
 mod ledger;
+pub(crate) mod replies;
+mod sequences;
 pub(crate) mod workloads;
 
 use crate::scenario::gateways::Gateways;

@@ -67,7 +67,9 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         assert!(soak.violations.is_empty(), "{:?}", soak.violations);
         reached.merge(&soak.coverage);
     }
-    for name in ["settled", "unavailable", "uncertain", "conflicts", "scripts_aborted", "scans"] {
+    for name in
+        ["settled", "unavailable", "uncertain", "conflicts", "scripts_aborted", "scans", "watch_events"]
+    {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
     }
 }

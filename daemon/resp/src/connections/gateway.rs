@@ -95,6 +95,12 @@ impl Gateway {
         &mut self.shared.backend.client
     }
 
+    /// Enables the deliberate bug with this name (docs/internals/testing.md#mutations).
+    #[cfg(feature = "mutations")]
+    pub fn mutate(&mut self, name: String) {
+        self.shared.backend.mutation.name = name;
+    }
+
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);

@@ -71,6 +71,9 @@ impl Connection {
         self.running_bytes = self.run.bytes();
         let (count, mut unit) = (steps.len(), self.unit(steps));
         unit.is_pipeline = count > 1;
+        if backend.mutation.is("PipelineReordered") {
+            unit.steps.reverse();
+        }
         self.begin(shared, Work::Unit(unit, Form::Run(count)), u64::MAX);
     }
 
@@ -210,10 +213,14 @@ impl Connection {
                 shared.cache_found_scripts(&replies);
                 self.held = Some(request);
             }
-            (form, Ok(Done::Replies(replies))) => {
+            (form, Ok(Done::Replies(mut replies))) => {
+                if shared.backend.mutation.is("PipelineReordered") {
+                    replies.reverse();
+                }
                 replies.iter().for_each(|reply| self.reply(reply));
-                if let Form::Run(_) = form {
-                    self.run.remove(replies.len());
+                if let Form::Run(count) = form {
+                    let drops_tail = shared.backend.mutation.is("PipelineTailDropped");
+                    self.run.remove(if drops_tail { count } else { replies.len() });
                 }
             }
         }

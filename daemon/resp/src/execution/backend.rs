@@ -19,6 +19,7 @@ use haystack_wire::slot::slot_of;
 
 use crate::cache::Cache;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
+use crate::mutation::Mutation;
 use crate::protocol::reply::Reply;
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
@@ -115,6 +116,7 @@ struct Flight {
 pub(crate) struct Backend {
     pub(crate) client: Client,
     pub(super) rng: Rng,
+    pub(crate) mutation: Mutation,
     /// When each partition last proved that it has a majority.
     answered: BTreeMap<GroupId, Instant>,
     old_leaders_until: Instant,
@@ -222,6 +224,7 @@ impl Backend {
         Self {
             client,
             rng,
+            mutation: Mutation::default(),
             answered: BTreeMap::new(),
             old_leaders_until: Instant::ZERO,
             flights: BTreeMap::new(),
@@ -254,9 +257,10 @@ impl Backend {
         now: Instant,
         owner: Owner,
         transaction: Transaction,
-        options: CommitOptions,
+        mut options: CommitOptions,
         deadline: Deadline,
     ) {
+        options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
         let is_plain = options == CommitOptions::default();
         let request =
             if is_plain { Request::Transaction(transaction) } else { Request::Commit(transaction, options) };

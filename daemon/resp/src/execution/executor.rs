@@ -76,7 +76,7 @@ impl Executor {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return self.start(now, backend, unit);
         }
-        if silent.is_empty() {
+        if silent.is_empty() || backend.mutation.is("PartitionsNotProbed") {
             return self.enqueue(now, backend, unit);
         }
         // A write that involves an unavailable partition must hold no key of the others, in the queues or as a lock.

@@ -164,6 +164,9 @@ impl Job {
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         self.release(cx);
+        if cx.backend.mutation.is("TurnNotTaken") {
+            return self.read(cx, Mode::Confirmed);
+        }
         let mode = Mode::Turn { turn: cx.backend.rng.below(u64::MAX), lost: self.turns };
         self.turns += 1;
         self.read(cx, mode)
@@ -325,6 +328,9 @@ impl Job {
         if then.is_empty() {
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, false));
             return Ok(Progress::Waits);
+        }
+        if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
+            return Ok(self.submit(cx, Phase::Committing, Transaction { then, ..Transaction::default() }));
         }
         let test =
             |item: &Option<Item>| item.as_ref().map_or(Test::Absent, |item| Test::Version(item.version));

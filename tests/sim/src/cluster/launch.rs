@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use haystack_core::config::Config;
 use haystack_core::directory::life::Intent;
+use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
 use haystack_resp::Gateway;
@@ -134,6 +135,9 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
         let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
         if host != world.auditor() {
             spawn_workloads(user, mix, host, number == 0);
+            if world.scenario.redis.is_some_and(|gateways| gateways.connections > 0) {
+                user.spawn(true, |io| redis::events::watch(io, host));
+            }
         }
     }
     actor.active = host != world.auditor() && !injector.calm;
@@ -219,9 +223,13 @@ fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<N
 
 fn new_gateway(world: &mut World, host: usize, settings: Gateways, rng: Rng) -> Driver {
     let client = client_config(world, world.daemons().map(|at| world.hosts[at].home).collect());
-    let config = haystack_resp::Config { timeout: settings.timeout, ..Default::default() };
+    let config =
+        haystack_resp::Config { timeout: settings.timeout, batches: settings.batches, ..Default::default() };
     let local = world.hosts[host].clock.at(world.now());
-    let gateway = Gateway::new(config, client, local, rng).expect("there are addresses");
+    let mut gateway = Gateway::new(config, client, local, rng).expect("there are addresses");
+    if let Some(mutation) = Mutation::GATEWAY.iter().find(|it| world.setup.mutations.contains(**it)) {
+        gateway.mutate(format!("{mutation:?}"));
+    }
     let mut driver = Driver::new(gateway, settings, world.dice.fork(), Rc::clone(&world.record.redis));
     (0..settings.connections).for_each(|_| driver.connect(redis::workloads::work));
     driver

@@ -25,7 +25,7 @@ use crate::scenario::{MICROS, MILLIS, SECONDS, Scenario};
 use crate::world::World;
 
 /// Three durable nodes, and two clients that do only what the schedule tells them.
-fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
+pub(super) fn scenario(partitions: u32, mutations: Mutations) -> Scenario {
     let mut scenario = lab::scenario(3, partitions);
     (scenario.load.depth, scenario.load.think) = ((1, 1), 1_000_000 * SECONDS);
     scenario.shape.repair_after = std::time::Duration::from_secs(3_600);
@@ -205,7 +205,7 @@ pub(crate) fn a_split_behind_a_watcher(seed: u64, mutations: Mutations) -> Check
     let mut scenario = scenario(1, mutations);
     scenario.storage = scenario.storage.filter(|_| seed & 1 == 1);
     let mut sim = lab::start(seed, scenario, mutations)?;
-    start_watch(&mut sim, Pattern::Prefix("m/".into()))?;
+    start_watch(&mut sim, 1, Pattern::Prefix("m/".into()))?;
     while_stalled(&mut sim, 1, |sim| {
         for number in 0..16 {
             let key = format!("m/{number}").into();
@@ -224,7 +224,7 @@ pub(crate) fn a_watcher_that_falls_behind(seed: u64, mutations: Mutations) -> Ch
     scenario.storage = None;
     scenario.operations.iter_mut().for_each(|mix| mix.has_bulk = true);
     let mut sim = lab::start(seed, scenario, mutations)?;
-    start_watch(&mut sim, Pattern::Key(BULK_KEY.into()))?;
+    start_watch(&mut sim, 1, Pattern::Key(BULK_KEY.into()))?;
     while_stalled(&mut sim, 1, |sim| {
         spawn(sim, 0, |mut io| async move {
             for _ in 0..60 {
@@ -242,7 +242,7 @@ pub(crate) fn a_watcher_that_falls_behind(seed: u64, mutations: Mutations) -> Ch
 /// A watcher stalls for longer than the history retention, but resumes before its subscription expires.
 pub(crate) fn a_watcher_that_oversleeps(seed: u64, mutations: Mutations) -> Check {
     let mut sim = lab::start(seed, scenario(1, mutations), mutations)?;
-    start_watch(&mut sim, Pattern::Key("m/0".into()))?;
+    start_watch(&mut sim, 1, Pattern::Key("m/0".into()))?;
     while_stalled(&mut sim, 1, |sim| {
         for value in ["1", "2"] {
             transact(sim, 0, Workload::Mixed, calls::all([op(&"m/0".into(), calls::put(value))]))?;
@@ -253,16 +253,20 @@ pub(crate) fn a_watcher_that_oversleeps(seed: u64, mutations: Mutations) -> Chec
     finish_with_lost_watch(&mut sim)
 }
 
-/// Starts a watch on the second client, and waits until it is established.
-fn start_watch(sim: &mut Cluster, pattern: Pattern) -> Check {
-    let host = sim.world.clients().start + 1;
+/// Starts a watch on a client, and waits until it is established.
+pub(super) fn start_watch(sim: &mut Cluster, client: usize, pattern: Pattern) -> Check {
+    let host = sim.world.clients().start + client;
     user_at(sim, host).spawn(true, |io| watches::follow(io, host, pattern, Habits::default()));
     sim.await_state("the watch is established", |world| {
         world.record.observed.borrow().watches.iter().any(|watch| watch.established.is_some())
     })
 }
 
-fn spawn<F: Future<Output = Check> + 'static>(sim: &mut Cluster, client: usize, task: impl FnOnce(Io) -> F) {
+pub(super) fn spawn<F: Future<Output = Check> + 'static>(
+    sim: &mut Cluster,
+    client: usize,
+    task: impl FnOnce(Io) -> F,
+) {
     user_at(sim, sim.world.clients().start + client).spawn(false, task);
 }
 
@@ -282,7 +286,11 @@ fn await_idle(sim: &mut Cluster, client: usize) -> Check {
     })
 }
 
-fn while_stalled(sim: &mut Cluster, client: usize, act: impl FnOnce(&mut Cluster) -> Check) -> Check {
+pub(super) fn while_stalled(
+    sim: &mut Cluster,
+    client: usize,
+    act: impl FnOnce(&mut Cluster) -> Check,
+) -> Check {
     let at = sim.world.clients().start + client;
     sim.world.hosts[at].pauses = 1;
     act(sim)?;

@@ -34,7 +34,7 @@ pub(crate) fn has_backups(world: &World) -> bool {
     world.stores().any(|store| store.backups().next().is_some())
 }
 
-fn await_unlocked(sim: &mut Cluster) -> Check {
+pub(crate) fn await_unlocked(sim: &mut Cluster) -> Check {
     let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
     let is_unlocked =
         sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks() == 0))?;
@@ -66,7 +66,12 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
         listings::list(&mut io, listings::PREFIX.into(), 0).await
     });
     sim.require(IDLE_WITHIN, "the audit ends", are_users_idle)?;
+    sim.world.coverage.add("operations", "settled", 1);
+    await_watchers(sim)
+}
 
+/// Waits until every watcher has reported all changes in the reference logs.
+pub(crate) fn await_watchers(sim: &mut Cluster) -> Check {
     let check_watches = |world: &World| {
         watches::check(&world.record.observed.borrow().watches, &world.record.references, true)
     };
@@ -74,7 +79,6 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     while check_watches(&sim.world).is_err() && sim.world.now() < until {
         sim.pass(SECONDS)?;
     }
-    sim.world.coverage.add("operations", "settled", 1);
     check_watches(&sim.world)
 }
 
@@ -83,7 +87,7 @@ pub(crate) fn check_operations(world: &World) -> Check {
     world.record.observed.borrow().check(&world.scenario, &world.record.references)
 }
 
-fn await_gateways(sim: &mut Cluster, what: &str) -> Check {
+pub(crate) fn await_gateways(sim: &mut Cluster, what: &str) -> Check {
     let is_idle =
         |world: &World, at: usize| matches!(&world.hosts[at].process, Process::Gateway(it) if it.is_idle());
     sim.require(IDLE_WITHIN, &format!("{what} end"), |world| {
@@ -101,9 +105,10 @@ fn for_each_gateway(sim: &mut Cluster, visit: impl Fn(&mut Driver) -> Check) -> 
     Ok(())
 }
 
-/// Checks that every gateway serves after healing, sees a correct final state, and frees its buffers.
+/// Checks that every gateway serves after healing, sees a correct final state, and frees its buffers. Also
+/// checks that the watcher has seen every write.
 pub(super) fn settle_gateways(sim: &mut Cluster) -> Check {
-    if sim.world.scenario.redis.is_none() || !are_all_live(&sim.world) {
+    if !are_all_live(&sim.world) {
         return Ok(());
     }
     await_gateways(sim, "Redis commands")?;
@@ -113,6 +118,10 @@ pub(super) fn settle_gateways(sim: &mut Cluster) -> Check {
         Ok(())
     })?;
     await_gateways(sim, "the gateways' audits")?;
+    await_watchers(sim)?;
+    for watch in &sim.world.record.observed.borrow().watches {
+        redis::events::check(&mut sim.world.record.redis.borrow_mut(), watch)?;
+    }
     sim.world.coverage.add("redis", "settled", 1);
     for_each_gateway(sim, Driver::close)
 }

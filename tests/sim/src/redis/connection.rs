@@ -13,7 +13,7 @@ use haystack_resp::{Protocol, Reply};
 use super::{Gateways, Ledger};
 use crate::check::{Property, Violation, ensure};
 
-pub(super) type Command = Vec<String>;
+pub(crate) type Command = Vec<String>;
 
 /// State shared between a task and the driver.
 #[derive(Debug, Default)]
@@ -30,15 +30,24 @@ pub(super) struct Socket {
 }
 
 pub(crate) struct Connection {
-    pub(super) dice: Dice,
+    pub(crate) dice: Dice,
     pub(super) settings: Gateways,
     pub(super) socket: Rc<RefCell<Socket>>,
     pub(super) ledger: Rc<RefCell<Ledger>>,
 }
 
 /// Splits a line into a command's arguments.
-pub(super) fn command(line: &str) -> Command {
+pub(crate) fn command(line: &str) -> Command {
     line.split(' ').map(str::to_owned).collect()
+}
+
+pub(crate) fn script(name: &str, source: &str, rest: &str) -> Command {
+    [vec![name.to_owned(), source.to_owned()], command(rest)].concat()
+}
+
+pub(crate) fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<Command> {
+    [vec![command("MULTI")], lines.into_iter().map(|line| command(&line)).collect(), vec![command("EXEC")]]
+        .concat()
 }
 
 /// Decodes one RESP2 reply and advances `bytes` past it. Returns `None` if the reply is incomplete or malformed.
@@ -73,8 +82,12 @@ impl Connection {
         self.ledger.borrow_mut()
     }
 
+    pub(crate) fn now(&self) -> u64 {
+        self.socket.borrow().now
+    }
+
     /// Sleeps for the think time, and returns whether the workload should continue.
-    pub(super) async fn think(&mut self) -> bool {
+    pub(crate) async fn think(&mut self) -> bool {
         let until = self.socket.borrow().now + 1 + self.dice.wait(self.settings.think);
         poll_fn(|_| {
             let mut socket = self.socket.borrow_mut();
@@ -86,7 +99,7 @@ impl Connection {
 
     /// Sends commands and waits for their replies. Half of the pipelines end with an `ECHO` of a random marker, which
     /// reveals a missing or extra reply.
-    pub(super) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
+    pub(crate) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
         let mark = self.dice.coin().then(|| self.dice.u64().to_string());
         commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
@@ -126,7 +139,7 @@ impl Connection {
     }
 
     /// Sends a pipeline and returns its last reply.
-    pub(super) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
+    pub(crate) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
         Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
     }
 

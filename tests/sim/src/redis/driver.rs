@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::script::{Batch, BatchId};
-use haystack_resp::{ConnectionId, Gateway, Port};
+use haystack_resp::{ConnectionId, Gateway, Port, Reply};
 use haystack_script::Interpreter;
 use haystack_wire::Instant;
 
@@ -32,6 +32,8 @@ const IDLE_BYTES: u64 = 9 << 10;
 const INTERPRETERS: usize = 2;
 const SCRIPT_ABORTS: Ppm = 30_000;
 const SCRIPT_HANGS: Ppm = 3_000;
+/// The probability that an interpreter returns a batch after running only its first scripts.
+const PARTIAL_BATCHES: Ppm = 300_000;
 /// The probability that the client disconnects after a chunk of input.
 const DISCONNECTS: Ppm = 2_000;
 
@@ -103,21 +105,29 @@ impl Driver {
             self.links.values_mut().for_each(|link| link.turn = None);
         }
         for (_, id, call) in self.scripts.extract_if(.., |(ends, ..)| *ends <= now) {
-            let is_aborted = self.dice.chance(SCRIPT_ABORTS);
+            let is_aborted = self.settings.has_faults && self.dice.chance(SCRIPT_ABORTS);
+            let mut budget =
+                0..if self.dice.chance(PARTIAL_BATCHES) { self.dice.magnitude(1, 8) } else { u64::MAX };
             let outcome = if is_aborted {
                 Err("aborted".to_owned())
             } else {
-                Ok(call.run(|call| Some(self.interpreter.run(call))))
+                Ok(call.run(|call| budget.next().map(|_| self.interpreter.run(call))))
             };
             self.gateway.handle_scripts(local, id, outcome);
         }
         let has_begun = self.poll_tasks(now, is_active)?;
-        self.send(now, is_active);
+        self.send(now, is_active && self.settings.has_faults);
         self.gateway.run(local, now / MILLIS);
         while self.scripts.len() < INTERPRETERS
             && let Some((id, call)) = self.gateway.poll_scripts()
         {
-            let most = if self.dice.chance(SCRIPT_HANGS) { 4 * SECONDS } else { 20 * MILLIS };
+            let most = if !self.settings.has_faults {
+                2 * MILLIS
+            } else if self.dice.chance(SCRIPT_HANGS) {
+                4 * SECONDS
+            } else {
+                20 * MILLIS
+            };
             self.scripts.push((now + self.dice.magnitude(most / 400, most), id, call));
         }
         while let Some(id) = self.gateway.poll_ready() {
@@ -143,17 +153,20 @@ impl Driver {
         Ok(has_begun)
     }
 
-    fn send(&mut self, now: u64, is_active: bool) {
+    fn send(&mut self, now: u64, may_disconnect: bool) {
         let mut leaver = None;
         for (id, link) in &mut self.links {
             let unsent = &mut link.socket.borrow_mut().unsent;
             if !unsent.is_empty() && link.sends_at <= now {
-                let len =
-                    if self.dice.chance(600_000) { unsent.len() } else { 1 + self.dice.index(unsent.len()) };
+                let len = if !self.settings.has_faults || self.dice.chance(600_000) {
+                    unsent.len()
+                } else {
+                    1 + self.dice.index(unsent.len())
+                };
                 self.gateway.handle_input(*id, unsent.drain(..len).as_slice());
                 link.sends_at =
                     if unsent.is_empty() { 0 } else { now + self.dice.magnitude(MICROS, 20 * MILLIS) };
-                leaver = leaver.or((is_active && self.dice.chance(DISCONNECTS)).then_some(*id));
+                leaver = leaver.or((may_disconnect && self.dice.chance(DISCONNECTS)).then_some(*id));
             }
         }
         // Disconnect the oldest connection rather than the one that just sent, so that the disconnect can hit a command
@@ -184,6 +197,15 @@ impl Driver {
                 "a reply is malformed or answers no command: {}",
                 link.received.escape_ascii()
             );
+            if let (Some(Reply::Bulk(text)), Some((last, _))) = (&reply, socket.pending.back()) {
+                let is_early = last[0] == "ECHO" && *text == last[1];
+                ensure!(
+                    !is_early,
+                    Integrity,
+                    "{} commands before {last:?} got no reply",
+                    socket.pending.len()
+                );
+            }
             socket.replies.extend(reply);
             link.turn = None;
             if socket.pending.is_empty() {

@@ -9,7 +9,7 @@ use crate::coverage::Coverage;
 /// own letter to a string, so a write that is applied twice shows in the value.
 pub(super) const TALLY_WRITES: usize = 20;
 /// The number of keys to which each connection writes its ascending sequence.
-pub(super) const SEQUENCE_KEYS: usize = 4;
+pub(super) const SEQUENCE_KEYS: usize = 8;
 
 /// A write's outcome, as known to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +37,16 @@ pub(super) struct SequenceRead {
     pub(super) values: Vec<i64>,
 }
 
+/// An acknowledged write to a counter, a string or a sequence's key.
+#[derive(Debug)]
+pub(super) struct Acknowledged {
+    pub(super) key: String,
+    /// The number that the key held after the write, or the length of its string.
+    pub(super) size: i64,
+    /// When the client began to send the write.
+    pub(super) sent: u64,
+}
+
 /// The state of an unfinished `SCAN` iteration.
 #[derive(Debug)]
 pub(super) struct Scan {
@@ -54,6 +64,7 @@ pub(crate) struct Ledger {
     /// Per connection, the key and outcome of each write. A write's value is its position, starting at 1.
     pub(super) sequences: Vec<Vec<(usize, WriteOutcome)>>,
     pub(super) looks: Vec<SequenceRead>,
+    pub(super) acknowledged: Vec<Acknowledged>,
     /// Keys that exist and are never deleted.
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
@@ -80,6 +91,24 @@ impl Tally {
     }
 }
 
+/// Checks that a sequence's key can hold `value` after exactly these writes.
+pub(super) fn check_sequence_value(
+    reader: std::fmt::Arguments<'_>,
+    writes: &[(usize, WriteOutcome)],
+    key: usize,
+    value: usize,
+) -> Check {
+    ensure!(value <= writes.len(), Linearizable, "{reader} found the later write {value}");
+    let (earlier, later) = writes.split_at(value);
+    if let Some((written, outcome)) = earlier.last() {
+        ensure!(*written == key, Linearizable, "{reader} found write {value} under the wrong key");
+        ensure!(*outcome != WriteOutcome::Never, Definite, "{reader} found the failed write {value}");
+    }
+    let has_missed = later.contains(&(key, WriteOutcome::Applied));
+    ensure!(!has_missed, Linearizable, "{reader} missed an earlier write to its key {key}");
+    Ok(())
+}
+
 impl Ledger {
     pub(crate) const fn is_used(&self) -> bool {
         !self.sequences.is_empty()
@@ -100,17 +129,12 @@ impl Ledger {
             let writes = &self.sequences[*sequence];
             let newest = values.iter().map(|value| *value as usize).fold(*after, usize::max);
             for (key, value) in values.iter().map(|value| *value as usize).enumerate() {
-                let is_possible = value == 0
-                    || writes
-                        .get(value - 1)
-                        .is_some_and(|(of, fate)| *of == key && *fate != WriteOutcome::Never);
-                ensure!(is_possible, Definite, "{look:?} found the failed write {value}");
-                let missed = writes
-                    .iter()
-                    .take(newest)
-                    .skip(value)
-                    .any(|write| *write == (key, WriteOutcome::Applied));
-                ensure!(!missed, Linearizable, "{look:?} missed an earlier write to its key {key}");
+                check_sequence_value(
+                    format_args!("{look:?}"),
+                    &writes[..newest.min(writes.len())],
+                    key,
+                    value,
+                )?;
             }
         }
         Ok(())

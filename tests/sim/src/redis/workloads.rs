@@ -2,64 +2,26 @@
 
 use haystack_resp::Reply;
 
-use super::connection::{Command, Connection, command, unexpected};
-use super::ledger::{SEQUENCE_KEYS, Scan, SequenceRead, TALLY_WRITES, WriteOutcome};
+use super::connection::{Connection, command, script, transaction, unexpected};
+use super::events::WATCHED;
+use super::ledger::{Acknowledged, Scan, SequenceRead, TALLY_WRITES, WriteOutcome};
+use super::replies::{fate, number, numbers};
+use super::sequences;
 use crate::check::{Check, Violation, ensure};
 
 /// Keys that are always written and deleted together.
 const GROUP: &str = "g/0 g/1 g/2 g/3";
 /// The keys of the bank accounts. They start absent, so the balances sum to 0. Most transfers delete an account that
 /// becomes empty.
-const ACCOUNTS: &str = "m/0 m/1 m/2 m/3";
+pub(crate) const ACCOUNTS: &str = "m/0 m/1 m/2 m/3";
 const STABLE_KEYS_MAX: u64 = 40;
 
-const INCREMENT: &str = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
+pub(crate) const INCREMENT: &str = "return redis.call('INCRBY', KEYS[1], ARGV[1])";
 const READ: &str =
     "local all = {} for at, key in ipairs(KEYS) do all[at] = redis.call('GET', key) end return all";
-const TRANSFER: &str = "for at, key in ipairs(KEYS) do
+pub(crate) const TRANSFER: &str = "for at, key in ipairs(KEYS) do
     if redis.call('INCRBY', key, ARGV[at]) == 0 then redis.call('DEL', key) end
 end";
-
-fn script(name: &str, source: &str, rest: &str) -> Command {
-    [vec![name.to_owned(), source.to_owned()], command(rest)].concat()
-}
-
-fn transaction(lines: impl IntoIterator<Item = String>) -> Vec<Command> {
-    [vec![command("MULTI")], lines.into_iter().map(|line| command(&line)).collect(), vec![command("EXEC")]]
-        .concat()
-}
-
-fn fate(reply: &Reply) -> Result<WriteOutcome, Violation> {
-    let definite = ["TRYAGAIN", "OOM", "ERR the script had no effect: aborted"];
-    match reply {
-        Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(WriteOutcome::Unknown),
-        Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(WriteOutcome::Never),
-        Reply::Error(_) => Err(unexpected(reply)),
-        Reply::NilArray => Ok(WriteOutcome::Never),
-        _ => Ok(WriteOutcome::Applied),
-    }
-}
-
-/// The number in a reply. An absent key counts as 0.
-fn number(reply: &Reply) -> Result<i64, Violation> {
-    match reply {
-        Reply::Nil => Some(0),
-        Reply::Integer(number) => Some(*number),
-        Reply::Bulk(digits) => String::from_utf8_lossy(digits).parse().ok(),
-        Reply::Array(items) if items.len() == 1 => return number(&items[0]),
-        _ => None,
-    }
-    .ok_or_else(|| unexpected(reply))
-}
-
-/// The values that a read has found, unless it failed.
-fn numbers(reply: &Reply) -> Result<Option<Vec<i64>>, Violation> {
-    match reply {
-        Reply::Array(items) => items.iter().map(number).collect::<Result<_, _>>().map(Some),
-        _ if fate(reply)? != WriteOutcome::Applied => Ok(None),
-        _ => Err(unexpected(reply)),
-    }
-}
 
 /// Reads keys atomically, in one of three ways.
 async fn read(io: &mut Connection, keys: &str) -> Result<Option<Vec<i64>>, Violation> {
@@ -77,7 +39,7 @@ pub(crate) async fn work(mut io: Connection) -> Check {
     while io.think().await {
         match io.dice.weighted(&io.settings.weights) {
             Some(0) => tally(&mut io).await?,
-            Some(1) if io.dice.coin() => extend_sequence(&mut io, own).await?,
+            Some(1) if io.dice.coin() => sequences::extend(&mut io, own).await?,
             Some(1) => {
                 let sequence = io.ledger().sequences.len().saturating_sub(1);
                 let sequence = sequence.saturating_sub(io.dice.index(12));
@@ -101,7 +63,7 @@ async fn tally(io: &mut Connection) -> Check {
         let (id, slot) = ((lane, count / TALLY_WRITES), count % TALLY_WRITES);
         io.ledger().lanes[lane] += 1;
         io.ledger().tallies.entry(id).or_default().fates.push(WriteOutcome::Unknown);
-        let (key, amount) = (format!("t/{lane}/{}", id.1), 1_i64 << (2 * slot));
+        let (key, amount) = (tally_key(id), 1_i64 << (2 * slot));
         let line = match (lane % 2, slot) {
             (0, 0) => format!("INCR {key}"),
             (0, _) => format!("INCRBY {key} {amount}"),
@@ -115,11 +77,13 @@ async fn tally(io: &mut Connection) -> Check {
         });
         writes.push((commands.len() - 1, id, slot));
     }
+    let sent = io.now();
     let replies = io.pipeline(commands).await?;
     for (at, id, slot) in writes {
         let (reply, mut known) = (&replies[at], fate(&replies[at])?);
         if known == WriteOutcome::Applied {
             let value = number(reply)?;
+            io.ledger().acknowledged.push(Acknowledged { key: tally_key(id), size: value, sent });
             let rank = if id.0 % 2 == 0 { value.count_ones().into() } else { value };
             let is_new = io.ledger().tallies.entry(id).or_default().ranks.insert(rank);
             let has_own = id.0 % 2 == 1 || (value >> (2 * slot)) & 3 == 1;
@@ -148,38 +112,15 @@ async fn tally(io: &mut Connection) -> Check {
     Ok(())
 }
 
-fn sequence_keys(sequence: usize) -> String {
-    (0..SEQUENCE_KEYS).map(|key| format!("o/{sequence}/{key}")).collect::<Vec<_>>().join(" ")
-}
-
-/// A pipeline that writes ascending numbers to the connection's own keys, and reads them.
-async fn extend_sequence(io: &mut Connection, sequence: usize) -> Check {
-    let first = io.ledger().sequences[sequence].len();
-    let after = first + io.dice.magnitude(1, 12) as usize;
-    let mut commands = Vec::new();
-    for value in first + 1..=after {
-        let key = io.dice.index(SEQUENCE_KEYS);
-        io.ledger().sequences[sequence].push((key, WriteOutcome::Unknown));
-        commands.push(command(&format!("SET o/{sequence}/{key} {value}")));
-    }
-    commands.push(command(&format!("MGET {}", sequence_keys(sequence))));
-    let replies = io.pipeline(commands).await?;
-    let mut ledger = io.ledger();
-    for (write, reply) in ledger.sequences[sequence][first..].iter_mut().zip(&replies) {
-        write.1 = fate(reply)?;
-    }
-    ledger.looks.extend(numbers(&replies[after - first])?.map(|values| SequenceRead {
-        sequence,
-        after,
-        values,
-    }));
-    Ok(())
+/// The keys of the last two series are watched.
+fn tally_key((lane, count): (usize, usize)) -> String {
+    format!("{}t/{lane}/{count}", if lane < 2 { "" } else { WATCHED })
 }
 
 async fn read_sequence(io: &mut Connection, sequence: usize) -> Result<bool, Violation> {
     let acknowledged =
         io.ledger().sequences[sequence].iter().rposition(|(_, fate)| *fate == WriteOutcome::Applied);
-    let Some(values) = read(io, &sequence_keys(sequence)).await? else { return Ok(false) };
+    let Some(values) = read(io, &sequences::keys(sequence)).await? else { return Ok(false) };
     io.ledger().looks.push(SequenceRead { sequence, after: acknowledged.map_or(0, |at| at + 1), values });
     Ok(true)
 }
@@ -289,8 +230,8 @@ pub(crate) async fn audit(mut io: Connection) -> Check {
         io.think().await;
     }
     let ids: Vec<_> = io.ledger().tallies.keys().copied().collect();
-    for id @ (lane, count) in ids {
-        let key = format!("t/{lane}/{count}");
+    for id @ (lane, _) in ids {
+        let key = tally_key(id);
         let reply = io.retry(command(&format!("GET {key}"))).await?;
         match &reply {
             Reply::Bulk(letters) if lane % 2 == 1 => io.ledger().tallies[&id]

@@ -21,7 +21,7 @@ use crate::scenario::Scenario;
 pub(crate) struct Setup {
     pub(super) cluster_keys: KeyRing,
     pub(super) client_keys: KeyRing,
-    pub(super) mutations: Mutations,
+    pub(crate) mutations: Mutations,
     pub(crate) log: Logger,
 }
 

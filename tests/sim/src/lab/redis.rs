@@ -1,0 +1,44 @@
+//! Directed schedules for Redis gateways. Each must pass with any seed.
+
+pub(crate) mod batching;
+pub(crate) mod progress;
+
+use std::time::Duration;
+
+use haystack_core::mutation::Mutations;
+
+use super::operations;
+use crate::check::Check;
+use crate::cluster::Cluster;
+use crate::redis::connection::Connection;
+use crate::scenario::gateways::Gateways;
+use crate::scenario::{MILLIS, Scenario};
+use crate::world::host::Process;
+
+const GATEWAYS: usize = 3;
+
+/// Three nodes, a native client, and gateways without connections. The nodes are durable if the seed is odd.
+fn scenario(seed: u64, partitions: u32, mutations: Mutations) -> Scenario {
+    let mut scenario = operations::scenario(partitions, mutations);
+    scenario.storage = scenario.storage.filter(|_| seed & 1 == 1);
+    scenario.load.clients = 1 + GATEWAYS;
+    scenario.redis = Some(Gateways {
+        timeout: Duration::from_millis(1_500),
+        think: MILLIS,
+        batches: true,
+        ..Gateways::default()
+    });
+    scenario
+}
+
+/// Opens a connection. Consecutive numbers use different gateways.
+fn connect<F: Future<Output = Check> + 'static>(
+    sim: &mut Cluster,
+    number: usize,
+    task: impl FnOnce(Connection) -> F,
+) {
+    let at = sim.world.gateway_hosts().start + number % GATEWAYS;
+    sim.world.schedule_turn(at);
+    let Process::Gateway(driver) = &mut sim.world.hosts[at].process else { unreachable!("the gateway runs") };
+    driver.connect(task);
+}

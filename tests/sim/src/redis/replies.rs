@@ -1,0 +1,39 @@
+//! Interprets Redis replies.
+
+use haystack_resp::Reply;
+
+use super::connection::unexpected;
+use super::ledger::WriteOutcome;
+use crate::check::Violation;
+
+pub(super) fn fate(reply: &Reply) -> Result<WriteOutcome, Violation> {
+    let definite = ["TRYAGAIN", "OOM", "ERR the script had no effect: aborted"];
+    match reply {
+        Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(WriteOutcome::Unknown),
+        Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(WriteOutcome::Never),
+        Reply::Error(_) => Err(unexpected(reply)),
+        Reply::NilArray => Ok(WriteOutcome::Never),
+        _ => Ok(WriteOutcome::Applied),
+    }
+}
+
+/// The number in a reply. An absent key counts as 0.
+pub(crate) fn number(reply: &Reply) -> Result<i64, Violation> {
+    match reply {
+        Reply::Nil => Some(0),
+        Reply::Integer(number) => Some(*number),
+        Reply::Bulk(digits) => String::from_utf8_lossy(digits).parse().ok(),
+        Reply::Array(items) if items.len() == 1 => return number(&items[0]),
+        _ => None,
+    }
+    .ok_or_else(|| unexpected(reply))
+}
+
+/// The values that a read has found, unless it failed.
+pub(crate) fn numbers(reply: &Reply) -> Result<Option<Vec<i64>>, Violation> {
+    match reply {
+        Reply::Array(items) => items.iter().map(number).collect::<Result<_, _>>().map(Some),
+        _ if fate(reply)? != WriteOutcome::Applied => Ok(None),
+        _ => Err(unexpected(reply)),
+    }
+}
