@@ -24,7 +24,8 @@ fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> Redi
 #[test]
 fn concurrent_appends_land_at_the_offsets_in_their_replies() {
     let store = Store::start(PATIENT);
-    let ends = contend(&store, |redis, client| Ok((redis.append::<_, _, usize>("log", client)?, client)));
+    let ends =
+        contend(&store, |redis, client| Ok((redis.append::<_, _, usize>("log", client % 10)?, client % 10)));
     let mut expected = vec![0; ends.len()];
     ends.into_iter().for_each(|(end, client)| expected[end - 1] = b'0' + client as u8);
     assert_eq!(store.connect(0).get("log"), Ok(expected));
