@@ -138,6 +138,14 @@ pub struct Batch {
 }
 
 impl Batch {
+    /// Sets the wall clock of all calls. A script that has waited must not see an earlier time than its keys' writers did.
+    pub(crate) fn set_time(&mut self, unix_ms: u64) {
+        self.sequences
+            .iter_mut()
+            .flat_map(|(_, calls)| calls)
+            .for_each(|call| call.scope.context.unix_ms = unix_ms);
+    }
+
     pub(crate) const fn has_room(&self) -> bool {
         self.bytes < BATCH_BYTES_MAX
     }

@@ -16,13 +16,16 @@ impl Connection {
     /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         let count = if let Form::Run(count) = form { *count } else { 1 };
+        // A commit may have ended before any script, so its ticket says nothing about the commands from there on.
+        let covered = (0..count).take_while(|at| !matches!(self.run.get(*at), Some(Step::Script(_)))).count();
         for at in 0..count {
             let reply = match failure {
                 Failure::Refused(_) => failure.reply(),
                 Failure::Uncertain(_) => {
                     shared.stats.uncertain += 1;
                     // A shared ticket cannot tell a conditional command whether its own condition held.
-                    let has_ticket = count == 1 || self.run.get(at).is_some_and(Step::is_unconditional);
+                    let has_ticket =
+                        count == 1 || at < covered && self.run.get(at).is_some_and(Step::is_unconditional);
                     if has_ticket { failure.reply() } else { Failure::Uncertain(None).reply() }
                 }
                 _ if self.is_resend_unsafe(shared) => {

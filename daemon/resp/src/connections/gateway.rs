@@ -242,7 +242,9 @@ impl Gateway {
 
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
-        self.shared.executor.poll_scripts()
+        let (id, mut batch) = self.shared.executor.poll_scripts()?;
+        batch.set_time(self.shared.unix_ms);
+        Some((id, batch))
     }
 
     /// Takes the outcomes of a batch, or the reason why its interpreter ended.

@@ -29,6 +29,8 @@ const BATCH_UNITS_MAX: usize = 256;
 const BATCH_KEYS_MAX: usize = 2048;
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
+/// The times left to the units of a job differ by at most the longest divided by this.
+const DEADLINE_SPREAD_SHARE: u32 = 4;
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
 
@@ -39,6 +41,8 @@ pub(crate) struct Executor {
     queues: Queues,
     direct: BTreeMap<ConnectionId, Unit>,
     jobs: BTreeMap<u64, Box<Job>>,
+    /// The owners whose running units must not be tried again.
+    cancelled: BTreeSet<ConnectionId>,
     last_id: u64,
     contended: Cache<Bytes, Instant>,
     /// Jobs whose scripts no interpreter has taken.
@@ -108,6 +112,11 @@ impl Executor {
         let (mut first_keys, mut span, mut uses) = (BTreeSet::new(), Span::default(), 0);
         self.queues.next_batch(|batch, unit| {
             let Some(map) = map.filter(|_| !unit.is_solo && !batch[0].is_solo) else { return false };
+            // A job has the earliest deadline of its units, which must not take much time from the others.
+            let [first, own] = [&batch[0], unit].map(|unit| unit.deadline.saturating_since(now));
+            if first.abs_diff(own) > first.max(own) / DEADLINE_SPREAD_SHARE {
+                return false;
+            }
             if uses == 0 {
                 batch[0].for_each_key(|key, _| {
                     first_keys.insert(key.clone());
@@ -148,18 +157,21 @@ impl Executor {
         self.advance(now, backend, id, Job::start);
     }
 
-    /// Keeps an owner's unit from taking effect, if that is still possible. A unit that shares a job runs on.
+    /// Keeps an owner's unit from taking effect, if that is still possible. A commit that it shares runs on.
     pub(crate) fn cancel(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
         let probing = self.probing.extract_if(.., |_, (unit, _)| unit.owner == owner).next();
         if let Some(unit) = probing.map(|(_, (unit, _))| unit).or_else(|| self.queues.take(owner)) {
             self.finish(&unit, Err(Failure::cancelled()));
-        } else {
-            match self.jobs.iter().find(|(_, job)| job.is_only_for(owner)) {
-                Some((&id, job)) if job.may_abandon() => {
-                    self.end_job(now, backend, id, Some(Failure::cancelled()))
-                }
-                Some((&id, _)) => backend.give_up(now, Owner::Job(id, 0)),
-                None => backend.give_up(now, Owner::Direct(owner)),
+        } else if self.direct.contains_key(&owner) {
+            self.cancelled.insert(owner);
+            backend.give_up(now, Owner::Direct(owner));
+        } else if let Some((&id, job)) = self.jobs.iter().find(|(_, job)| job.owners().any(|it| it == owner))
+        {
+            self.cancelled.insert(owner);
+            if job.may_abandon() {
+                self.end_job(now, backend, id, Some(Failure::cancelled()));
+            } else if job.owners().count() == 1 {
+                backend.give_up(now, Owner::Job(id, 0));
             }
         }
         self.resume(now, backend);
@@ -167,10 +179,17 @@ impl Executor {
 
     /// Runs a unit again that has had no effect.
     fn retry(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if unit.is_queued { self.queues.put_back(unit) } else { self.admit(now, backend, unit) }
+        if self.cancelled.contains(&unit.owner) {
+            self.finish(&unit, Err(Failure::cancelled()))
+        } else if unit.is_queued {
+            self.queues.put_back(unit)
+        } else {
+            self.admit(now, backend, unit)
+        }
     }
 
     fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
+        self.cancelled.remove(&unit.owner);
         self.queues.leave(unit);
         self.done.push_back((unit.owner, done));
     }
@@ -235,6 +254,11 @@ impl Executor {
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += std::mem::take(&mut job.conflicts);
         match progress {
+            Ok(Progress::Waits | Progress::Calls)
+                if job.may_abandon() && job.owners().any(|owner| self.cancelled.contains(&owner)) =>
+            {
+                self.end_job(now, backend, id, Some(Failure::cancelled()))
+            }
             Ok(Progress::Waits) => {}
             // Other gateways wait for a job that has a turn, so its scripts run first.
             Ok(Progress::Calls) if job.has_turn() => self.calls.push_front(id),

@@ -100,8 +100,8 @@ impl Job {
         self.read_bytes + self.evaluation.bytes()
     }
 
-    pub(super) fn is_only_for(&self, owner: ConnectionId) -> bool {
-        self.units.iter().all(|unit| unit.owner == owner)
+    pub(super) fn owners(&self) -> impl Iterator<Item = ConnectionId> {
+        self.units.iter().map(|unit| unit.owner)
     }
 
     pub(super) const fn has_turn(&self) -> bool {

@@ -3,7 +3,7 @@
 //! A unit joins the queues of all its keys at once, and stays in them until it ends. All queues therefore agree on the
 //! order of any two units, so no unit starves and none deadlock.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -17,7 +17,7 @@ pub(super) struct Queues {
     keys: BTreeMap<Bytes, VecDeque<ConnectionId>>,
     waiting: BTreeMap<ConnectionId, Unit>,
     /// Owners whose units may have reached the front of all their queues.
-    candidates: VecDeque<ConnectionId>,
+    candidates: BTreeSet<ConnectionId>,
 }
 
 impl Queues {
@@ -42,7 +42,7 @@ impl Queues {
 
     /// Makes a unit that was running wait again, at its old position.
     pub(super) fn put_back(&mut self, unit: Unit) {
-        self.candidates.push_back(unit.owner);
+        self.candidates.insert(unit.owner);
         self.waiting.insert(unit.owner, unit);
     }
 
@@ -57,8 +57,7 @@ impl Queues {
             queue.remove(at);
             match queue.front() {
                 None => drop(self.keys.remove(key)),
-                Some(next) if self.candidates.back() != Some(next) => self.candidates.push_back(*next),
-                Some(_) => {}
+                Some(next) => self.candidates.extend([*next]),
             }
         });
     }
@@ -68,18 +67,22 @@ impl Queues {
         &mut self,
         mut accepts: impl FnMut(&[Unit], &Unit) -> bool,
     ) -> Option<Vec<Unit>> {
-        let (mut batch, mut followers) = (Vec::new(), VecDeque::new());
+        let (mut batch, mut followers, mut rejected) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         // Per key, how many units at the front of its queue are in the batch.
         let mut taken: BTreeMap<&Bytes, usize> = BTreeMap::new();
         while let Some(owner) =
-            if batch.is_empty() { self.candidates.pop_front() } else { followers.pop_front() }
+            if batch.is_empty() { self.candidates.pop_first() } else { followers.pop_first() }
         {
             let Some(unit) = self.waiting.get(&owner) else { continue };
             let mut is_next = true;
             unit.for_each_key(|key, _| {
                 is_next = is_next && self.keys[key].get(taken.get(key).copied().unwrap_or(0)) == Some(&owner);
             });
-            if !is_next || !batch.is_empty() && !accepts(&batch, unit) {
+            if !is_next {
+                continue;
+            }
+            if !batch.is_empty() && !accepts(&batch, unit) {
+                rejected.insert(owner);
                 continue;
             }
             unit.for_each_key(|key, _| {
@@ -87,7 +90,7 @@ impl Queues {
                 let count = taken.entry(key).or_default();
                 if queue.get(*count) == Some(&owner) {
                     *count += 1;
-                    followers.extend(queue.get(*count).filter(|next| followers.back() != Some(*next)));
+                    followers.extend(queue.get(*count).copied().filter(|next| !rejected.contains(next)));
                 }
             });
             batch.extend(self.waiting.remove(&owner));
@@ -119,6 +122,21 @@ mod tests {
     fn unit(owner: u64, keys: &'static str) -> Unit {
         let delete = Op::Delete(keys.split(' ').map(Bytes::from).collect());
         Unit::new(ConnectionId(owner), vec![Step::Op(delete)], Instant::ZERO)
+    }
+
+    #[test]
+    fn a_rejected_follower_is_checked_once_however_many_keys_it_shares() {
+        let (mut queues, mut checks) = (Queues::default(), 0);
+        let first = queues.enter(unit(1, "a")).unwrap();
+        for later in [unit(2, "a b c d"), unit(3, "a c"), unit(4, "b d")] {
+            assert!(queues.enter(later).is_none());
+        }
+        queues.leave(&first);
+        let batch = queues.next_batch(|_, _| {
+            checks += 1;
+            false
+        });
+        assert_eq!((batch.unwrap().len(), checks), (1, 2));
     }
 
     #[test]
