@@ -193,10 +193,15 @@ impl Store {
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
     fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
-        // Fast path for a single local operation, such as an increment: it avoids allocating a map of changes.
-        if let Some(op) = transaction.as_single().filter(|_| remotes.is_empty()) {
-            let (verdict, change) = match op.perform(self.item(&op.key, op.action.needs_value(), self.clock))
-            {
+        // Fast path for one local operation whose conditions, if any, are on its own key and hold. It needs one lookup
+        // and no map of changes.
+        if let [op] = &transaction.then[..]
+            && remotes.is_empty()
+            && let item =
+                self.item(&op.key, transaction.keys().any(|(_, needs_value)| needs_value), self.clock)
+            && transaction.conditions.iter().all(|it| it.key == op.key && it.test.holds(item.as_ref()))
+        {
+            let (verdict, change) = match op.perform(item) {
                 Ok((result, change)) => (Verdict::Then(vec![result]), change),
                 Err(failure) => (Verdict::Failed(failure), None),
             };

@@ -163,7 +163,8 @@ impl Test {
         matches!(self, Self::Value(_) | Self::AtLeast(_) | Self::AtMost(_))
     }
 
-    fn holds(&self, item: Option<&Item>) -> bool {
+    /// Whether a key with this stored item passes the test.
+    pub fn holds(&self, item: Option<&Item>) -> bool {
         match self {
             Self::Absent => item.is_none(),
             Self::Present => item.is_some(),
