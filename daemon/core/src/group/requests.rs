@@ -38,13 +38,16 @@ pub struct Headroom {
     pub available: i64,
     /// Bytes beyond the limit that transactions may use to replace or remove data. See [`Limits::overdraft`].
     pub overdraft: u64,
+    /// Whether disk space is short. The other fields then do not shrink as the partition grows.
+    pub is_disk_short: bool,
 }
 
 impl Headroom {
     /// The smallest overdraft, which holds the largest reply.
     pub const OVERDRAFT_MIN: u64 = 4 << 20;
     /// The headroom of a partition whose data must not grow.
-    pub const EXHAUSTED: Self = Self { total: 0, available: 0, overdraft: Self::OVERDRAFT_MIN };
+    pub const EXHAUSTED: Self =
+        Self { total: 0, available: 0, overdraft: Self::OVERDRAFT_MIN, is_disk_short: true };
 
     /// The headroom that satisfies both limits.
     #[must_use]
@@ -53,6 +56,7 @@ impl Headroom {
             total: self.total.min(other.total),
             available: self.available.min(other.available),
             overdraft: self.overdraft.min(other.overdraft),
+            is_disk_short: self.is_disk_short || other.is_disk_short,
         }
     }
 }
@@ -81,6 +85,8 @@ pub(super) struct Requests {
     /// The log index after this leader's last `Subscribe` entry.
     subscribe_end: LogIndex,
     headroom: Option<Headroom>,
+    /// The partition's size when this leader first met the current shortage of disk space.
+    size_at_shortage: Option<u64>,
 }
 
 impl Requests {
@@ -94,6 +100,7 @@ impl Requests {
             watchers,
             subscribe_end: LogIndex::ZERO,
             headroom: None,
+            size_at_shortage: None,
         }
     }
 
@@ -324,10 +331,25 @@ impl Requests {
     /// Decides whether a client's command may be appended.
     fn admit(&mut self, cx: &mut Context<'_>, command: &Bytes) -> Result<Admitted, Refusal> {
         let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
-        let Some(Headroom { total, available, overdraft }) = self.headroom else {
+        // A `Subscribe` comes from a query, which has no headroom, so it does not show that a shortage has ended.
+        if self.size_at_shortage.is_some()
+            && !self.headroom.is_some_and(|headroom| headroom.is_disk_short)
+            && !matches!(decode_whole(command, "call"), Ok(Call::Subscribe { .. }))
+        {
+            self.size_at_shortage = None;
+        }
+        let Some(Headroom { total, available, mut overdraft, is_disk_short }) = self.headroom else {
             return store.admit(command, self.proposals.reservations());
         };
         let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
+        if is_disk_short {
+            let grown = size.saturating_sub(*self.size_at_shortage.get_or_insert(size));
+            // Only a `Prepare` is admitted without a trial evaluation. Other calls keep the whole overdraft, so that
+            // clients can still release and renew locks.
+            if Call::is_prepare(command) {
+                overdraft = overdraft.saturating_sub(grown);
+            }
+        }
         let mut admit_within = |headroom| {
             let [memory, overdraft] = [size, overdraft].map(|bytes| bytes.saturating_add_signed(headroom));
             store.set_limits(Limits { memory, overdraft, ..limits });
@@ -475,6 +497,7 @@ impl Requests {
             }
         }
         self.subscribe_end = LogIndex::ZERO;
+        self.size_at_shortage = None;
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }
 

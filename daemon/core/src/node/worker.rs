@@ -33,12 +33,12 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, Response};
+use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
-use haystack_wire::message::turn::Envelope;
+use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
@@ -477,6 +477,46 @@ fn exceeds_level(command: &Bytes, level: u32) -> bool {
     if BackupRequest::matches(command) {
         return level < LEVEL_BACKUP;
     }
+    if Kind::of(command) == Kind::Query {
+        // An older node that forwards the query could not decode the reply.
+        return level < LEVEL_LIMITS && queried_keys(command) > LEVEL_3_OPERATIONS_MAX;
+    }
     let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
     level < LEVEL_LIMITS && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
+}
+
+/// The number of keys that an encoded query or turn request lists.
+fn queried_keys(query: &Bytes) -> usize {
+    if TurnRequest::matches(query) {
+        return decode_whole::<TurnRequest>(query, "turn").map_or(0, |request| request.keys().count());
+    }
+    match decode_whole(query, "query") {
+        Ok(Query::Read { keys } | Query::Observe { keys }) => keys.len(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::codec::encode_whole;
+    use haystack_wire::message::data::Wanted;
+
+    use super::*;
+
+    #[test]
+    fn queries_and_turn_requests_with_long_key_lists_exceed_level_3() {
+        for extra in [0, 1] {
+            let keys =
+                || vec![Wanted { key: "k".into(), needs_value: false }; LEVEL_3_OPERATIONS_MAX + extra];
+            for query in [
+                encode_whole(&Query::Read { keys: keys() }),
+                encode_whole(&Query::Observe { keys: keys() }),
+                encode_whole(&TurnRequest::Peek { keys: keys() }),
+                encode_whole(&TurnRequest::Take { turn: 1, hold_ms: 1, keys: keys() }),
+            ] {
+                assert_eq!(exceeds_level(&query, LEVEL_DATA), extra > 0);
+                assert!(!exceeds_level(&query, LEVEL_LIMITS));
+            }
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Admission control for [`Call`]s.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, decode_whole};
 use haystack_wire::ids::SessionId;
@@ -25,6 +27,9 @@ const COPIED_BYTES_MAX: u64 = 32 << 20;
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
 /// Bytes of an operation's result, excluding its value.
 const RESULT_OVERHEAD: u64 = 24;
+/// A transaction with more operations than this is large: even its results without values count towards its session's
+/// reply limit.
+const SMALL_OPERATIONS_MAX: u64 = 1000;
 /// Replies up to this size are cached even at the memory limit, so that clients can still release locks and delete
 /// keys.
 const SMALL_REPLY_BYTES: u64 = 256;
@@ -153,13 +158,21 @@ impl Store {
         if let Some(key) = local_keys(transaction, &remotes).find(|key| self.blocks_writes(key)) {
             return Ok(Admitted::Wait(key.clone()));
         }
+        let operations = transaction.ops().count() as u64;
+        if operations * COPY_BYTES > COPIED_BYTES_MAX
+            && self.copied_after_pending(transaction, pending) > COPIED_BYTES_MAX
+        {
+            return Err(Refusal::Overloaded);
+        }
         let large_reply = if pins > SMALL_REPLY_BYTES { pins.min(TRANSACTION_BYTES_MAX as u64) } else { 0 };
         let pins = (pins + deleted).min(TRANSACTION_BYTES_MAX as u64);
+        let results = RESULT_OVERHEAD * operations;
+        let charged = pins + touched + if operations > SMALL_OPERATIONS_MAX { results } else { 0 };
         let request = Request { session, id, ack_below, slot };
         // The session's oldest operation is exempt from the reply limit: the client cannot acknowledge later replies
         // before it has this one.
-        if pins + touched > SMALL_REPLY_BYTES && seq != ack_below {
-            self.check_pins(&request, pins + touched, pending)?;
+        if charged > SMALL_REPLY_BYTES && seq != ack_below {
+            self.check_pins(&request, charged, pending)?;
         }
         if !self.fits(grown + large_reply, 0, pending) {
             // Near the memory limit, refine the estimate by subtracting the records that the writes replace, and the
@@ -176,11 +189,28 @@ impl Store {
         Ok(Admitted::Append(Admission {
             slot: Some(slot),
             session: Some(id),
-            growth: grown + pins + REPLY_OVERHEAD + RESULT_OVERHEAD * transaction.ops().count() as u64,
-            pins: pins + touched,
+            growth: grown + pins + REPLY_OVERHEAD + results,
+            pins: charged,
             sets: Some(longest),
             opens: false,
         }))
+    }
+
+    /// Bytes that a transaction's reads may copy once the pending writes are applied.
+    ///
+    /// Pending values count only for repeated reads of a key. First reads copy no more than those writes contain, and
+    /// counting them would let steady writes to a slot starve a transaction that reads many of the slot's keys.
+    fn copied_after_pending(&self, transaction: &Transaction, pending: &mut Pending) -> u64 {
+        let (mut copied, mut seen) = (0, BTreeSet::new());
+        for Op { key, action } in transaction.ops() {
+            if matches!(action, Action::Get | Action::Touch(_)) {
+                let stored = self.records.get(key).map_or(0, |record| record.value.len() as u64);
+                let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
+                let len = if coming > stored && !seen.insert(&key[..]) { coming } else { stored };
+                copied += len.min(COPY_BYTES);
+            }
+        }
+        copied
     }
 
     /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and updates of existing

@@ -78,6 +78,31 @@ fn commit_that_a_full_store_refuses_ends_its_turn() {
 }
 
 #[test]
+fn prepares_share_one_overdraft_for_as_long_as_disk_space_is_short() {
+    let mut leader = Leader::new();
+    for (seq, key) in (1..).zip(["a", "b", "c"]) {
+        assert_eq!(leader.commit(PLAIN, &leader.increment(seq, key)), None);
+    }
+    let growing = |seq, key, bytes| {
+        let mut call = prepare(seq, key);
+        if let Call::Prepare { growth, .. } = &mut call {
+            *growth = bytes;
+        }
+        call
+    };
+    let short = Some(Headroom { overdraft: 20, ..Headroom::EXHAUSTED });
+    leader.alone.group.set_headroom(short);
+    assert_eq!(leader.commit(PLAIN, &growing(1, "a", 20)), None);
+    assert_eq!(leader.commit(PLAIN, &growing(2, "b", 20)), Some(Refusal::Full));
+    assert_eq!(leader.commit(PLAIN, &growing(3, "c", 0)), None, "releasing and renewing add no data");
+
+    leader.alone.group.set_headroom(None);
+    assert_eq!(leader.commit(PLAIN, &leader.increment(4, "b")), None);
+    leader.alone.group.set_headroom(short);
+    assert_eq!(leader.commit(PLAIN, &growing(4, "b", 20)), None, "a new shortage has a new overdraft");
+}
+
+#[test]
 fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
     let mut leader = Leader::new();
     let contents = [

@@ -30,6 +30,7 @@ impl Account {
             total,
             available: if self.reserved < self.window { unreserved } else { unreserved.min(0) },
             overdraft: (self.usage.limit / OVERDRAFT_DIVISOR).max(Headroom::OVERDRAFT_MIN),
+            is_disk_short: false,
         }
     }
 }

@@ -154,3 +154,32 @@ fn observe_detects_keys_set_and_deleted_in_one_transaction_and_few_others_even_a
     let half = log.store.divide(LogIndex(log.next), Slot(6000), GroupId(4)).unwrap();
     assert_eq!(changed(&log.store, touched) + changed(&half, touched), touched.len());
 }
+
+#[test]
+fn pending_long_values_delay_repeated_reads_but_not_reads_of_distinct_keys() {
+    let (log, keys, mut pending) = (Log::new(), keys_in(FIRST..=LAST, 20_000), Pending::default());
+    for slot in FIRST.0..=LAST.0 {
+        pending.push(Admission { slot: Some(Slot(slot)), sets: Some(2000), ..Admission::default() });
+    }
+    let repeated = log.for_all(&vec![keys[0].clone(); keys.len()], &Action::Get);
+    assert_eq!(log.admits(&repeated), Ok(()));
+    let verdicts = [repeated, log.for_all(&keys, &Action::Get)]
+        .map(|call| log.store.admit(&encode_whole(&call), &mut pending).map(drop));
+    assert_eq!(verdicts, [Err(Refusal::Overloaded), Ok(())]);
+}
+
+#[test]
+fn many_results_without_values_count_towards_the_reply_cache_limit() {
+    let (mut log, key, mut pending) = (Log::new(), key(true, 0), Pending::default());
+    log.store.set_limits(Limits { pinned: 60_000, ..Limits::default() });
+    let inspect = |seq, count| {
+        let transaction = transaction(vec![(&key, Action::Inspect); count]);
+        encode_whole(&Call::Execute { session: id(0), seq, ack_below: 1, transaction, remote: Vec::new() })
+    };
+    let Ok(Admitted::Append(admission)) = log.store.admit(&inspect(2, 2000), &mut pending) else {
+        panic!("the first reply fits")
+    };
+    pending.push(admission);
+    let mut admits = |seq, count| log.store.admit(&inspect(seq, count), &mut pending).map(drop);
+    assert_eq!([admits(3, 2000), admits(3, 10), admits(1, 2000)], [Err(Refusal::Overloaded), Ok(()), Ok(())]);
+}
