@@ -111,8 +111,14 @@ pub struct Client {
     held: usize,
     /// The number of sessions being closed.
     closing: usize,
-    /// The number of `Finish` calls and background fences in flight.
+    /// The number of `Finish` calls, background fences and background releases in flight.
     finishing: usize,
+    /// The number of participants of all running transaction tries.
+    participating: usize,
+    /// The tries in [`State::Deferred`], oldest first.
+    deferred: VecDeque<Key>,
+    /// The current try of each transaction that has restarted, by the ID that its caller knows.
+    restarted: BTreeMap<OpId, Key>,
     saved_finishes: SavedFinishes,
     /// The operations that fence transactions in the background, by session and sequence number.
     fences: BTreeMap<(SessionId, u64), Key>,
@@ -187,6 +193,9 @@ impl Client {
             held: 0,
             closing: 0,
             finishing: 0,
+            participating: 0,
+            deferred: VecDeque::new(),
+            restarted: BTreeMap::new(),
             saved_finishes: SavedFinishes::default(),
             fences: BTreeMap::new(),
             old_leaders_until: now,
@@ -276,7 +285,8 @@ impl Client {
 
     /// Moves an operation's deadline to `now`. A transaction across partitions keeps its deadline.
     pub fn give_up(&mut self, now: Instant, id: OpId) {
-        if let Some((key, op)) = self.ops.iter_mut().find(|(key, _)| key.id() == id)
+        let key = self.restarted.get(&id).copied().unwrap_or(Key::of_id(id));
+        if let Some(op) = self.ops.get_mut(key)
             && op.coordinator().is_none_or(|coordinator| coordinator.participants.is_none())
         {
             op.deadline = now;
@@ -295,6 +305,7 @@ impl Client {
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.endpoint.handle_datagram(now, from, datagram);
         self.handle_events(now);
+        self.start_deferred(now);
     }
 
     /// Handles all timers that are due.
@@ -313,6 +324,7 @@ impl Client {
                 self.wake(now, key);
             }
         }
+        self.start_deferred(now);
     }
 
     /// Writes the next outgoing datagram into `buf`, replacing its contents.
@@ -524,7 +536,7 @@ impl Client {
         match op.state {
             State::Sent(since) => self.on_silence(now, key, since),
             State::Blocked(_) => self.on_blocked_too_long(now, key),
-            State::Waiting => {}
+            State::Waiting | State::Deferred => {}
             State::BackingOff | State::Idle | State::Parked(_) | State::Queued => self.route_again(now, key),
         }
     }

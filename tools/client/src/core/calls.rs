@@ -34,6 +34,8 @@ pub(super) enum Data {
     Resolve(Ticket),
     Query(Query),
     Turn(TurnRequest),
+    /// A `Release` that the client sends for a turn that a transaction's own calls will not end.
+    Release(TurnRequest),
     Backup(Box<BackupRequest>),
     /// A `Prepare` or `Finish` that the client sends for a transaction.
     Part(Part),
@@ -76,7 +78,7 @@ impl Data {
             Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. } | Query::Count { slots }) => {
                 Some(*slots)
             }
-            Self::Turn(request) => span(request.keys().map(|key| slot_of(key))),
+            Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
         };
@@ -104,7 +106,12 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Resolve(_) => false,
-            Self::Query(_) | Self::Turn(_) | Self::Part(_) | Self::Fence(..) | Self::Backup(_) => true,
+            Self::Query(_)
+            | Self::Turn(_)
+            | Self::Part(_)
+            | Self::Fence(..)
+            | Self::Release(_)
+            | Self::Backup(_) => true,
         }
     }
 
@@ -112,7 +119,7 @@ impl Data {
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
-            Self::Part(_) | Self::Fence(..) | Self::Turn(_) => true,
+            Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) => true,
             Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
         }
     }
@@ -139,7 +146,7 @@ impl Data {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Part(_) | Self::Fence(..) | Self::Backup(_) => 0,
+            Self::Part(_) | Self::Release(_) | Self::Fence(..) | Self::Backup(_) => 0,
         }
     }
 
@@ -154,7 +161,7 @@ impl Data {
             Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
             Self::Resolve(ticket) | Self::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
             Self::Query(query) => encode_whole(query),
-            Self::Turn(request) => encode_whole(request),
+            Self::Turn(request) | Self::Release(request) => encode_whole(request),
             Self::Backup(request) => encode_whole(&**request),
             Self::Part(part) => Envelope::encode_call(part.options, &part.call),
         }
@@ -319,9 +326,10 @@ impl Client {
         let answer = match (op.work.data(), outcome) {
             (Some(Data::Fence(..)), Outcome::SessionExpired) => Some(Answer::Expired),
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
-            (Some(Data::Query(_) | Data::Turn(_) | Data::Part(_)), Outcome::Response(response)) => {
-                Some(Answer::Response(take_response(response)))
-            }
+            (
+                Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_)),
+                Outcome::Response(response),
+            ) => Some(Answer::Response(take_response(response))),
             (Some(Data::Backup(_)), Outcome::Backup(reply)) => {
                 Some(Answer::Backup(core::mem::replace(reply, Box::new(BackupReply::Done))))
             }
@@ -377,6 +385,7 @@ impl Client {
                 return self.end_prepare(now, key, &op, outcome);
             }
             Some(Data::Part(_)) => return self.end_finish(now, op, &outcome),
+            Some(Data::Release(_)) => return self.finishing -= 1,
             Some(Data::Fence(ticket, _)) => {
                 // The outcome is still unknown, so the servers must recover the locks.
                 self.fences.remove(&(ticket.session, ticket.seq));

@@ -22,7 +22,8 @@ use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
     Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
 };
-use haystack_wire::message::turn::{CommitOptions, Envelope};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::calls::{Data, decode_decision, fence, span, take_response, work_time};
@@ -32,9 +33,9 @@ use super::participants::{Locking, Participants};
 use super::{Client, OpId};
 use crate::error::{Error, Wait};
 
-/// While the client has this many pending operations, new transactions lock in slot order. This keeps parallel `Prepare`
-/// calls from filling the operation table.
-const PARALLEL_OPERATIONS_MAX: usize = 65_536;
+/// New tries across partitions wait while this many participants are being locked or unlocked. This leaves room for
+/// the `Finish` and `Release` calls of all running tries.
+pub(super) const PARTICIPANTS_MAX: usize = 16_384;
 
 #[derive(Debug)]
 pub(super) struct Coordinator {
@@ -50,6 +51,8 @@ pub(super) struct Coordinator {
     pub(super) phase: Phase,
     /// The locks in other partitions. Set only if the try spans several partitions.
     pub(super) participants: Option<Box<Participants>>,
+    /// This try's share of [`Client::participating`].
+    participant_count: usize,
     /// The operation ID that the caller was given. Saved on the first restart, because each try has a new key in the
     /// operation table.
     id: Option<OpId>,
@@ -89,6 +92,7 @@ impl Coordinator {
             local: slots,
             phase: Phase::New,
             participants: None,
+            participant_count: 0,
             id: None,
             slow_tries: 0,
             refusal: None,
@@ -136,6 +140,14 @@ impl Coordinator {
             self.transaction = transaction;
         }
         bytes
+    }
+
+    /// Gives up the transaction's turn, if it has one. Returns a `Release` for each of its partitions.
+    fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<TurnRequest> {
+        let (Some(turn), Some(map)) = (self.options.turn.take(), map) else { return Vec::new() };
+        let keys: BTreeMap<_, _> =
+            self.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
+        keys.into_values().map(|key| TurnRequest::Release { turn, key: key.clone() }).collect()
     }
 
     /// Evaluates a transaction that only reads, given the items of `keys`.
@@ -201,7 +213,9 @@ impl Client {
     /// Starts a try that has just been given its sequence number. Returns whether keys in other partitions must be
     /// locked before `Execute` is sent.
     pub(super) fn start_transaction(&mut self, now: Instant, key: Key) -> bool {
-        let may_overlap = self.old_leaders_until <= now && self.ops.len() < PARALLEL_OPERATIONS_MAX;
+        let may_overlap = self.old_leaders_until <= now;
+        let must_wait =
+            !self.has_room_for_participants() || self.deferred.front().is_some_and(|first| *first != key);
         let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return false };
         let (Some((session, seq)), Some(coordinator)) = (op.session, op.coordinator()) else { return false };
         if !coordinator.is_new() {
@@ -212,9 +226,17 @@ impl Client {
             coordinator.phase = Phase::Executing;
             return false;
         }
+        if must_wait {
+            (op.state, op.wake) = (State::Deferred, op.deadline);
+            self.wheel.arm(key.place, op.deadline);
+            self.deferred.push_back(key);
+            return true;
+        }
         let id = TransactionId { session, seq, home };
         let mut participants = Participants::new(id, &coordinator.transaction, map);
         let partitions = participants.partitions(map);
+        coordinator.participant_count = partitions - 1;
+        self.participating += coordinator.participant_count;
         participants.set_patience(partitions, self.answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
         if may_overlap && is_first_try && partitions > 2 {
@@ -226,6 +248,21 @@ impl Client {
         self.wheel.disarm(key.place);
         self.prepare_next(now, key);
         true
+    }
+
+    const fn has_room_for_participants(&self) -> bool {
+        self.participating + self.finishing < PARTICIPANTS_MAX
+    }
+
+    /// Starts the deferred tries for which there is room now.
+    pub(super) fn start_deferred(&mut self, now: Instant) {
+        while let Some(&key) = self.deferred.front()
+            && self.has_room_for_participants()
+        {
+            // The try stays in the queue while it is routed, because only the first in the queue may start.
+            self.route_taken(now, [key]);
+            self.deferred.pop_front();
+        }
     }
 
     /// Handles the home partition's reply to a try.
@@ -331,8 +368,13 @@ impl Client {
         let Some(coordinator) = next.coordinator() else { return };
         let participants = coordinator.participants.take();
         (coordinator.phase, coordinator.local, coordinator.refusal) = (Phase::New, coordinator.slots, None);
-        coordinator.id.get_or_insert(key.id());
+        self.participating -= core::mem::take(&mut coordinator.participant_count);
+        // The next try waits for its first partition again, which could deadlock if it kept turns in later ones.
+        let releases = coordinator.end_turn(self.map.as_ref());
+        let id = *coordinator.id.get_or_insert(key.id());
         let next = self.ops.insert(next);
+        self.restarted.insert(id, next);
+        self.send_releases(now, releases);
         if let Some(mut participants) = participants {
             self.release(now, &mut participants);
         }
@@ -357,6 +399,14 @@ impl Client {
         let Op { group, session, bytes, bound, .. } = op;
         let may_be_appended = op.may_be_appended();
         let Some(coordinator) = op.coordinator() else { return };
+        self.participating -= coordinator.participant_count;
+        if let Some(id) = coordinator.id {
+            self.restarted.remove(&id);
+        }
+        if coordinator.is_reading() {
+            // A query carries no options, so the leader has not ended the turn.
+            self.send_releases(now, coordinator.end_turn(self.map.as_ref()));
+        }
         if let Some(mut participants) = coordinator.participants.take() {
             let may_be_needed = match core::mem::replace(&mut coordinator.phase, Phase::New) {
                 // The transaction is decided, so report its result even if the wait for the participants failed.

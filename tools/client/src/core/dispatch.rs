@@ -190,6 +190,7 @@ impl Client {
     pub(super) fn unlist(&mut self, key: Key, state: State, group: GroupId) {
         match state {
             State::Parked(_) => unlist_from(&mut self.parked, key),
+            State::Deferred => unlist_from(&mut self.deferred, key),
             State::Queued => {
                 if let Some(group) = self.groups.get_mut(&group) {
                     unlist_from(&mut group.queue, key);
@@ -470,6 +471,7 @@ impl Client {
         let (wait, mut refusal) = match op.state {
             State::Parked(wait) => (wait, None),
             State::Queued => self.queued_for(op.group),
+            State::Deferred => (Wait::Window(op.group), None),
             State::Blocked(_) => (Wait::Link, None),
             State::Idle => (Wait::Nothing, None),
             _ if matches!(op.work, Work::Admin { .. }) => (Wait::Daemon, None),

@@ -11,7 +11,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::Client;
@@ -250,6 +250,16 @@ impl Client {
             // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced
             // recovery.
             let key = self.ops.insert(part.into_op(deadline, Some(Bound::any_history(cluster))));
+            self.route(now, key);
+        }
+    }
+
+    /// Ends turns in the background. A turn whose `Release` is skipped or lost times out.
+    pub(super) fn send_releases(&mut self, now: Instant, releases: Vec<TurnRequest>) {
+        for release in releases.into_iter().take(FINISHES_MAX.saturating_sub(self.finishing)) {
+            self.finishing += 1;
+            let work = Work::Data(Box::new(Data::Release(release)));
+            let key = self.ops.insert(Op::new(work, now + FINISH_GRACE, GroupId::DIRECTORY));
             self.route(now, key);
         }
     }

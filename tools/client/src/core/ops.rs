@@ -36,6 +36,11 @@ impl Key {
         OpId(self.generation << PLACE_BITS | self.place as u64)
     }
 
+    /// The inverse of [`Self::id`].
+    pub(super) const fn of_id(OpId(id): OpId) -> Self {
+        Self { place: (id & ((1 << PLACE_BITS) - 1)) as u32, generation: id >> PLACE_BITS }
+    }
+
     /// The request ID of one attempt, below 2^62.
     pub(super) const fn request_id(self, attempt: u32) -> u64 {
         let attempt = (attempt % ATTEMPTS) as u64;
@@ -67,6 +72,8 @@ pub(super) enum State {
     BackingOff,
     /// A transaction that waits for its participants.
     Waiting,
+    /// A transaction that has locked nothing yet, because other transactions have too many participants.
+    Deferred,
 }
 
 /// The cluster and partition history in which an operation is valid.
@@ -254,10 +261,6 @@ pub(super) struct Ops {
 }
 
 impl Ops {
-    pub(super) const fn len(&self) -> usize {
-        self.places.len() - self.free.len()
-    }
-
     /// Adds an operation, reusing a free entry if there is one.
     ///
     /// # Panics

@@ -1,6 +1,7 @@
 //! The rules of the transaction coordinator, and the routing of queries (docs/internals/operations.md).
 
 use bytes::Bytes;
+use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
 use haystack_wire::message::client::{Effect, Refusal, Request as Sent, RequestBody, VALUE_LIMIT};
 use haystack_wire::message::data::{
@@ -11,6 +12,7 @@ use haystack_wire::slot::slot_of;
 
 use super::cluster::decode_call;
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
+use crate::core::coordinator::PARTICIPANTS_MAX;
 use crate::core::data::{Answer, Request};
 use crate::core::{self, OpId, Operation};
 use crate::error::Error;
@@ -51,6 +53,13 @@ fn has_envelope(request: &Sent) -> bool {
 fn merged(request: Request) -> Request {
     let Request::Transaction(transaction) = request else { panic!("not a transaction") };
     Request::Commit(transaction, CommitOptions { is_merged: true, ..CommitOptions::default() })
+}
+
+const TURN: u64 = 7;
+
+fn in_turn(request: Request) -> Request {
+    let Request::Transaction(transaction) = request else { panic!("not a transaction") };
+    Request::Commit(transaction, CommitOptions { turn: Some(TURN), ..CommitOptions::default() })
 }
 
 fn verdict(outcome: Result<Answer, Error>) -> Verdict {
@@ -114,6 +123,18 @@ impl ClientSim {
     /// The calls that arrived, with their groups.
     fn calls(&self) -> Vec<(&'static str, u32)> {
         self.daemons[0].seen.iter().filter_map(|request| Some((kind(request)?, request.group.0))).collect()
+    }
+
+    /// The groups that received a `Release` of [`TURN`].
+    fn released(&self) -> Vec<u32> {
+        let is_release =
+            |bytes| matches!(decode_whole(bytes, "turn"), Ok(TurnRequest::Release { turn: TURN, .. }));
+        let seen = self.daemons[0].seen.iter();
+        seen.filter_map(|request| match &request.body {
+            RequestBody::Command(bytes) if is_release(bytes) => Some(request.group.0),
+            _ => None,
+        })
+        .collect()
     }
 
     fn locks(&self) -> usize {
@@ -481,4 +502,58 @@ fn a_long_poll_waits_without_retries_and_follows_a_new_leader_at_once() {
     sim.stored(0);
     sim.run(20);
     assert!(sim.data_done[&op].outcome.is_ok());
+}
+
+#[test]
+fn a_transaction_that_starts_over_releases_its_turns() {
+    let mut sim = ClientSim::ready(4);
+    sim.on_group("prepare", 1, Act::Refuse(Refusal::Overloaded));
+    let op = sim.begin(in_turn(increment(&[0, 2, 6, 7])), 5000);
+    sim.run(100);
+    assert_eq!(sim.released(), [1, 2, 4]);
+    assert!(!has_envelope(sim.daemons[0].seen.last().unwrap()));
+    sim.heal();
+    assert_eq!(verdict(sim.end(op)), numbers(1, 4));
+    assert_eq!((sim.client.closing(), sim.client.participating, sim.data_done.len()), (0, 0, 0));
+}
+
+#[test]
+fn a_read_only_commit_in_one_partition_releases_its_turn() {
+    let mut sim = ClientSim::ready(2);
+    sim.request(in_turn(on_each(&[0, 1], &Action::Get)), 1000).unwrap();
+    sim.run(10);
+    assert_eq!((sim.released(), sim.client.closing()), (vec![1], 0));
+}
+
+#[test]
+fn transactions_across_partitions_wait_while_too_many_participants_are_in_flight() {
+    let mut sim = ClientSim::ready(2);
+    sim.client.participating = PARTICIPANTS_MAX - 1;
+    sim.on("prepare", Act::Keep);
+    let ops = [[0, 4], [1, 5], [2, 6]].map(|eighths| sim.begin(increment(&eighths), 5000));
+    assert!(sim.request(increment(&[3, 7]), 30).unwrap_err().is_definite());
+    assert_eq!(verdict(sim.request(increment(&[7]), 30)), numbers(1, 1));
+    assert_eq!(sim.calls(), [("prepare", 1), ("execute", 2)]);
+    sim.heal();
+    sim.release(0);
+    for op in ops {
+        assert_eq!(verdict(sim.end(op)), numbers(1, 2));
+    }
+    assert_eq!((sim.locks(), sim.client.participating), (0, PARTICIPANTS_MAX - 1));
+}
+
+#[test]
+fn give_up_ends_a_transaction_whether_or_not_it_has_restarted() {
+    for restarts in [false, true] {
+        let mut sim = ClientSim::ready(1);
+        sim.on("execute", Act::Refuse(Refusal::Overloaded));
+        let op = sim.begin(increment(&[0]), 5000);
+        sim.run(50);
+        if restarts {
+            sim.client.try_again(sim.now, core::Key::of_id(op));
+        }
+        sim.client.give_up(sim.now, op);
+        sim.run(10);
+        assert!(sim.data_done[&op].outcome.is_err() && sim.client.restarted.is_empty());
+    }
 }
