@@ -85,3 +85,11 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     assert!(Raw::connect(port).ask(&["MSET", healthy, "7", lost, "7"]).starts_with("-TRYAGAIN"));
     assert_eq!(Raw::connect(port).ask(&["INCR", healthy]), ":2");
 }
+
+#[test]
+fn a_pipelined_script_sees_the_time_at_which_it_runs() {
+    let store = Store::start(PATIENT);
+    let time = "EVAL \"local now = redis.call('time') return now[1] * 1e6 + now[2]\" 0";
+    let replies = pipeline(&mut store.raw(0), &format!("{time}\nEVAL 'while true do end' 0\n{time}"));
+    assert!(replies[0].starts_with(':') && replies[0] < replies[2], "{replies:?}");
+}
