@@ -15,7 +15,7 @@ use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
 use super::evaluation::Evaluation;
-use super::job::{Context, Job, Progress};
+use super::job::{Context, Job, Progress, is_contended};
 use super::queues::Queues;
 use super::snapshot::{Mode, Round};
 use super::span::Span;
@@ -69,8 +69,20 @@ impl Executor {
         self.resume(now, backend);
     }
 
+    /// Whether a read needs a snapshot of several partitions that writers would keep invalidating.
+    fn is_contended_read(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        let mut is_found = false;
+        if !unit.is_watch
+            && !unit.is_pipeline
+            && backend.client.map().is_some_and(|map| unit.spans_partitions(map))
+        {
+            unit.for_each_key(|key, _| is_found |= is_contended(&self.contended, now, key));
+        }
+        is_found
+    }
+
     fn admit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if !unit.writes() {
+        if !unit.writes() && !self.is_contended_read(now, backend, &unit) {
             return self.start(now, backend, unit);
         }
         let mut silent = BTreeMap::new();

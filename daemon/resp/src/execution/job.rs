@@ -36,6 +36,10 @@ pub(super) struct Context<'a> {
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
 }
 
+pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key: &Bytes) -> bool {
+    contended.get(key).is_some_and(|until| now < *until)
+}
+
 #[derive(Debug)]
 pub(super) enum Progress {
     Waits,
@@ -131,14 +135,15 @@ impl Job {
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        let is_contended = |key| cx.contended.get(key).is_some_and(|until| cx.now < *until);
-        let may_write = self.units[0].writes();
+        let may_write = self.units.iter().any(Unit::writes);
         match self.keys.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
             count if count > KEYS_MAX => Err(Failure::Refused(Reply::error(format!(
                 "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
             )))),
-            _ if (may_write || self.units[0].has_script()) && self.keys.keys().any(is_contended) => {
+            _ if self.units[0].is_queued
+                && self.keys.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
+            {
                 Ok(self.take_turn(cx))
             }
             // A commit cannot validate that a watched key was absent throughout, so `WATCH` needs a current read.
@@ -230,9 +235,13 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if self.is_merged() && !self.units[0].writes() {
+        } else if self.units[0].is_pipeline && !self.units[0].is_queued {
             // Independent reads need no common snapshot, so they must not delay writers to get one.
             Err(Failure::Unmergeable)
+        } else if !self.units[0].is_queued {
+            // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
+            self.evaluation.results.clear();
+            Ok(Progress::Done)
         } else if cx.backend.has_old_leaders(cx.now) {
             let read = |(key, needs): (&Bytes, &bool)| Op {
                 key: key.clone(),

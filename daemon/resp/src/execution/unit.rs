@@ -143,10 +143,6 @@ impl Unit {
         would_store
     }
 
-    pub(super) fn has_script(&self) -> bool {
-        self.steps.iter().any(|step| matches!(step, Step::Script(_)))
-    }
-
     pub(super) fn ops(&self) -> impl Iterator<Item = &Op> {
         self.steps.iter().filter_map(|step| if let Step::Op(op) = step { Some(op) } else { None })
     }
