@@ -343,10 +343,16 @@ impl Connection {
                     self.reply(&error);
                 }
             }
+            Ok(Parsed::TooManyWords) => {
+                self.session.abort_transaction();
+                self.reply(&Reply::error(format!(
+                    "ERR the request is too large: the maximum is {ARGUMENTS_MAX} arguments; split it"
+                )));
+            }
             Ok(Parsed::TooLarge) => {
                 self.session.abort_transaction();
                 self.reply(&Reply::error(format!(
-                    "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes in {ARGUMENTS_MAX} arguments, \
+                    "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes, \
                      and {} bytes for a value; split the request or the value",
                     shared.config.value_limit
                 )));

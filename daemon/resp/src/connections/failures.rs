@@ -30,7 +30,9 @@ impl Connection {
                 }
                 _ if self.is_resend_unsafe(shared) => {
                     shared.stats.uncertain += 1;
-                    failure.reply_as("UNCERTAIN later commands of this pipeline may be applied, but")
+                    failure.reply_as(
+                        "UNCERTAIN do not resend the whole pipeline, but check each command's reply;",
+                    )
                 }
                 _ => {
                     shared.stats.unavailable += 1;

@@ -25,8 +25,10 @@ const KEPT_WORDS: usize = 64;
 pub enum Parsed {
     /// The words of a command. There is at least one.
     Request(Vec<Bytes>),
-    /// A request exceeds a limit. Its bytes are discarded as they arrive.
+    /// A request has too many bytes. Its bytes are discarded as they arrive.
     TooLarge,
+    /// A request has too many words, and is discarded in the same way.
+    TooManyWords,
 }
 
 /// Why no further request can be read from a connection.
@@ -104,7 +106,8 @@ impl Parser {
                         _ => self.remaining = count as usize,
                     }
                     if self.remaining > ARGUMENTS_MAX {
-                        return Ok(Some(self.begin_skipping(0)));
+                        self.begin_skipping(0);
+                        return Ok(Some(Parsed::TooManyWords));
                     }
                 }
                 Some(_) => match self.inline(is_anonymous)? {
@@ -171,7 +174,8 @@ impl Parser {
             }
             if word.end > REQUEST_BYTES_MAX {
                 (self.read, self.remaining) = (word.start, self.remaining - 1);
-                return Ok(Some(self.begin_skipping(len + 2)));
+                self.begin_skipping(len + 2);
+                return Ok(Some(Parsed::TooLarge));
             }
             match self.buffer.get(self.start + word.end..self.start + word.end + 2) {
                 None => return Ok(None),
@@ -187,10 +191,9 @@ impl Parser {
         Ok(Some(Parsed::Request(words)))
     }
 
-    fn begin_skipping(&mut self, bytes: usize) -> Parsed {
+    fn begin_skipping(&mut self, bytes: usize) {
         self.consume();
         self.skipping = Some(bytes);
-        Parsed::TooLarge
     }
 
     /// Discards more of an oversized request, and returns whether it has ended.
@@ -282,7 +285,7 @@ mod tests {
         let many = format!("*{}\r\n{}", ARGUMENTS_MAX + 1, "$1\r\nx\r\n".repeat(ARGUMENTS_MAX + 1));
         for piece in [999, usize::MAX] {
             let parsed = parse(format!("{long}{many}ECHO\n").as_bytes(), piece, false).unwrap();
-            assert_eq!(parsed, [Parsed::TooLarge, Parsed::TooLarge, request(&["ECHO"])]);
+            assert_eq!(parsed, [Parsed::TooLarge, Parsed::TooManyWords, request(&["ECHO"])]);
         }
     }
 

@@ -54,7 +54,8 @@ pub struct Event {
     pub kind: EventKind,
 }
 
-/// What happened to a key. A change of only its time to live is not an event.
+/// What happened to a key. A change of only its time to live is not an event, except through the Redis port, which
+/// writes the value again.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum EventKind {

@@ -10,7 +10,8 @@ use super::Options;
 const HELP: &str = "OUTPUT:
     One line per change: the event (`put`, `delete` or `expire`), a tab and the key, and for `put` a tab and the value.
     As in `dump`, what follows the event is JSON if it is binary, has control characters or would be ambiguous.
-    Changes are ordered only per key. Changing a time to live is not an event; `expire` means that it has ended.
+    Changes are ordered only per key. `expire` means that a time to live has ended. Changing one is not an event,
+    except through the Redis port, which writes the value again.
     Standard error shows a resume token at the start and at the end, and reports lost contact with the cluster";
 
 /// Arguments of `watch`.
