@@ -52,7 +52,7 @@ pub(super) enum Progress {
 #[derive(Debug, Default)]
 enum Phase {
     Reading(Round),
-    /// A validation failed and the cluster has no turns, so the job reads all keys in a locking transaction.
+    /// A validation failed and a turn cannot help, so the job reads all keys in a locking transaction.
     Locking,
     #[default]
     Evaluating,
@@ -242,7 +242,8 @@ impl Job {
             // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
             self.evaluation.results.clear();
             Ok(Progress::Done)
-        } else if cx.backend.has_old_leaders(cx.now) {
+        } else if self.has_turn() || cx.backend.has_old_leaders(cx.now) {
+            // Even during a turn, keys expire and an absent key appears changed if it shares a bucket with a deleted one.
             let read = |(key, needs): (&Bytes, &bool)| Op {
                 key: key.clone(),
                 action: if *needs { Action::Get } else { Action::Inspect },

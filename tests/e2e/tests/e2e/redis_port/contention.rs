@@ -93,3 +93,21 @@ fn a_script_never_fails_on_a_state_that_did_not_exist() {
         _ => redis.mset(&[(TAGS[0], client), (TAGS[1], client)]),
     });
 }
+
+#[test]
+fn mget_of_many_absent_keys_finishes_while_other_keys_are_set_and_deleted() {
+    let store = Store::start(PATIENT);
+    let (mut reader, mut writer) = (store.connect(0), store.connect(1));
+    let absent: Vec<String> = (0..2000).map(|number| format!("absent{number}")).collect();
+    let reads = thread::spawn(move || {
+        (0..3).for_each(|_| assert_eq!(reader.mget(&absent), Ok(vec![None::<u8>; absent.len()])));
+    });
+    let mut churn = redis::pipe();
+    for key in (0..50).map(|number| format!("{}{number}", TAGS[1])) {
+        churn.set(&key, 1).del(&key);
+    }
+    while !reads.is_finished() {
+        churn.exec(&mut writer).unwrap();
+    }
+    reads.join().unwrap();
+}
