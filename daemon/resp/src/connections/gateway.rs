@@ -346,3 +346,30 @@ impl Gateway {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use haystack_client::{ClusterId, GroupId, LogIndex, SessionId, Ticket};
+
+    use super::*;
+    use crate::connections::awaited::Form;
+    use crate::execution::backend::{Doubt, Failure};
+
+    #[test]
+    fn a_shared_ticket_goes_only_to_commands_whose_outcome_it_decides() {
+        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
+        let client = core::Config::new(vec![address]);
+        let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
+        let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+        gateway.handle_input(id, b"SET a 1 NX\nSET b 1\nEVAL return 0\nSET c 1\n");
+        gateway.run(now, 0);
+
+        let session = SessionId { group: GroupId(1), index: LogIndex(1) };
+        let ticket = Ticket { cluster: ClusterId([1; 16]), session, seq: 1, key: "a".into() };
+        let failure = Failure::Uncertain(Some(Doubt { id: 7, ticket }));
+        gateway.update(id, |connection, shared| connection.fail(shared, &Form::Run(4), &failure));
+        let replies = str::from_utf8(gateway.output(id)).unwrap().lines();
+        let has_ticket: Vec<bool> = replies.map(|reply| reply.ends_with("HAYSTACK.RESOLVE 7")).collect();
+        assert_eq!(has_ticket, [false, true, false, false]);
+    }
+}
