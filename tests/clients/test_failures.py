@@ -178,6 +178,16 @@ def test_commands_of_a_client_that_timed_out_are_cancelled(daemons):
     assert [patient.read() for _ in range(3)] == [None, "PONG", 1]
 
 
+def test_a_stalled_daemon_drops_commands_that_their_client_gave_up_on(daemons):
+    connection = Connection(daemons.ports[0], "redis-py")
+    assert connection.ask(["set resent 0"]) == ["OK"]
+    with daemons.paused(0):
+        connection.socket.sendall(encode(["incr resent"]))
+        connection.socket.shutdown(socket.SHUT_WR)
+    assert "closed its connection" in str(connection.read())
+    assert stored(daemons, ["resent"]) == [0]
+
+
 @pytest.mark.parametrize(
     ("commands", "increment"),
     [(["incr {}", "expire {} 1000 nx"], 0), (["incr {}", "ping"], 0), (["multi", "incr {}", "exec"], 2)],

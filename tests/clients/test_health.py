@@ -5,6 +5,7 @@ import signal
 import redis
 
 from daemons import HAYSTACKCTL, HOST, Cluster, await_primaries, run, until
+from go_redis import Connection
 
 
 def test_status_and_info_show_the_ports_and_a_lost_majority(tmp_path):
@@ -24,3 +25,15 @@ def test_status_and_info_show_the_ports_and_a_lost_majority(tmp_path):
         for process in cluster.processes[1:]:
             process.send_signal(signal.SIGCONT)
         until(lambda: reports("cluster_state:ok"))
+
+
+def test_ioredis_is_told_that_a_partly_available_cluster_is_usable(tmp_path):
+    with Cluster(tmp_path, replicas=1) as cluster:
+        await_primaries(cluster.cluster_ports)
+
+        def info(library):
+            return str(Connection(cluster.cluster_ports[0], library).ask(["cluster info"]))
+
+        with cluster.paused(2):
+            until(lambda: "cluster_state:fail" in info("other"))
+            assert "cluster_state:ok" in info("ioredis")

@@ -173,6 +173,9 @@ impl Server {
         if event.is_error() || event.is_write_closed() && !self.gateway.wants_input(id) {
             return self.close(id, false);
         }
+        if event.is_read_closed() {
+            self.gateway.handle_hangup(id);
+        }
         if stream.handle_event(event) {
             self.flush(id);
         }

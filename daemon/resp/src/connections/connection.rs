@@ -51,6 +51,8 @@ pub(super) struct Connection {
     pub(super) arrival: Arrival,
     pub(super) knowledge: Knowledge,
     life: Life,
+    /// Whether the client has closed the connection. Input that it sent earlier may still be unread.
+    pub(super) has_hung_up: bool,
     parser: Parser,
     /// Whether the input holds no complete request.
     is_starved: bool,
@@ -92,6 +94,7 @@ impl Connection {
             arrival: Arrival::default(),
             knowledge: Knowledge::new(shared.primaries.generation),
             life: Life::Open,
+            has_hung_up: false,
             parser: Parser::default(),
             is_starved: true,
             held: None,

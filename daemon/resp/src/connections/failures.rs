@@ -36,7 +36,15 @@ impl Connection {
                 }
                 _ => {
                     shared.stats.unavailable += 1;
-                    failure.reply_as(self.no_effect_code())
+                    match failure.reply_as(self.no_effect_code()) {
+                        // phpredis shows the application only one error for a whole pipeline.
+                        Reply::Error(text)
+                            if self.arrival.has_replies && self.exec.is_none() && self.may_be_phpredis() =>
+                        {
+                            Reply::error(format!("{text}. Earlier commands may have been applied"))
+                        }
+                        reply => reply,
+                    }
                 }
             };
             self.reply(&self.shape(reply));

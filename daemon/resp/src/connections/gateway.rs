@@ -210,6 +210,12 @@ impl Gateway {
         self.enforce_memory_limit();
     }
 
+    /// Notes that a client has closed its connection, before the driver reads the remaining input. After a stall of this
+    /// daemon, that input may hold commands that the client has since sent elsewhere.
+    pub fn handle_hangup(&mut self, id: ConnectionId) {
+        self.update(id, |connection, _| connection.has_hung_up = true);
+    }
+
     /// The bytes that wait to be sent on a connection.
     pub fn output(&self, id: ConnectionId) -> &[u8] {
         self.connections.get(&id).map_or(&[], |connection| connection.output())

@@ -20,6 +20,7 @@ pub(super) enum Library {
     /// The client may be phpredis, which sends no name, or an old release of any library.
     Unnamed,
     GoRedis,
+    Ioredis,
     Jedis,
     RedisPy,
     RedisRb,
@@ -32,11 +33,17 @@ impl Library {
         match name.split_once('(').map_or(name, |(name, _)| name) {
             "" | "phpredis" => Self::Unnamed,
             "go-redis" => Self::GoRedis,
+            "ioredis" => Self::Ioredis,
             "jedis" => Self::Jedis,
             "redis-py" => Self::RedisPy,
             "redis-rb" | "redis-client" => Self::RedisRb,
             _ => Self::Other,
         }
+    }
+
+    /// Whether the library closes a connection with unanswered commands only after it has given up on them.
+    pub(super) const fn awaits_replies(self) -> bool {
+        matches!(self, Self::GoRedis | Self::Jedis | Self::RedisPy | Self::RedisRb)
     }
 
     /// When a command that starts `now` must be answered, if the client finished sending its pipeline at `sent_at`.
@@ -49,7 +56,7 @@ impl Library {
             Self::Unnamed => (sent_at + TIMEOUT).max(now + UNNAMED_TIMEOUT_MIN),
             Self::Jedis => now + JEDIS_TIMEOUT,
             Self::RedisRb => now + REDIS_RB_TIMEOUT,
-            Self::RedisPy | Self::Other => now + timeout,
+            Self::Ioredis | Self::RedisPy | Self::Other => now + timeout,
         };
         limit.min(now + timeout)
     }

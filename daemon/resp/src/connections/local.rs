@@ -123,7 +123,10 @@ impl Connection {
                     }
                 }))
             }
-            Local::Cluster => Ok(shared.topology().ok_or_else(|| Failure::no_map().reply())?.answer(words)),
+            Local::Cluster => Ok(shared
+                .topology()
+                .ok_or_else(|| Failure::no_map().reply())?
+                .answer(words, self.session.library())),
             Local::Command => command(words),
             Local::Config => config(shared, words),
             Local::Function if words[1].eq_ignore_ascii_case(b"flush") => Ok(OK),

@@ -9,6 +9,7 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::slot::{SLOTS, slot_of};
 
+use super::library::Library;
 use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::{hex, lowercase};
 
@@ -61,11 +62,11 @@ impl Topology<'_> {
     }
 
     /// Answers a `CLUSTER` command.
-    pub(crate) fn answer(&self, words: &[Bytes]) -> Reply {
+    pub(super) fn answer(&self, words: &[Bytes], library: Library) -> Reply {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"keyslot", [key]) => Reply::Integer(slot_of(key).0.into()),
             (b"myid", []) => self.peers.first().map_or(Reply::Nil, |me| Reply::bulk(me.id())),
-            (b"info", []) => self.info(),
+            (b"info", []) => self.info(library),
             (b"slots", []) => {
                 Reply::Array(self.map.partitions.iter().filter_map(|it| self.slots_entry(it)).collect())
             }
@@ -78,18 +79,20 @@ impl Topology<'_> {
         }
     }
 
-    fn info(&self) -> Reply {
+    fn info(&self, library: Library) -> Reply {
         let lacks_majority = |partition: &&Partition| {
             let up = partition.replicas.iter().filter(|node| self.live.contains(node)).count();
             !self.live.is_empty() && 2 * up <= partition.replicas.len()
         };
         let failing = self.map.partitions.iter().filter(lacks_majority);
         let failed: u64 = failing.map(|partition| u64::from(partition.last.0 - partition.first.0) + 1).sum();
+        // ioredis does not connect to a cluster that reports `fail`, not even to its healthy partitions.
+        let is_ok = failed == 0 || library == Library::Ioredis && failed < SLOTS.into();
         Reply::Text(format!(
             "cluster_state:{0}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{1}\r\ncluster_slots_pfail:0\r\n\
              cluster_slots_fail:{failed}\r\ncluster_known_nodes:{2}\r\ncluster_size:{2}\r\ncluster_current_epoch:{3}\r\n\
              cluster_my_epoch:{3}\r\n",
-            if failed == 0 { "ok" } else { "fail" },
+            if is_ok { "ok" } else { "fail" },
             SLOTS as u64 - failed,
             self.peers.len(),
             self.map.epoch

@@ -33,7 +33,7 @@ impl Connection {
         if self.is_too_costly(shared) {
             return Some(Failure::busy());
         }
-        if self.arrival.has_timed_out {
+        if self.arrival.has_timed_out || self.has_hung_up && self.session.library().awaits_replies() {
             return Some(Failure::cancelled());
         }
         if self.session.library().is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
