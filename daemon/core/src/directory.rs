@@ -11,6 +11,7 @@ pub mod fork;
 pub mod health;
 pub mod history;
 pub mod life;
+pub mod loads;
 pub mod machine;
 pub mod mode;
 pub mod placement;

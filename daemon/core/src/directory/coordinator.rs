@@ -17,6 +17,7 @@ use haystack_wire::message::plan::{PlanId, Plans};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::health::{Health, MemberStatus};
+use super::loads::Loads;
 use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, named};
 use changes::Changes;
 use leaders::LeaderBalancer;
@@ -52,6 +53,7 @@ pub struct Coordinator {
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
     changes: Changes,
     leaders: LeaderBalancer,
+    loads: Loads,
 }
 
 impl Coordinator {
@@ -64,6 +66,7 @@ impl Coordinator {
             proposed: BTreeMap::new(),
             changes: Changes::default(),
             leaders: LeaderBalancer::default(),
+            loads: Loads::default(),
         }
     }
 
@@ -120,7 +123,7 @@ impl Coordinator {
         health: &BTreeMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
-        self.changes.foresee(directory, health, command)
+        self.changes.foresee(directory, health, &self.loads, command)
     }
 
     /// Notes that an administrator aborted a plan, so that its group avoids the same target nodes for a while.
@@ -190,7 +193,8 @@ impl Coordinator {
         self.proposed.retain(|_, (_, at)| now.saturating_since(*at) < PROPOSED_AGAIN);
         wanted.retain(|command| self.is_new(now, command));
         let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
-        wanted.extend(self.changes.judge(now, directory, health));
+        self.loads.refresh(now, map);
+        wanted.extend(self.changes.judge(now, directory, health, &self.loads));
         wanted
     }
 

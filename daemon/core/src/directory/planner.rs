@@ -15,6 +15,7 @@ use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 
 use super::health::Health;
+use super::loads::Loads;
 use super::machine::{DirectoryMachine, Proposal};
 use super::placement::directory_degree;
 pub(super) use status::groups;
@@ -33,6 +34,8 @@ pub struct Situation<'a> {
     pub avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// How long membership has been stable.
     pub calm: Calm,
+    /// The reported sizes and loads. Any entry may be missing.
+    pub loads: &'a Loads,
 }
 
 /// How long membership has been stable.

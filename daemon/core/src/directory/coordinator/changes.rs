@@ -9,6 +9,7 @@ use haystack_wire::message::directory::{GROUPS_LIMIT, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Settings};
 use haystack_wire::message::view::{Change, Division, GroupReport, ViewMessage};
 
+use super::super::loads::Loads;
 use super::super::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, Rejection};
 use super::super::planner::{self, Calm, Intent, Situation};
 use super::{Health, PROPOSED_AGAIN};
@@ -47,6 +48,7 @@ struct Basis {
     stuck: BTreeSet<PlanId>,
     avoided: BTreeMap<GroupId, BTreeSet<NodeId>>,
     calm: Calm,
+    loads_revision: u64,
 }
 
 /// The coordinator's unreplicated state about plans.
@@ -148,6 +150,7 @@ impl Changes {
         now: Instant,
         directory: &DirectoryMachine,
         health: BTreeMap<NodeId, Health>,
+        loads: &Loads,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         let stuck = self.follow(now, directory);
@@ -159,6 +162,7 @@ impl Changes {
             stuck,
             avoided: self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect(),
             calm: self.calm(now, map),
+            loads_revision: loads.revision(),
         };
         if let Some((before, intent, at)) = &self.judged
             && *before == basis
@@ -174,6 +178,7 @@ impl Changes {
             stuck: &basis.stuck,
             avoided: &basis.avoided,
             calm: basis.calm,
+            loads,
         });
         // A manually requested rebalance stays active until no plan is open, since completing one plan can lead to
         // further plans.
@@ -218,6 +223,7 @@ impl Changes {
         &self,
         directory: &DirectoryMachine,
         health: &BTreeMap<NodeId, Health>,
+        loads: &Loads,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
         let mut after = directory.clone();
@@ -237,8 +243,14 @@ impl Changes {
         }
         let avoided = self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect();
         let nobody = BTreeSet::new();
-        let situation =
-            Situation { directory: &after, health, stuck: &nobody, avoided: &avoided, calm: Calm::Short };
+        let situation = Situation {
+            directory: &after,
+            health,
+            stuck: &nobody,
+            avoided: &avoided,
+            calm: Calm::Short,
+            loads,
+        };
         let intent = planner::plan(&situation);
         plans.extend(intent.open.into_iter().map(|Proposal { group, view, replicas, purpose, .. }| Plan {
             id: PlanId::default(),

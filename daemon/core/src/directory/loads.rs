@@ -1,0 +1,91 @@
+//! The coordinator's table of load reports, on which it bases splits and balancing.
+//!
+//! The table is not replicated. A new coordinator starts with an empty one, and nodes report only from feature level 4.
+//! A missing entry may therefore postpone a split or a balancing move, but must never postpone a repair.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::directory::PartitionMap;
+
+/// How long a report stays in the table. A node repeats an unchanged report well within this time.
+pub const FRESH_FOR: Duration = Duration::from_secs(150);
+/// The minimum time between two revisions, so that the planner does not run for every report of a large cluster.
+const REVISION_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A node's capacity and use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeLoad {
+    /// The node's `memory_limit` in bytes, if it has one.
+    pub memory_limit: Option<u64>,
+    /// The processor use of the node's event loop, in percent of one core.
+    pub processor_percent: u32,
+}
+
+/// A partition's size and traffic, as its leader reported them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PartitionLoad {
+    /// The node that sent the report.
+    pub leader: NodeId,
+    /// The slots that the figures cover.
+    pub slots: SlotRange,
+    /// The bytes that one replica counts against its node's memory limit.
+    pub bytes: u64,
+    /// Reads and writes per second.
+    pub operations: u64,
+}
+
+/// The latest report on each node and partition, with the time of its arrival.
+#[derive(Clone, Debug, Default)]
+pub struct Loads {
+    nodes: BTreeMap<NodeId, (NodeLoad, Instant)>,
+    partitions: BTreeMap<GroupId, (PartitionLoad, Instant)>,
+    revision: u64,
+    revised_at: Instant,
+    /// Whether a figure has changed since `revised_at`.
+    has_changed: bool,
+}
+
+impl Loads {
+    /// A node's figures, if they are fresh.
+    pub fn node(&self, node: NodeId) -> Option<&NodeLoad> {
+        self.nodes.get(&node).map(|(load, _)| load)
+    }
+
+    /// A partition's figures, if they are fresh. After a split, both parts have none until their leaders report again.
+    pub fn partition(&self, group: GroupId) -> Option<&PartitionLoad> {
+        self.partitions.get(&group).map(|(load, _)| load)
+    }
+
+    /// A number that grows after figures have changed, at most once per second.
+    pub const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Records a node's figures.
+    pub fn set_node(&mut self, now: Instant, node: NodeId, load: NodeLoad) {
+        self.has_changed |= self.nodes.insert(node, (load, now)).is_none_or(|(old, _)| old != load);
+    }
+
+    /// Records a partition's figures.
+    pub fn set_partition(&mut self, now: Instant, group: GroupId, load: PartitionLoad) {
+        self.has_changed |= self.partitions.insert(group, (load, now)).is_none_or(|(old, _)| old != load);
+    }
+
+    /// Drops the figures that are too old or do not match `map`, and advances the revision. Call it before planning.
+    pub fn refresh(&mut self, now: Instant, map: &PartitionMap) {
+        let is_fresh = |at: Instant| now.saturating_since(at) < FRESH_FOR;
+        let count_before = self.nodes.len() + self.partitions.len();
+        let slots: BTreeMap<GroupId, SlotRange> =
+            map.partitions.iter().map(|partition| (partition.group, partition.slots())).collect();
+        self.nodes.retain(|node, (_, at)| is_fresh(*at) && map.record(*node).is_some());
+        self.partitions.retain(|group, (load, at)| is_fresh(*at) && slots.get(group) == Some(&load.slots));
+        self.has_changed |= self.nodes.len() + self.partitions.len() < count_before;
+        if self.has_changed && now.saturating_since(self.revised_at) >= REVISION_INTERVAL {
+            (self.revision, self.revised_at, self.has_changed) = (self.revision + 1, now, false);
+        }
+    }
+}
