@@ -1,33 +1,32 @@
-//! The Redis port: a thread that drives the gateway (docs/internals/redis.md).
+//! The Redis port: threads that each drive a gateway (docs/internals/redis.md).
 //!
-//! The thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
+//! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
 //! node's heartbeats, and the node handles its peers first.
 
 mod refusals;
 mod server;
 mod stream;
+mod threads;
 mod workers;
 
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
 use haystack_resp::limits::CONNECTIONS_MAX;
-use haystack_resp::{Gateway, Peer, Port, Stats, Users};
+use haystack_resp::{Gateway, Peer, Pool, Port, Stats, Users};
 use haystack_socket::{Socket, bind_with_fallback};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
 use haystack_wire::rng::Rng;
-use mio::Waker;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use rustls::ServerConfig;
 use slog::{Logger, crit, info, warn};
 use socket2::{Domain, Type};
 
@@ -36,38 +35,32 @@ use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
 use server::Server;
+use threads::{Mailbox, Order, Threads};
 
 /// File descriptors that connections must leave for the log, the metrics port and everything else.
 const RESERVED_FILES: u64 = 512;
+/// File descriptors for each further thread: its sockets, script workers and lingering connections.
+const THREAD_FILES: u64 = 80;
 /// The TCP listen backlog. The kernel caps it at `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
 
-/// A command from the event loop to the Redis thread.
-enum Order {
-    Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
-    Peers(Vec<Peer>, BTreeSet<NodeId>),
-    Epoch(Epoch),
-    Stop,
-}
-
-/// The bound ports, before the thread runs.
+/// The bound ports, before the threads run.
 pub(crate) struct Listeners {
     config: Resp,
     sockets: Vec<(Port, TcpListener)>,
 }
 
-/// The event loop's handle on the thread.
+/// The event loop's handle on the threads.
 pub(crate) struct RedisPort {
-    orders: mpsc::Sender<Order>,
-    waker: Waker,
-    stats: Arc<Mutex<Stats>>,
-    /// Disconnected when the thread has ended.
+    threads: Arc<Threads>,
+    pool: Pool,
+    /// Disconnected when all threads have ended.
     ended: mpsc::Receiver<()>,
     config: Resp,
     suspects: BTreeSet<NodeId>,
-    /// The peers and live nodes that were last sent to the Redis thread.
+    /// The peers and live nodes that were last sent to the Redis threads.
     peers: (Vec<Peer>, BTreeSet<NodeId>),
-    /// The epoch of the partition map that was last sent to the Redis thread.
+    /// The epoch of the partition map that was last sent to the Redis threads.
     epoch: Epoch,
     log: Logger,
 }
@@ -96,8 +89,9 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
 
 /// Raises the limit on open files, and returns the maximum number of Redis connections that leaves descriptors for the
 /// write-ahead log and other files.
-fn connection_limit(log: &Logger) -> usize {
-    let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + RESERVED_FILES);
+fn connection_limit(threads: usize, log: &Logger) -> usize {
+    let reserved = RESERVED_FILES + THREAD_FILES * (threads as u64 - 1);
+    let (limit, wanted) = (getrlimit(Resource::Nofile), CONNECTIONS_MAX as u64 + reserved);
     if limit.current.is_some_and(|current| current < wanted) {
         // If raising the limit fails, the current limit applies.
         let _ = setrlimit(
@@ -106,7 +100,7 @@ fn connection_limit(log: &Logger) -> usize {
         );
     }
     let files = getrlimit(Resource::Nofile).current.unwrap_or(wanted).min(wanted);
-    let connections = files.saturating_sub(RESERVED_FILES).max(files / 8) as usize;
+    let connections = files.saturating_sub(reserved).max(files / 8) as usize;
     if connections < CONNECTIONS_MAX {
         warn!(log, "the limit on open files allows few Redis connections; raise it with `ulimit -n` or LimitNOFILE=";
             "connections" => connections, "wanted_files" => wanted);
@@ -138,7 +132,7 @@ impl Listeners {
         is_durable: bool,
         log: &Logger,
     ) -> Result<RedisPort, Failure> {
-        let Self { config, sockets } = self;
+        let Self { config, mut sockets } = self;
         let client = haystack_client::core::Config {
             keys: node.keys.clone(),
             network: node.network,
@@ -146,7 +140,7 @@ impl Listeners {
         };
         let settings = haystack_resp::Config {
             timeout: config.timeout,
-            connections: connection_limit(log),
+            connections: connection_limit(config.threads, log),
             value_limit: node.value_limit,
             memory_limit: node.memory_limit,
             is_durable,
@@ -154,50 +148,43 @@ impl Listeners {
             users: config.users.clone(),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
-        let gateway = Gateway::new(settings, client, clock.now(), Rng::from_seed(random::bytes()?));
-        let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
-        let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
-        let ((orders, inbox), (alive, ended), stats) =
-            (mpsc::channel(), mpsc::channel::<()>(), Arc::default());
-        let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
-        let (server, waker) =
-            Server::new(gateway, clock, socket, sockets, tls, log.clone()).map_err(failure())?;
-        let (shared_stats, thread_log) = (Arc::clone(&stats), log.clone());
-        let run = move || {
-            let _alive = alive;
-            if let Err(error) = server.run(&inbox, &shared_stats) {
-                crit!(thread_log, "the Redis port failed; restart the daemon to serve it again"; "error" => %error);
-            }
-        };
-        thread::Builder::new().name("resp".to_owned()).spawn(run).map_err(failure())?;
+        let (pool, mut threads, mut servers) = (Pool::new(config.threads), Threads::default(), Vec::new());
+        for index in 0..config.threads {
+            let rng = Rng::from_seed(random::bytes()?);
+            let gateway =
+                Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
+            let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
+            let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
+            let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
+            let listeners = std::mem::take(&mut sockets);
+            let (server, waker) =
+                Server::new(gateway, clock, socket, listeners, tls, log.clone()).map_err(failure())?;
+            servers.push((server, threads.add(waker)));
+        }
+        let (threads, (alive, ended)) = (Arc::new(threads), mpsc::channel::<()>());
+        for (index, (server, inbox)) in servers.into_iter().enumerate() {
+            let (mailbox, alive, log) =
+                (Mailbox::new(Arc::clone(&threads), inbox, index), alive.clone(), log.clone());
+            let run = move || {
+                let _alive = alive;
+                if let Err(error) = server.run(mailbox) {
+                    crit!(log, "the Redis port failed; restart the daemon to serve it again"; "error" => %error);
+                }
+            };
+            thread::Builder::new().name("resp".to_owned()).spawn(run).map_err(failure())?;
+        }
         let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
-            "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some());
+            "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some(), "threads" => config.threads);
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
         let (suspects, peers) = Default::default();
-        Ok(RedisPort {
-            orders,
-            waker,
-            stats,
-            ended,
-            config,
-            suspects,
-            peers,
-            epoch: Epoch(0),
-            log: log.clone(),
-        })
+        Ok(RedisPort { threads, pool, ended, config, suspects, peers, epoch: Epoch(0), log: log.clone() })
     }
 }
 
 impl RedisPort {
-    fn send(&self, order: Order) {
-        // Sending and waking fail only if the thread has ended, which it has already reported.
-        let _ = self.orders.send(order);
-        let _ = self.waker.wake();
-    }
-
     pub(crate) fn report(&self) -> Report {
-        let stats = *self.stats.lock().unwrap_or_else(PoisonError::into_inner);
+        let stats = self.pool.stats();
         Report { stats, expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry) }
     }
 
@@ -212,14 +199,14 @@ impl RedisPort {
             (self.config.users.clone(), self.config.tls.as_ref().map(|tls| Arc::clone(&tls.config)));
         users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
         self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
-        self.send(Order::Reload { keys, users, tls });
+        self.threads.broadcast(&Order::Reload { keys, users, tls });
     }
 
-    /// Tells the Redis thread if the node has a new partition map.
+    /// Tells the Redis threads if the node has a new partition map.
     pub(crate) fn update_epoch(&mut self, node: &Node) {
         if let Some(map) = node.map().filter(|map| map.epoch != self.epoch) {
             self.epoch = map.epoch;
-            self.send(Order::Epoch(map.epoch));
+            self.threads.broadcast(&Order::Epoch(map.epoch));
         }
     }
 
@@ -251,13 +238,13 @@ impl RedisPort {
         let peers = (live().filter_map(peer).collect(), live().map(|member| member.node).collect());
         if peers != self.peers {
             self.peers.clone_from(&peers);
-            self.send(Order::Peers(peers.0, peers.1));
+            self.threads.broadcast(&Order::Peers(peers.0, peers.1));
         }
     }
 
     /// Refuses new connections, and closes the others once their commands are answered.
     pub(crate) fn stop(&self) {
-        self.send(Order::Stop);
+        self.threads.broadcast(&Order::Stop);
     }
 
     /// Waits for the connections to drain. A client that is cut off would resend its last command.

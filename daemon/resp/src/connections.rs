@@ -11,6 +11,7 @@ mod library;
 mod loads;
 mod local;
 mod pipeline;
+pub(crate) mod pool;
 mod redirects;
 mod scripts;
 mod session;

@@ -10,12 +10,14 @@ mod commands;
 mod connections;
 mod execution;
 pub mod limits;
+mod locked;
 mod mutation;
 mod protocol;
 
 pub use commands::script;
 pub use commands::table::command_names;
 pub use connections::gateway::Gateway;
+pub use connections::pool::Pool;
 pub use connections::shared::{Config, Port};
 pub use connections::stats::Stats;
 pub use connections::topology::Peer;

@@ -21,6 +21,7 @@ pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
 const TIMEOUT_MIN_MS: u64 = 100;
 /// The largest `resp_timeout`. Twice this must fit into the time that systemd allows for a stop.
 const TIMEOUT_MAX_MS: u64 = 5000;
+const THREADS_MAX: u64 = 32;
 /// How long before a certificate expires the daemon warns of it.
 const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 
@@ -30,6 +31,7 @@ pub(crate) struct Resp {
     pub(crate) addr: Option<SocketAddr>,
     pub(crate) cluster: Option<SocketAddr>,
     pub(crate) timeout: Duration,
+    pub(crate) threads: usize,
     pub(crate) users: Option<Users>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
@@ -72,6 +74,7 @@ impl fmt::Display for Resp {
         if self.exposed().is_some() && self.tls.is_none() {
             writeln!(f, "insecure_resp_without_tls = \"{INSECURE_WORDS}\"")?;
         }
+        writeln!(f, "resp_threads = {}", self.threads)?;
         writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
     }
 }
@@ -145,6 +148,8 @@ impl Check<'_> {
         }
         let millis = settings.resp_timeout.map_or(limits::TIMEOUT.as_millis() as u64, u64::from);
         self.range("resp_timeout", millis, TIMEOUT_MIN_MS, TIMEOUT_MAX_MS, format_millis);
+        let threads = settings.resp_threads.unwrap_or(1);
+        self.range("resp_threads", u64::from(threads), 1, THREADS_MAX, |count| count.to_string());
         let given = [
             ("resp_users", &settings.resp_users),
             ("resp_tls_cert", &settings.resp_tls_cert),
@@ -156,6 +161,7 @@ impl Check<'_> {
             addr,
             cluster,
             timeout: Duration::from_millis(millis),
+            threads: threads as usize,
             users: users.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users),
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),

@@ -134,6 +134,9 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     #[serde(deserialize_with = "values::de_millis")]
     resp_timeout: Option<u32>,
+    /// Threads that serve Redis clients, 1 to 32; each connection is served by one of them [default: 1]
+    #[structopt(long, value_name = "COUNT")]
+    resp_threads: Option<u32>,
     /// Set to `yes-i-know` to serve Redis clients beyond loopback without TLS. Tokens and data then cross the network in clear
     /// text
     #[structopt(long, value_name = "WORDS")]

@@ -1,11 +1,11 @@
-//! The Redis thread's event loop.
+//! A Redis thread's event loop.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Write as _};
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_resp::{ConnectionId, Gateway, Port, Stats};
+use haystack_resp::{ConnectionId, Gateway, Port};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -14,9 +14,9 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use rustls::ServerConfig;
 use slog::{Logger, warn};
 
-use super::Order;
 use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
+use super::threads::{Accepted, Mailbox, Message, Order};
 use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock};
 use crate::footprint::process_bytes;
@@ -35,6 +35,8 @@ const HANDSHAKES_BUDGET: usize = 4;
 const READ_BYTES: usize = 64 << 10;
 /// How long to pause after `accept` fails, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// How long to pause while the other threads have not taken the connections that were dealt to them.
+const DEAL_PAUSE: Duration = Duration::from_millis(1);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
 
@@ -46,7 +48,8 @@ pub(super) struct Server {
     intake: Intake,
     outflow: Outflow,
     has_unsent: bool,
-    /// Empty once the daemon is stopping.
+    is_stopping: bool,
+    /// Only the first thread has listeners, until the daemon stops.
     listeners: Vec<(Port, TcpListener)>,
     /// When to accept next, if connections may be waiting.
     accept_at: Option<Instant>,
@@ -92,6 +95,7 @@ impl Server {
             intake: Intake::default(),
             outflow: Outflow::default(),
             has_unsent: true,
+            is_stopping: false,
             listeners,
             accept_at: None,
             tls,
@@ -107,9 +111,9 @@ impl Server {
     }
 
     /// Serves until it has been stopped and every connection is closed.
-    pub(super) fn run(mut self, orders: &mpsc::Receiver<Order>, stats: &Mutex<Stats>) -> io::Result<()> {
+    pub(super) fn run(mut self, mut mailbox: Mailbox) -> io::Result<()> {
         let mut events = Events::with_capacity(1024);
-        while !self.listeners.is_empty() || !self.streams.is_empty() || !self.lingering.is_empty() {
+        while !self.is_stopping || !self.streams.is_empty() || !self.lingering.is_empty() {
             let timeout = self.timeout();
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
@@ -120,15 +124,18 @@ impl Server {
                 match event.token() {
                     SOCKET => self.intake.set_readable(),
                     LISTENERS => self.accept_at = self.accept_at.or(Some(now)),
-                    WAKER => orders.try_iter().for_each(|order| self.handle_order(now, order)),
+                    WAKER => self.handle_messages(now, &mailbox),
                     Token(token @ WORKERS..) => {
                         self.workers.handle_event(now, token - WORKERS, &mut self.gateway)
                     }
                     Token(id) => self.handle_event(ConnectionId(id as u64), event),
                 }
             }
+            if self.accept_at.is_some_and(|at| at <= now) {
+                self.accept(now, &mut mailbox);
+            }
             self.step(now);
-            *stats.lock().unwrap_or_else(PoisonError::into_inner) = self.gateway.stats();
+            self.gateway.publish_stats();
         }
         let now = self.clock.now();
         self.gateway.client().close_sessions(now, now + Duration::from_secs(1));
@@ -149,6 +156,16 @@ impl Server {
             .map(|at| at.saturating_since(now))
     }
 
+    fn handle_messages(&mut self, now: Instant, mailbox: &Mailbox) {
+        while let Some(message) = mailbox.receive() {
+            match message {
+                Message::Order(order) => self.handle_order(now, order),
+                Message::Connection(_) if self.is_stopping => {}
+                Message::Connection(accepted) => self.offer(accepted, mailbox),
+            }
+        }
+    }
+
     fn handle_order(&mut self, now: Instant, order: Order) {
         match order {
             Order::Reload { keys, users, tls } => {
@@ -160,6 +177,7 @@ impl Server {
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Stop => {
+                self.is_stopping = true;
                 self.listeners.clear();
                 self.gateway.stop(now);
             }
@@ -184,9 +202,6 @@ impl Server {
 
     fn step(&mut self, now: Instant) {
         self.receive(now);
-        if self.accept_at.is_some_and(|at| at <= now) {
-            self.accept(now);
-        }
         for _ in 0..self.readable.len().min(READS_BUDGET) {
             self.readable.pop_front().into_iter().for_each(|id| self.read(id));
         }
@@ -230,13 +245,22 @@ impl Server {
         });
     }
 
-    fn accept(&mut self, now: Instant) {
+    fn accept(&mut self, now: Instant, mailbox: &mut Mailbox) {
         self.accept_at = None;
         for at in 0..self.listeners.len() {
             for count in 1..=ACCEPTS_BUDGET {
+                if mailbox.is_congested() {
+                    // Start with the other port next time, so that a flood on one port does not starve the other.
+                    self.listeners.rotate_left(1);
+                    return self.accept_at = Some(now + DEAL_PAUSE);
+                }
                 let (port, listener) = &self.listeners[at];
                 match listener.accept() {
-                    Ok((socket, _)) => drop(self.admit(*port, socket)),
+                    Ok((socket, _)) => {
+                        if let Some(accepted) = mailbox.deal(Accepted { port: *port, socket, refusals: 0 }) {
+                            self.offer(accepted, mailbox);
+                        }
+                    }
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                     Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
                     Err(error) => {
@@ -246,6 +270,14 @@ impl Server {
                 }
                 self.accept_at = self.accept_at.or((count == ACCEPTS_BUDGET).then_some(now));
             }
+        }
+    }
+
+    /// At the connection limit, another thread may have an unauthenticated connection that it can close to make room.
+    fn offer(&mut self, accepted: Accepted, mailbox: &Mailbox) {
+        let kept = if self.gateway.has_room() { Some(accepted) } else { mailbox.pass_on(accepted) };
+        if let Some(Accepted { port, socket, .. }) = kept {
+            let _ = self.admit(port, socket);
         }
     }
 

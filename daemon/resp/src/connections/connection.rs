@@ -92,7 +92,7 @@ impl Connection {
             addresses,
             session: Session::new(shared.default_user()),
             arrival: Arrival::default(),
-            knowledge: Knowledge::new(shared.primaries.generation),
+            knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::Open,
             has_hung_up: false,
             parser: Parser::default(),

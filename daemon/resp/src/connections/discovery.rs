@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{Boot, NodeId, Slot};
+use haystack_wire::ids::{Boot, Epoch, NodeId, Slot};
 
 use super::topology::{Peer, Topology};
 use crate::cache::Cache;
@@ -22,6 +22,8 @@ const REDIRECT_TIME: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(super) struct Primaries {
     pub(super) generation: u64,
+    /// The map's epoch and the peers' version at the last update.
+    versions: Option<(Epoch, u64)>,
     appeared: BTreeMap<(NodeId, Boot), u64>,
     /// The generation in which each host first fetched the topology. A client may outlive all its connections.
     hosts: Cache<IpAddr, u64>,
@@ -39,7 +41,12 @@ pub(super) struct Knowledge {
 }
 
 impl Primaries {
-    pub(super) fn update(&mut self, topology: Topology<'_>) {
+    pub(super) fn update(&mut self, topology: Topology<'_>, peers_version: u64) {
+        // A gateway that lags behind another one must not bring back an older topology.
+        if self.versions.is_some_and(|(epoch, peers)| topology.map.epoch < epoch || peers_version < peers) {
+            return;
+        }
+        self.versions = Some((topology.map.epoch, peers_version));
         let next = self.generation + u64::from(!self.appeared.is_empty());
         let owners = topology.map.partitions.iter().filter_map(|partition| topology.owner(partition));
         self.appeared = owners

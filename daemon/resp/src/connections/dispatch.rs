@@ -226,7 +226,9 @@ impl Connection {
                 match listing {
                     Alone::Keys => walk(Goal::List, Some(words[1].clone())),
                     Alone::DbSize => walk(Goal::Count, None),
-                    _ => Walk::scan(words, &user.prefixes, &shared.cursors).map(Box::new).map(Work::Walk),
+                    _ => Walk::scan(words, &user.prefixes, &shared.pool.cursors.read())
+                        .map(Box::new)
+                        .map(Work::Walk),
                 }
             }
             _ => self.exec(shared),

@@ -13,24 +13,24 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
 use super::connection::Connection;
-use super::discovery::Primaries;
+use super::pool::Pool;
 use super::shared::{Config, Port, Shared};
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
-use crate::cache::Cache;
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::execution::backend::{Backend, ConnectionId, Owner};
 use crate::execution::executor::Executor;
-use crate::execution::scan::Cursors;
 use crate::limits::BUFFERED_BYTES_MAX;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
 /// The shortest time between two requests for a newer partition map.
 const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
+/// How often an idle gateway that buffers more than its share checks whether the other gateways need the memory.
+const SHARE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 
-/// The Redis port of one daemon, without I/O.
+/// The Redis port of one daemon, or one thread of that port, without I/O.
 ///
 /// In each iteration a driver:
 /// 1. passes datagrams to the [`client`](Self::client), and what has happened to connections and scripts to the `handle_`
@@ -42,7 +42,6 @@ const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
 pub struct Gateway {
     shared: Shared,
     connections: BTreeMap<ConnectionId, Box<Connection>>,
-    last_id: u64,
     runnable: VecDeque<ConnectionId>,
     ready: VecDeque<ConnectionId>,
     /// The epoch of the node's partition map, and when the native client may next ask for that map.
@@ -50,6 +49,8 @@ pub struct Gateway {
     map_request_at: Instant,
     /// The epoch for which the primaries were last computed, unless the peers have changed since.
     primaries_epoch: Option<Epoch>,
+    /// How often the peers have been set. All gateways of a pool get the same sequence of peers.
+    peers_version: u64,
 }
 
 impl Gateway {
@@ -57,22 +58,38 @@ impl Gateway {
     ///
     /// # Errors
     /// If the client has no address.
-    pub fn new(config: Config, mut client: core::Config, now: Instant, mut rng: Rng) -> Result<Self, Error> {
+    pub fn new(config: Config, client: core::Config, now: Instant, rng: Rng) -> Result<Self, Error> {
+        Self::in_pool(Pool::new(1), 0, config, client, now, rng)
+    }
+
+    /// Like [`new`](Self::new), for the gateway with this index in a pool. The driver must pass the same users, peers
+    /// and epochs to all gateways of the pool.
+    ///
+    /// # Errors
+    /// If the client has no address.
+    pub fn in_pool(
+        pool: Pool,
+        index: usize,
+        config: Config,
+        mut client: core::Config,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Result<Self, Error> {
         // The per-connection limits already bound the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let shared = Shared {
             config,
-            backend: Backend::new(Client::new(client, now, rng.fork())?, rng),
+            backend: Backend::new(Client::new(client, now, rng.fork())?, rng, pool.doubts.clone()),
             executor: Executor::default(),
-            scripts: Cache::default(),
-            cursors: Cursors::default(),
+            pool,
+            index,
             peers: Vec::new(),
-            primaries: Primaries::default(),
             live: BTreeSet::new(),
             resident_bytes: 0,
             refused: None,
             anyone: Arc::new(User::unrestricted()),
             stats: Stats::default(),
+            others: Stats::default(),
             started: now,
             now,
             unix_ms: 0,
@@ -81,12 +98,12 @@ impl Gateway {
         Ok(Self {
             shared,
             connections: BTreeMap::new(),
-            last_id: 0,
             runnable: VecDeque::new(),
             ready: VecDeque::new(),
             node_epoch: Epoch(0),
             map_request_at: now,
             primaries_epoch: None,
+            peers_version: 0,
         })
     }
 
@@ -104,8 +121,22 @@ impl Gateway {
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
-        let Executor { conflicts, scripts_aborted, .. } = self.shared.executor;
-        Stats { conflicts, scripts_aborted, users, ..self.shared.stats }
+        let Executor { conflicts, scripts_aborted, bytes: job_bytes, .. } = self.shared.executor;
+        Stats { conflicts, scripts_aborted, job_bytes, users, ..self.shared.stats }
+    }
+
+    /// Updates this gateway's part of [`Pool::stats`]. Call this before sleeping.
+    pub fn publish_stats(&self) {
+        self.shared.pool.publish(self.shared.index, self.stats());
+    }
+
+    /// Publishes this gateway's statistics, and reads those of the other gateways, which count against the same limits.
+    fn exchange_stats(&mut self) {
+        if self.shared.pool.gateways > 1 {
+            self.publish_stats();
+            self.shared.others = self.shared.pool.stats_without(self.shared.index);
+            self.shared.executor.bytes_elsewhere = self.shared.others.job_bytes;
+        }
     }
 
     /// Replaces the users. Open connections get their new rights, and are closed if their token is revoked.
@@ -118,6 +149,7 @@ impl Gateway {
     pub fn set_peers(&mut self, peers: Vec<Peer>, live: BTreeSet<NodeId>) {
         (self.shared.peers, self.shared.live) = (peers, live);
         self.primaries_epoch = None;
+        self.peers_version += 1;
     }
 
     /// Sets the epoch of the node's partition map. All daemons must divide the slots by the same map, and an idle native
@@ -140,11 +172,11 @@ impl Gateway {
             self.map_request_at = now + MAP_REQUEST_PAUSE;
             self.client().refresh_map(now);
         }
-        let Shared { backend, peers, live, primaries, .. } = &mut self.shared;
+        let Shared { backend, peers, live, pool, .. } = &mut self.shared;
         if let Some(map) = backend.client.map()
             && self.primaries_epoch.replace(map.epoch) != Some(map.epoch)
         {
-            primaries.update(Topology { map, peers, live });
+            pool.primaries.write().update(Topology { map, peers, live }, self.peers_version);
         }
     }
 
@@ -169,6 +201,17 @@ impl Gateway {
         self.for_each(|_, _| {});
     }
 
+    /// Whether this gateway would admit a connection. If not, another gateway of the pool may be able to make room.
+    pub fn has_room(&self) -> bool {
+        self.shared.pool.open_connections() < self.shared.config.connections
+            || self.oldest_anonymous().is_some()
+    }
+
+    fn oldest_anonymous(&self) -> Option<ConnectionId> {
+        self.shared.config.users.as_ref()?;
+        self.connections.iter().find(|(_, connection)| connection.is_anonymous()).map(|(id, _)| *id)
+    }
+
     /// Admits a new connection. At the connection limit, an unauthenticated connection is closed to make room.
     ///
     /// # Errors
@@ -179,20 +222,17 @@ impl Gateway {
         local: SocketAddr,
         remote: SocketAddr,
     ) -> Result<ConnectionId, &'static [u8]> {
-        if self.connections.len() >= self.shared.config.connections {
+        let id = loop {
+            if let Some(id) = self.shared.pool.open_connection(self.shared.config.connections) {
+                break id;
+            }
             self.shared.stats.rejected += 1;
-            let anonymous = self
-                .shared
-                .config
-                .users
-                .as_ref()
-                .and_then(|_| self.connections.iter().find(|(_, it)| it.is_anonymous()));
-            let Some((&oldest, _)) = anonymous else { return Err(b"-ERR max number of clients reached\r\n") };
+            let Some(oldest) = self.oldest_anonymous() else {
+                return Err(b"-ERR max number of clients reached\r\n");
+            };
             self.handle_disconnect(oldest);
             self.ready.push_back(oldest);
-        }
-        self.last_id += 1;
-        let id = ConnectionId(self.last_id);
+        };
         self.connections.insert(id, Box::new(Connection::new(id, port, (local, remote), &self.shared)));
         self.shared.stats.accepted += 1;
         self.shared.stats.connections = self.connections.len() as u64;
@@ -267,12 +307,15 @@ impl Gateway {
             backend.client.poll_wakeup(now),
             executor.poll_timeout(),
             self.next_map_request(),
+            self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
         ])
     }
 
     /// Processes pending input and timers, up to a work budget. `unix_ms` is the wall clock.
     pub fn run(&mut self, now: Instant, unix_ms: u64) {
         self.update_topology(now);
+        self.exchange_stats();
+        self.enforce_memory_limit();
         let shared = &mut self.shared;
         (shared.now, shared.unix_ms) = (now, unix_ms);
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
@@ -294,6 +337,8 @@ impl Gateway {
             }
         }
         self.deliver(now);
+        // Once a client has its reply, `INFO` on any gateway must count the command.
+        self.exchange_stats();
     }
 
     /// Delivers the results of requests and units to their owners.
@@ -325,6 +370,7 @@ impl Gateway {
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
             self.connections.remove(&id);
+            self.shared.pool.close_connection();
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {
@@ -341,9 +387,19 @@ impl Gateway {
             .for_each(|id| self.update(id, &change));
     }
 
-    /// Closes the connections with the largest buffers.
+    const fn exceeds_share(&self) -> bool {
+        self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > BUFFERED_BYTES_MAX as u64
+    }
+
+    /// Closes the connections with the largest buffers. A gateway may exceed its share while the pool is within the limit.
     fn enforce_memory_limit(&mut self) {
-        while self.shared.stats.buffered_bytes > BUFFERED_BYTES_MAX as u64 {
+        while self.exceeds_share() {
+            self.exchange_stats();
+            if self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes
+                <= BUFFERED_BYTES_MAX as u64
+            {
+                return;
+            }
             let largest = self.connections.iter().max_by_key(|(_, connection)| connection.evictable_bytes());
             let Some((&id, _)) = largest.filter(|(_, connection)| connection.evictable_bytes() > 0) else {
                 return;

@@ -40,7 +40,7 @@ impl Loads {
         item: usize,
     ) -> Option<(Hash, Bytes)> {
         let hash = Hash::parse(digits)?;
-        if let Some(source) = shared.scripts.get(&hash) {
+        if let Some(source) = shared.pool.scripts.read().get(&hash) {
             return Some((hash, source.clone()));
         }
         let (loading_step, source) = self.sources.get(&hash)?.clone();
@@ -71,8 +71,8 @@ impl Loads {
 
 impl Shared {
     pub(super) fn cache_script(&mut self, hash: Hash, source: &[u8]) {
-        if self.scripts.get(&hash).is_none() {
-            self.scripts.insert(hash, Bytes::copy_from_slice(source), source.len());
+        if self.pool.scripts.read().get(&hash).is_none() {
+            self.pool.scripts.write().insert(hash, Bytes::copy_from_slice(source), source.len());
         }
     }
 

@@ -191,7 +191,7 @@ impl Connection {
     }
 
     fn info(&self, shared: &Shared, wanted: &[Bytes]) -> Reply {
-        let (config, stats) = (&shared.config, &shared.stats);
+        let (config, stats) = (&shared.config, shared.pool.stats_without(shared.index).plus(&shared.stats));
         let server = format!(
             "redis_version:{REDIS_VERSION}\nserver_name:stormy-haystack\nhaystack_version:{}\nredis_mode:{}\ntcp_port:{}\n\
              uptime_in_seconds:{}\n",

@@ -15,11 +15,11 @@ impl Connection {
     /// Returns an error in place of a command's reply, if that makes the client learn of a primary and resend the command.
     pub(super) fn check_topology(
         &mut self,
-        shared: &mut Shared,
+        shared: &Shared,
         command: &Command,
         words: &[Bytes],
     ) -> Result<(), Reply> {
-        let generation = shared.primaries.generation;
+        let generation = || shared.pool.primaries.read().generation;
         match command.kind {
             Kind::Data(_) | Kind::Eval { .. } => {
                 command.keys(words).next().and_then(|key| self.redirect(shared, key)).map_or(Ok(()), Err)
@@ -27,18 +27,18 @@ impl Connection {
             Kind::Local(Local::Cluster)
                 if matches!(&*lowercase(&words[1]), b"slots" | b"shards" | b"nodes") =>
             {
-                self.knowledge.generation = generation;
-                shared.primaries.handle_fetch(self.addresses.1.ip());
+                self.knowledge.generation = generation();
+                shared.pool.primaries.write().handle_fetch(self.addresses.1.ip());
                 Ok(())
             }
             Kind::Alone(Alone::Scan) if words[1] != "0" => Ok(()),
             // After this error, redis-py fetches the topology and sends the command to the new primaries too.
             Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan)
                 if self.session.library() == Library::RedisPy
-                    && self.knowledge.generation < generation
+                    && self.knowledge.generation < generation()
                     && self.may_redirect() =>
             {
-                self.knowledge.generation = generation;
+                self.knowledge.generation = generation();
                 Err(Reply::error(
                     "CLUSTERDOWN a primary has joined; fetch CLUSTER SLOTS and repeat the command",
                 ))
@@ -54,7 +54,7 @@ impl Connection {
 
     /// The `MOVED` error for a key whose primary the client does not seem to know.
     fn redirect(&mut self, shared: &Shared, key: &[u8]) -> Option<Reply> {
-        let (primaries, mut known) = (&shared.primaries, self.knowledge.generation);
+        let (primaries, mut known) = (shared.pool.primaries.read(), self.knowledge.generation);
         // An unnamed client on a new connection may be `redis-cli`, which follows no redirect by default.
         if self.session.library() != Library::Unnamed {
             known = known.min(primaries.first_fetch(self.addresses.1.ip()));
@@ -77,7 +77,8 @@ impl Connection {
     pub(super) fn may_overlook(&self, shared: &Shared, partition: &Partition) -> bool {
         let owner = shared.topology().and_then(|topology| topology.owner(partition).copied());
         !matches!(self.session.library(), Library::GoRedis | Library::RedisPy)
-            && owner
-                .is_some_and(|owner| shared.primaries.has_appeared_since(&owner, self.knowledge.generation))
+            && owner.is_some_and(|owner| {
+                shared.pool.primaries.read().has_appeared_since(&owner, self.knowledge.generation)
+            })
     }
 }

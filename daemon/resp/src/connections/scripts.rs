@@ -45,7 +45,7 @@ impl Connection {
             queued.iter().flat_map(|(command, words)| hashes(command, words)).chain(hashes(command, words));
         let missing: BTreeSet<Hash> = named
             .filter_map(|digits| Hash::parse(digits))
-            .filter(|hash| shared.scripts.get(hash).is_none())
+            .filter(|hash| shared.pool.scripts.read().get(hash).is_none())
             .collect();
         (!missing.is_empty()).then(|| Step::Op(Op::MultiGet(missing.into_iter().map(Hash::key).collect())))
     }
@@ -57,7 +57,7 @@ impl Connection {
             user.check_right(user.rights.admin, "script|flush")?;
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
-            shared.scripts = Default::default();
+            *shared.pool.scripts.write() = Default::default();
             return Walk::new(Goal::Delete, &[RESERVED_PREFIX.into()], None).map(Box::new).map(Work::Walk);
         }
         let mut loads = Loads::default();
@@ -79,7 +79,7 @@ impl Connection {
             (b"load", [source]) => {
                 let mut call = self.call(shared, Hash::of(source), source.clone())?;
                 call.only_loads = true;
-                // A user without write access loads the script only into this gateway's cache.
+                // A user without write access loads the script only into this daemon's cache.
                 call.keys.extend(call.scope.may_write.then(|| call.hash.key()));
                 loads.sources.entry(call.hash).or_insert((at, source.clone()));
                 Ok(Step::Script(call))

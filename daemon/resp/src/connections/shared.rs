@@ -5,20 +5,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
-use super::discovery::Primaries;
+use super::pool::Pool;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
-use crate::cache::Cache;
 use crate::commands::op::Context;
-use crate::commands::script::Hash;
 use crate::execution::backend::Backend;
 use crate::execution::executor::Executor;
-use crate::execution::scan::Cursors;
 use crate::limits::{self, CONNECTIONS_MAX};
 
 /// The settings of a gateway.
@@ -26,7 +22,7 @@ use crate::limits::{self, CONNECTIONS_MAX};
 pub struct Config {
     /// The time within which a command is answered.
     pub timeout: Duration,
-    /// The maximum number of open connections.
+    /// The maximum number of open connections, in all gateways of the pool together.
     pub connections: usize,
     /// Longest value, in bytes.
     pub value_limit: usize,
@@ -63,17 +59,16 @@ pub enum Port {
     Cluster,
 }
 
-/// State shared by all connections.
+/// State shared by all connections of one gateway.
 pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) backend: Backend,
     pub(super) executor: Executor,
-    /// Script sources by SHA-1 hash.
-    pub(super) scripts: Cache<Hash, Bytes>,
-    pub(super) cursors: Cursors,
+    pub(super) pool: Pool,
+    /// This gateway's index in the pool.
+    pub(super) index: usize,
     /// The daemons with a cluster port, starting with this one.
     pub(super) peers: Vec<Peer>,
-    pub(super) primaries: Primaries,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     pub(super) live: BTreeSet<NodeId>,
     /// The resident memory of the process, reported by `INFO`.
@@ -83,6 +78,8 @@ pub(super) struct Shared {
     /// The unrestricted user, for a port without a users file.
     pub(super) anyone: Arc<User>,
     pub(super) stats: Stats,
+    /// The combined statistics of the pool's other gateways, as last read.
+    pub(super) others: Stats,
     pub(super) started: Instant,
     pub(super) now: Instant,
     pub(super) unix_ms: u64,

@@ -9,6 +9,8 @@ pub struct Stats {
     pub(super) buffered_bytes: u64,
     /// The memory of running commands, which closing a connection does not free.
     pub(super) running_bytes: u64,
+    /// The memory of the optimistic jobs' reads, writes and replies.
+    pub(super) job_bytes: usize,
     pub(super) accepted: u64,
     pub(super) rejected: u64,
     pub(super) evicted: u64,
@@ -24,6 +26,28 @@ pub struct Stats {
 }
 
 impl Stats {
+    /// Combines the statistics of two gateways, which have the same users.
+    pub(super) fn plus(self, other: &Self) -> Self {
+        Self {
+            connections: self.connections + other.connections,
+            buffered_bytes: self.buffered_bytes + other.buffered_bytes,
+            running_bytes: self.running_bytes + other.running_bytes,
+            job_bytes: self.job_bytes + other.job_bytes,
+            accepted: self.accepted + other.accepted,
+            rejected: self.rejected + other.rejected,
+            evicted: self.evicted + other.evicted,
+            commands: self.commands + other.commands,
+            protocol_errors: self.protocol_errors + other.protocol_errors,
+            auth_failures: self.auth_failures + other.auth_failures,
+            tls_failures: self.tls_failures + other.tls_failures,
+            unavailable: self.unavailable + other.unavailable,
+            uncertain: self.uncertain + other.uncertain,
+            conflicts: self.conflicts + other.conflicts,
+            scripts_aborted: self.scripts_aborted + other.scripts_aborted,
+            users: self.users.max(other.users),
+        }
+    }
+
     /// The monotonic counters, for export as metrics.
     pub fn counters(&self) -> impl Iterator<Item = Counter> + use<> {
         [

@@ -45,7 +45,8 @@ impl Connection {
     }
 
     const fn is_too_costly(&self, shared: &Shared) -> bool {
-        self.running_bytes > SMALL_BYTES_MAX && shared.stats.running_bytes > BUFFERED_BYTES_MAX as u64
+        self.running_bytes > SMALL_BYTES_MAX
+            && shared.stats.running_bytes + shared.others.running_bytes > BUFFERED_BYTES_MAX as u64
     }
 
     pub(super) fn begin(&mut self, shared: &mut Shared, work: Work, position: u64) {
@@ -141,7 +142,7 @@ impl Connection {
                 self.running_bytes = walk.bytes;
                 self.awaited = Some(Awaited::Walk(walk));
             }
-            None => self.reply(&walk.finish(&mut shared.cursors)),
+            None => self.reply(&walk.finish(&mut shared.pool.cursors.write())),
         }
     }
 

@@ -19,6 +19,7 @@ use haystack_wire::slot::slot_of;
 
 use crate::cache::Cache;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
+use crate::locked::Locked;
 use crate::mutation::Mutation;
 use crate::protocol::reply::Reply;
 
@@ -113,6 +114,9 @@ struct Flight {
     deadline: Instant,
 }
 
+/// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
+pub(crate) type Doubts = Cache<u64, (Ticket, Option<Answer>)>;
+
 pub(crate) struct Backend {
     pub(crate) client: Client,
     pub(super) rng: Rng,
@@ -122,8 +126,7 @@ pub(crate) struct Backend {
     old_leaders_until: Instant,
     flights: BTreeMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
-    /// Uncertain writes by ID, with their resolutions, which the cluster reports only once.
-    doubts: Cache<u64, (Ticket, Option<Answer>)>,
+    doubts: Locked<Doubts>,
 }
 
 impl Failure {
@@ -220,7 +223,7 @@ fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
 }
 
 impl Backend {
-    pub(crate) fn new(client: Client, rng: Rng) -> Self {
+    pub(crate) fn new(client: Client, rng: Rng, doubts: Locked<Doubts>) -> Self {
         Self {
             client,
             rng,
@@ -229,7 +232,7 @@ impl Backend {
             old_leaders_until: Instant::ZERO,
             flights: BTreeMap::new(),
             ended: VecDeque::new(),
-            doubts: Cache::default(),
+            doubts,
         }
     }
 
@@ -317,14 +320,15 @@ impl Backend {
     }
 
     pub(crate) fn doubt(&self, id: u64) -> Option<Doubt> {
-        self.doubts.get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone() })
+        self.doubts.read().get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone() })
     }
 
     /// Makes sure that a write has been applied or never will be. The answer has no results.
     pub(crate) fn resolve(&mut self, now: Instant, owner: Owner, doubt: Doubt, deadline: Instant) {
-        match self.doubts.get(&doubt.id) {
-            Some((_, Some(answer))) => self.ended.push_back((owner, Ok(answer.clone()))),
-            _ => self.fence(
+        let known = self.doubts.read().get(&doubt.id).and_then(|(_, answer)| answer.clone());
+        match known {
+            Some(answer) => self.ended.push_back((owner, Ok(answer))),
+            None => self.fence(
                 now,
                 doubt.ticket.clone(),
                 Flight { owner, purpose: Purpose::Resolve(doubt), is_new: false, deadline },
@@ -387,7 +391,7 @@ impl Backend {
             (Purpose::Settle(ticket), Err(_)) => {
                 let ticket = Ticket { key: Bytes::copy_from_slice(&ticket.key), ..ticket };
                 let id = self.rng.below(1 << 53);
-                self.doubts.insert(id, (ticket.clone(), None), ticket.key.len());
+                self.doubts.write().insert(id, (ticket.clone(), None), ticket.key.len());
                 Err(Failure::Uncertain(Some(Doubt { id, ticket })))
             }
             (Purpose::Resolve(doubt), Ok(answer)) => Ok(self.remember(doubt, answer)),
@@ -401,7 +405,8 @@ impl Backend {
     }
 
     fn remember(&mut self, Doubt { id, ticket }: Doubt, answer: Answer) -> Answer {
-        let answer = match (self.doubts.get(&id), answer) {
+        let mut doubts = self.doubts.write();
+        let answer = match (doubts.get(&id), answer) {
             (Some((_, Some(known))), _) => known.clone(),
             (_, Answer::Executed { at, verdict: Verdict::Then(_) }) => {
                 Answer::Executed { at, verdict: Verdict::Then(Vec::new()) }
@@ -411,7 +416,7 @@ impl Backend {
             (_, answer) => answer,
         };
         let bytes = ticket.key.len();
-        self.doubts.insert(id, (ticket, Some(answer.clone())), bytes);
+        doubts.insert(id, (ticket, Some(answer.clone())), bytes);
         answer
     }
 }

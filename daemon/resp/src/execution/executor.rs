@@ -51,7 +51,9 @@ pub(crate) struct Executor {
     interpreting: BTreeMap<u64, Vec<(u64, usize)>>,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
     /// The memory of all jobs' reads, writes and replies.
-    bytes: usize,
+    pub(crate) bytes: usize,
+    /// The same figure for the daemon's other gateways.
+    pub(crate) bytes_elsewhere: usize,
     next_sweep: Instant,
     /// The number of commits that failed because a key had changed.
     pub(crate) conflicts: u64,
@@ -261,7 +263,7 @@ impl Executor {
     ) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
-        let is_refused = self.bytes > BUFFERED_BYTES_MAX && job.may_abandon();
+        let is_refused = self.bytes + self.bytes_elsewhere > BUFFERED_BYTES_MAX && job.may_abandon();
         let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += std::mem::take(&mut job.conflicts);

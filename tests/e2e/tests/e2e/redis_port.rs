@@ -8,6 +8,7 @@ mod differential;
 mod library;
 mod ordinary;
 mod raw;
+mod threads;
 
 use std::net::SocketAddr;
 

@@ -88,7 +88,7 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
 
 #[test]
 fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
-    let store = Store::start(&["--repair-after", "10min"]);
+    let store = Store::start(&["--repair-after", "10min", "--resp-threads", "2"]);
     let (mut redis, mut applied) = (store.raw(0), 0);
     let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
     let mut increment = || {
@@ -112,7 +112,8 @@ fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
     });
     let (_, ticket) = error.split_once("HAYSTACK.RESOLVE ").expect(&error);
     let resolve = ["HAYSTACK.RESOLVE", ticket];
-    let outcome: u32 = poll("an outcome", || redis.ask(&resolve).strip_prefix(':')?.parse().ok());
+    let mut other_thread = store.raw(0);
+    let outcome: u32 = poll("an outcome", || other_thread.ask(&resolve).strip_prefix(':')?.parse().ok());
     assert_eq!(redis.ask(&["INCR", "count"]), format!(":{}", applied + outcome + 1));
     assert_eq!(store.raw(0).ask(&resolve), format!(":{outcome}"));
     assert!(store.raw(1).ask(&resolve).starts_with("-ERR unknown ticket"));
@@ -120,7 +121,7 @@ fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
 
 #[test]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
-    let mut store = Store::start(PATIENT);
+    let mut store = Store::start(&[PATIENT, &["--resp-threads", "3"]].concat());
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();
     let client = |(client, key): (usize, &String)| {
         let (request, replies) = match client % 4 {

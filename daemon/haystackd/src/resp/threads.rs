@@ -1,0 +1,123 @@
+//! Messages to the Redis threads, including the connections that the first thread deals out.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, mpsc};
+
+use haystack_resp::{Peer, Port, Users};
+use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::keys::KeyRing;
+use mio::Waker;
+use mio::net::TcpStream;
+use rustls::ServerConfig;
+
+/// Accepting pauses while this many connections wait for their threads, since each holds a file descriptor.
+const IN_TRANSIT_MAX: usize = 64;
+
+/// A command from the event loop to every Redis thread.
+#[derive(Clone)]
+pub(super) enum Order {
+    Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
+    Peers(Vec<Peer>, BTreeSet<NodeId>),
+    Epoch(Epoch),
+    Stop,
+}
+
+/// An accepted connection that no gateway has admitted yet.
+pub(super) struct Accepted {
+    pub(super) port: Port,
+    pub(super) socket: TcpStream,
+    /// The number of threads that had no room for the connection.
+    pub(super) refusals: usize,
+}
+
+/// Orders and connections share one queue, so a connection accepted after a reload gets the new users and certificate.
+pub(super) enum Message {
+    Order(Order),
+    Connection(Accepted),
+}
+
+/// The queues of all Redis threads.
+#[derive(Default)]
+pub(super) struct Threads {
+    queues: Vec<(mpsc::Sender<Message>, Waker)>,
+    in_transit: AtomicUsize,
+}
+
+/// One thread's end of its queue, and its access to the other threads.
+pub(super) struct Mailbox {
+    threads: Arc<Threads>,
+    inbox: mpsc::Receiver<Message>,
+    index: usize,
+    /// The thread that gets the next accepted connection.
+    next: usize,
+}
+
+impl Threads {
+    /// Adds the queue of a thread.
+    pub(super) fn add(&mut self, waker: Waker) -> mpsc::Receiver<Message> {
+        let (sender, inbox) = mpsc::channel();
+        self.queues.push((sender, waker));
+        inbox
+    }
+
+    pub(super) fn broadcast(&self, order: &Order) {
+        for index in 0..self.queues.len() {
+            self.send(index, Message::Order(order.clone()));
+        }
+    }
+
+    /// Returns the message if the thread has ended.
+    fn send(&self, index: usize, message: Message) -> Option<Message> {
+        let (sender, waker) = &self.queues[index];
+        let unsent = sender.send(message).err().map(|error| error.0);
+        // Waking fails only if the thread has ended.
+        let _ = waker.wake();
+        unsent
+    }
+}
+
+impl Mailbox {
+    pub(super) const fn new(threads: Arc<Threads>, inbox: mpsc::Receiver<Message>, index: usize) -> Self {
+        Self { threads, inbox, index, next: 0 }
+    }
+
+    pub(super) fn receive(&self) -> Option<Message> {
+        let message = self.inbox.try_recv().ok()?;
+        if matches!(message, Message::Connection(_)) {
+            self.threads.in_transit.fetch_sub(1, Relaxed);
+        }
+        Some(message)
+    }
+
+    pub(super) fn is_congested(&self) -> bool {
+        self.threads.in_transit.load(Relaxed) >= IN_TRANSIT_MAX
+    }
+
+    /// Gives a connection to each thread in turn. Returns the connection if this thread must handle it.
+    pub(super) fn deal(&mut self, accepted: Accepted) -> Option<Accepted> {
+        let index = self.next;
+        self.next = (index + 1) % self.threads.queues.len();
+        if index == self.index { Some(accepted) } else { self.hand_over(index, accepted) }
+    }
+
+    /// Passes on a connection for which this thread has no room. Returns the connection if no thread is left to try.
+    pub(super) fn pass_on(&self, mut accepted: Accepted) -> Option<Accepted> {
+        accepted.refusals += 1;
+        let count = self.threads.queues.len();
+        if accepted.refusals == count {
+            Some(accepted)
+        } else {
+            self.hand_over((self.index + 1) % count, accepted)
+        }
+    }
+
+    fn hand_over(&self, index: usize, accepted: Accepted) -> Option<Accepted> {
+        self.threads.in_transit.fetch_add(1, Relaxed);
+        let Message::Connection(unsent) = self.threads.send(index, Message::Connection(accepted))? else {
+            return None;
+        };
+        self.threads.in_transit.fetch_sub(1, Relaxed);
+        Some(unsent)
+    }
+}

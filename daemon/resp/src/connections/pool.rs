@@ -1,0 +1,74 @@
+//! The state that makes several gateways appear as one server (docs/internals/redis.md#threads).
+
+use bytes::Bytes;
+
+use super::discovery::Primaries;
+use super::stats::Stats;
+use crate::cache::Cache;
+use crate::commands::script::Hash;
+use crate::execution::backend::{ConnectionId, Doubts};
+use crate::execution::scan::Cursors;
+use crate::locked::Locked;
+
+/// The state that all gateways of one daemon share. Clones refer to the same state.
+#[derive(Clone)]
+pub struct Pool {
+    pub(super) gateways: usize,
+    /// Script sources by SHA-1 hash.
+    pub(super) scripts: Locked<Cache<Hash, Bytes>>,
+    pub(super) cursors: Locked<Cursors>,
+    pub(super) doubts: Locked<Doubts>,
+    pub(super) primaries: Locked<Primaries>,
+    connections: Locked<Connections>,
+    /// The statistics that each gateway has last published.
+    stats: Locked<Vec<Stats>>,
+}
+
+#[derive(Default)]
+struct Connections {
+    open: usize,
+    last_id: u64,
+}
+
+impl Pool {
+    /// The counters and gauges of all gateways together.
+    pub fn stats(&self) -> Stats {
+        self.stats.read().iter().fold(Stats::default(), Stats::plus)
+    }
+
+    /// A pool for this many gateways.
+    pub fn new(gateways: usize) -> Self {
+        let stats = Locked::<Vec<Stats>>::default();
+        stats.write().resize(gateways, Stats::default());
+        let (scripts, cursors, doubts, primaries, connections) = Default::default();
+        Self { gateways, scripts, cursors, doubts, primaries, connections, stats }
+    }
+
+    pub(super) fn publish(&self, gateway: usize, stats: Stats) {
+        self.stats.write()[gateway] = stats;
+    }
+
+    /// The combined statistics of all gateways but one.
+    pub(super) fn stats_without(&self, gateway: usize) -> Stats {
+        let stats = self.stats.read();
+        stats[..gateway].iter().chain(&stats[gateway + 1..]).fold(Stats::default(), Stats::plus)
+    }
+
+    pub(super) fn open_connections(&self) -> usize {
+        self.connections.read().open
+    }
+
+    /// Counts a new connection and assigns its ID, unless `limit` connections are open.
+    pub(super) fn open_connection(&self, limit: usize) -> Option<ConnectionId> {
+        let mut connections = self.connections.write();
+        (connections.open < limit).then(|| {
+            connections.open += 1;
+            connections.last_id += 1;
+            ConnectionId(connections.last_id)
+        })
+    }
+
+    pub(super) fn close_connection(&self) {
+        self.connections.write().open -= 1;
+    }
+}
