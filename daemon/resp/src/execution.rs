@@ -1,6 +1,7 @@
 //! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
 
 pub(crate) mod backend;
+pub(crate) mod cursors;
 mod evaluation;
 pub(crate) mod executor;
 mod job;

@@ -7,7 +7,7 @@ use super::stats::Stats;
 use crate::cache::Cache;
 use crate::commands::script::Hash;
 use crate::execution::backend::{ConnectionId, Doubts};
-use crate::execution::scan::Cursors;
+use crate::execution::cursors::Cursors;
 use crate::locked::Locked;
 
 /// The state that all gateways of one daemon share. Clones refer to the same state.

@@ -151,11 +151,12 @@ impl Connection {
         match (self.awaited.take(), outcome) {
             (Some(Awaited::Walk(mut walk)), outcome) => {
                 let share = self.deadline.saturating_since(self.started) / TIMEOUT_SHARE;
-                // A scan that ended before its first page would return the cursor 0, which means that it is complete.
+                // A request that met a split has made no progress, so the scan gets another one.
                 let is_late = self.started + share < shared.now && !matches!(outcome, Err(Failure::Split));
-                let handled = walk
-                    .handle_answer(outcome)
-                    .and_then(|()| if is_late { walk.cut_short() } else { Ok(()) });
+                let handled = walk.handle_answer(outcome);
+                if is_late {
+                    walk.cut_short();
+                }
                 match handled {
                     Err(failure) if walk.has_deleted() => {
                         // Give the client no ticket, since it would resolve only the write of the last page.

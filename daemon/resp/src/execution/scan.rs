@@ -1,8 +1,7 @@
 //! `SCAN`, `KEYS`, `DBSIZE` and `FLUSHDB`, which walk the partitions one page at a time.
 //!
-//! A cursor must be a number that JavaScript keeps exact, so it cannot hold a key. It holds the first slot of a partition,
-//! and a hash of the last key returned. A daemon that does not remember the key searches the partition for it, and starts
-//! the partition again if the key is gone: `SCAN` may repeat keys.
+//! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
+//! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
@@ -11,10 +10,11 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction};
 use haystack_wire::message::directory::{Partition, PartitionMap};
 use haystack_wire::slot::{SLOTS, slot_of};
-use ring::digest::{SHA256, digest};
 
 use super::backend::Failure;
-use crate::cache::Cache;
+use super::cursors::{
+    CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
+};
 use crate::commands::glob;
 use crate::commands::op::integer;
 use crate::commands::script::RESERVED_PREFIX;
@@ -22,16 +22,13 @@ use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::{OK, Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
-const SLOT_BITS: u32 = SLOTS.trailing_zeros();
-const CURSOR_BITS: u32 = 53;
 /// The size of a page, small enough that one transaction can delete all its keys.
 const PAGE_BYTES: usize = 64 << 10;
 /// The estimated bytes per key in a page.
 const KEY_BYTES: usize = 64;
 const DEFAULT_COUNT: usize = 10;
-
-/// The last key of each cursor that was handed out.
-pub(crate) type Cursors = Cache<u64, Bytes>;
+/// The keys to request beyond `COUNT`, so that the page usually reaches a landmark.
+const LANDMARK_LOOKAHEAD: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
@@ -53,9 +50,13 @@ pub(crate) struct Walk {
     slots: SlotRange,
     /// The current index into `prefixes`.
     prefix: usize,
-    after: Option<Bytes>,
-    /// A cursor that is not cached, while the walk searches the partition for its last key.
-    seeking: Option<u64>,
+    position: Position,
+    /// The cursor that the client sent.
+    cursor: u64,
+    /// An earlier cursor of this daemon, which the same scan has evidently used on another daemon.
+    passed: Option<u64>,
+    /// Whether the scan is out of time, and continues only to reach a landmark.
+    is_late: bool,
     /// Whether the current partition has reported its size.
     is_counted: bool,
     /// Whether a partition was split while it was being walked.
@@ -63,14 +64,6 @@ pub(crate) struct Walk {
     keys: Vec<Bytes>,
     pub(crate) bytes: usize,
     count: i64,
-}
-
-fn cursor(slot: u16, after: Option<&Bytes>) -> u64 {
-    let hash = |key: &Bytes| {
-        digest(&SHA256, key).as_ref()[..8].iter().fold(0, |hash, byte| hash << 8 | u64::from(*byte))
-    };
-    after.map_or(0, |key| (hash(key) >> (u64::BITS - CURSOR_BITS + SLOT_BITS)).max(1)) << SLOT_BITS
-        | u64::from(slot)
 }
 
 fn is_reserved(key: &[u8]) -> bool {
@@ -93,8 +86,10 @@ impl Walk {
             slot: 0,
             slots: SlotRange { first: Slot(0), last: Slot(0) },
             prefix: 0,
-            after: None,
-            seeking: None,
+            position: Position::default(),
+            cursor: 0,
+            passed: None,
+            is_late: false,
             is_counted: false,
             was_split: false,
             keys: Vec::new(),
@@ -122,9 +117,7 @@ impl Walk {
             }
         }
         let mut walk = Self::new(Goal::Scan(count), prefixes, pattern)?;
-        walk.slot = (cursor % u64::from(SLOTS)) as u16;
-        walk.after = cursors.get(&cursor).cloned();
-        walk.seeking = (walk.after.is_none() && cursor >> SLOT_BITS != 0).then_some(cursor);
+        (walk.cursor, walk.slot, walk.position) = (cursor, slot_of_cursor(cursor), cursors.position(cursor));
         Ok(walk)
     }
 
@@ -172,17 +165,28 @@ impl Walk {
             self.slots = partition.slots();
             let query = self.query().filter(|_| includes(partition));
             if let Some(query) = query {
+                // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
+                if self.goal == Goal::Scan(0) && self.next_cursor() == 0 {
+                    self.goal = Goal::Scan(1);
+                }
                 return (self.goal != Goal::Scan(0)).then_some(Request::Query(query));
             }
-            if self.seeking.take().is_none() {
+            if self.position.search.is_none() {
                 self.slot = partition.last.0 + 1;
             }
-            (self.prefix, self.after, self.is_counted) = (0, None, false);
+            self.rewind();
         }
     }
 
+    /// Goes to the start of the current partition. A search that began elsewhere continues from there.
+    fn rewind(&mut self) {
+        let search = matches!(self.position.search, Some(Search::Near { .. })).then_some(Search::Whole);
+        (self.prefix, self.position, self.is_counted) =
+            (0, Position { search, ..Position::default() }, false);
+    }
+
     const fn has_begun(&self) -> bool {
-        self.after.is_some() || self.prefix > 0 || self.is_counted
+        self.position.after.is_some() || self.prefix > 0 || self.is_counted
     }
 
     /// The next query of the current partition.
@@ -198,16 +202,25 @@ impl Walk {
             return None;
         }
         let limit = match self.goal {
-            Goal::Scan(count) if self.seeking.is_none() => count.saturating_mul(KEY_BYTES).min(PAGE_BYTES),
+            Goal::Scan(count) if self.position.search.is_none() => {
+                let lookahead = if self.position.rank < DENSE_KEYS { 0 } else { LANDMARK_LOOKAHEAD };
+                count.saturating_add(lookahead).saturating_mul(KEY_BYTES).min(PAGE_BYTES)
+            }
             _ => PAGE_BYTES,
         };
-        Some(Query::List { slots, prefix, after: self.after.clone(), limit: limit as u32, values: false })
+        Some(Query::List {
+            slots,
+            prefix,
+            after: self.position.after.clone(),
+            limit: limit as u32,
+            values: false,
+        })
     }
 
     pub(crate) fn handle_answer(&mut self, outcome: Result<Answer, Failure>) -> Result<(), Failure> {
         match outcome {
             Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(entries, more),
-            Ok(Answer::Response(Response::Skipped(key))) => self.after = Some(key),
+            Ok(Answer::Response(Response::Skipped(key))) => self.position.after = Some(key),
             Ok(Answer::Response(Response::Count(count))) => {
                 (self.count, self.is_counted) = (self.count.saturating_add_unsigned(count), true);
             }
@@ -232,13 +245,20 @@ impl Walk {
     fn on_page(&mut self, entries: Vec<Listed>, more: bool) {
         let (counts_whole, shows_reserved) = (self.counts_whole(), self.is_of_scripts());
         for Listed { key, .. } in entries {
-            match &mut self.goal {
-                Goal::Scan(0) => return,
-                Goal::Scan(_) if self.seeking.is_some() => {
-                    self.seeking.take_if(|seeking| *seeking == cursor(self.slot, Some(&key)));
-                    self.after = Some(key);
+            if self.goal == Goal::Scan(0) {
+                return;
+            }
+            self.position.rank += 1;
+            match self.position.search {
+                Some(Search::Near { until, .. }) if self.position.rank > until => return self.rewind(),
+                Some(_) => {
+                    self.search_at(key);
                     continue;
                 }
+                None => {}
+            }
+            match &mut self.goal {
+                Goal::Scan(1) if self.position.rank > DENSE_KEYS && !is_landmark(&key) => {}
                 Goal::Scan(count) => *count -= 1,
                 Goal::List | Goal::Count | Goal::Delete => {}
             }
@@ -252,40 +272,55 @@ impl Walk {
                     self.keys.push(Bytes::copy_from_slice(&key));
                 }
             }
-            self.after = Some(key);
+            self.position.after = Some(key);
         }
         self.prefix += usize::from(!more);
     }
 
-    /// Ends a scan that has taken long enough.
-    pub(crate) fn cut_short(&mut self) -> Result<(), Failure> {
-        if self.seeking.is_some() {
-            return Err(Failure::timeout(
-                "the cursor is old or from another daemon, and searching for its key took too long",
-            ));
+    /// Advances the search to `key`, and ends the search if the cursor names that key.
+    fn search_at(&mut self, key: Bytes) {
+        // The doubled limit allows for keys that were added since the cursor was issued.
+        let is_found = cursor(self.slot, Some(&key)) == self.cursor
+            && (self.position.rank <= 2 * DENSE_KEYS || is_landmark(&key));
+        if let Some(Search::Near { hint, .. }) = self.position.search.take_if(|_| is_found) {
+            self.passed = Some(hint);
         }
-        // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
-        if let Goal::Scan(count) = &mut self.goal
-            && cursor(self.slot, self.after.as_ref()) != 0
-        {
-            *count = 0;
+        self.position.after = Some(key);
+    }
+
+    /// The cursor to return if the scan ends here. An unfinished search returns the client's cursor again.
+    fn next_cursor(&self) -> u64 {
+        match self.position.search {
+            Some(_) => self.cursor,
+            None if self.slot == SLOTS => 0,
+            None => cursor(self.slot, self.position.after.as_ref()),
         }
-        Ok(())
+    }
+
+    /// Ends a scan that has taken long enough. If it should end at a landmark, it gets one more request to find one.
+    pub(crate) fn cut_short(&mut self) {
+        if matches!(self.goal, Goal::Scan(1..)) {
+            let needs_landmark = self.position.search.is_none() && self.position.rank > DENSE_KEYS;
+            self.goal = Goal::Scan(usize::from(needs_landmark && !self.is_late));
+            self.is_late = true;
+        }
     }
 
     pub(crate) fn finish(self, cursors: &mut Cursors) -> Reply {
+        let cursor = self.next_cursor();
         let keys = Reply::Array(self.keys.into_iter().map(Reply::Bulk).collect());
         match self.goal {
             Goal::List => keys,
             Goal::Count => Reply::Integer(self.count.max(0)),
             Goal::Delete => OK,
             Goal::Scan(_) => {
-                let cursor = if self.slot == SLOTS { 0 } else { cursor(self.slot, self.after.as_ref()) };
-                if let Some(key) = self.after {
-                    cursors.insert(cursor, Bytes::copy_from_slice(&key), key.len());
-                }
+                self.passed.into_iter().chain([self.cursor]).for_each(|used| cursors.release(used));
+                cursors.issue(cursor, self.position);
                 Reply::Array(vec![Reply::bulk(cursor.to_string()), keys])
             }
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

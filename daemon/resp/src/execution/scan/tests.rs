@@ -1,0 +1,110 @@
+//! Scans of one partition that is far larger than a command can search.
+
+use std::collections::BTreeSet;
+
+use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
+use haystack_wire::message::data::{Item, UNCOMMITTED};
+use haystack_wire::message::directory::GroupView;
+
+use super::*;
+
+struct Store {
+    keys: Vec<Bytes>,
+    requests: usize,
+}
+
+fn map() -> PartitionMap {
+    let (history, view, first, last) = (HistoryId(0), ViewId(0), Slot(0), Slot(SLOTS - 1));
+    PartitionMap {
+        cluster: ClusterId([1; 16]),
+        history,
+        epoch: Epoch(1),
+        degree: 1,
+        settings: Default::default(),
+        directory: GroupView { view, replicas: Vec::new() },
+        nodes: Vec::new(),
+        partitions: vec![Partition { group: GroupId(1), history, view, first, last, replicas: Vec::new() }],
+    }
+}
+
+impl Store {
+    fn new() -> Self {
+        Self { keys: (0..10 * DENSE_KEYS).map(|n| format!("{n:08}").into()).collect(), requests: 0 }
+    }
+
+    /// Runs one `SCAN` that is out of time after its first request. Returns the next cursor and the keys.
+    fn scan(&mut self, daemon: &mut Cursors, cursor: u64) -> (u64, Vec<Bytes>) {
+        let mut walk =
+            Walk::scan(&["SCAN".into(), cursor.to_string().into()], &[Bytes::new()], daemon).unwrap();
+        while let Some(Request::Query(Query::List { after, limit, .. })) = walk.next_request(&map(), |_| true)
+        {
+            self.requests += 1;
+            let rest = &self.keys[self.keys.partition_point(|key| Some(key) <= after.as_ref())..];
+            let count = (limit as usize / 16).max(1);
+            let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+            let page = rest.iter().take(count).map(|key| Listed { key: key.clone(), item: item.clone() });
+            walk.on_page(page.collect(), rest.len() > count);
+            walk.cut_short();
+        }
+        let result = (walk.next_cursor(), walk.keys.clone());
+        walk.finish(daemon);
+        result
+    }
+
+    /// The first key that a daemon without cached cursors returns.
+    fn first_key_after(&mut self, mut cursor: u64) -> Bytes {
+        let mut daemon = Cursors::default();
+        let next = |_| {
+            let keys;
+            (cursor, keys) = self.scan(&mut daemon, cursor);
+            assert_ne!(cursor, 0);
+            keys.first().cloned()
+        };
+        (0..20).find_map(next).expect("the search ends")
+    }
+
+    /// The index of a key near the end, and the cursor after that key.
+    fn late_key(&self, wants_landmark: bool) -> (usize, u64) {
+        let mut late = 9 * DENSE_KEYS as usize..self.keys.len();
+        let at = late.find(|at| is_landmark(&self.keys[*at]) == wants_landmark).unwrap();
+        (at, cursor(0, Some(&self.keys[at])))
+    }
+}
+
+#[test]
+fn search_for_an_uncached_cursor_continues_across_commands() {
+    let mut store = Store::new();
+    let (at, cursor) = store.late_key(true);
+    assert_eq!(store.first_key_after(cursor), store.keys[at + 1]);
+}
+
+#[test]
+fn uncached_cursor_of_a_deleted_key_restarts_the_partition() {
+    let mut store = Store::new();
+    let (at, cursor) = store.late_key(true);
+    store.keys.remove(at);
+    assert_eq!(store.first_key_after(cursor), store.keys[0]);
+}
+
+#[test]
+fn collision_with_a_late_key_that_is_no_landmark_skips_nothing() {
+    let mut store = Store::new();
+    let (_, cursor) = store.late_key(false);
+    assert_eq!(store.first_key_after(cursor), store.keys[0]);
+}
+
+#[test]
+fn scan_that_alternates_between_daemons_returns_each_key_once_without_long_searches() {
+    let (mut store, mut daemons) = (Store::new(), <[Cursors; 3]>::default());
+    let (mut cursor, mut found) = (0, BTreeSet::new());
+    for page in 1.. {
+        let keys;
+        (cursor, keys) = store.scan(&mut daemons[page % 3], cursor);
+        assert!(store.requests == page && (cursor == 0 || !keys.is_empty()));
+        assert!(keys.into_iter().all(|key| found.insert(key)));
+        if cursor == 0 {
+            break;
+        }
+    }
+    assert_eq!(found.len(), store.keys.len());
+}
