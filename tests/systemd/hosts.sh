@@ -102,7 +102,7 @@ cut_power() {
 
 # Hosts boot only to basic.target, which leaves this out.
 start_enabled_daemons() {
-  on "$1" find /etc/systemd/system -name 'haystackd*.service' -type l -printf '%f\n' > "$scratch/enabled"
+  on "$1" find /etc/systemd/system -name 'haystackd*' -type l -printf '%f\n' > "$scratch/enabled"
   local units
   mapfile -t units < "$scratch/enabled"
   [ "${#units[@]}" -eq 0 ] || on "$1" systemctl start "${units[@]}"

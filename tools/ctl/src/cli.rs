@@ -65,7 +65,8 @@ pub(crate) struct Cli {
 /// Options of every command, before or after its name.
 #[derive(Clone, Debug, Default, PartialEq, StructOpt)]
 pub(crate) struct Options {
-    /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or
+    /// Nodes to contact; one reachable node is enough [default: $HAYSTACK_CONNECT, or the cluster and key of
+    /// /etc/haystack/instance-*.toml, or
     /// 127.0.0.1:7400,127.0.0.1:7401,127.0.0.1:7402]
     #[structopt(long, value_name = "HOST:PORT,...")]
     pub(crate) connect: Option<Addresses>,

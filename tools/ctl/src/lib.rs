@@ -13,6 +13,7 @@ mod failure;
 #[path = "../../status/src/fixtures.rs"]
 mod fixtures;
 pub mod fuzz;
+mod instances;
 mod lines;
 mod output;
 mod platform;
@@ -41,7 +42,9 @@ pub fn main() -> ExitCode {
             let options = if command.is_local() {
                 Ok(options)
             } else {
-                cli::Options::of_environment().map(|outer| options.over(outer))
+                cli::Options::of_environment().and_then(|outer| {
+                    instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref())
+                })
             };
             let context = options.and_then(Context::new);
             (context.and_then(|context| commands::run(&command, &context)), json)

@@ -111,7 +111,11 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let key_file = settings.key_file.map(|file| check.path("key_file", &file));
     let keys = check.keys(key_file.as_deref());
     check.exposure(listen, keys.as_ref(), settings.insecure_listen_without_key.as_deref());
-    let name = settings.name.unwrap_or_else(host.name);
+    let instance = settings.instance.as_deref().and_then(|text| check.instance(text));
+    let host_label = settings.host.or_else(|| instance.map(|_| (host.name)())).unwrap_or_default();
+    let name = settings
+        .name
+        .unwrap_or_else(|| instance.map_or_else(host.name, |(number, _)| format!("{host_label}-{number}")));
     check.name("name", &name);
     let cluster = settings.cluster.unwrap_or_else(|| DEFAULT_CLUSTER_NAME.to_owned());
     check.name("cluster", &cluster);
@@ -130,7 +134,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     node.founder_names = settings.founders;
     node.seed_names = settings.seeds;
     node.zone = settings.zone.unwrap_or_default();
-    node.host = settings.host.unwrap_or_default();
+    node.host = host_label;
     for (key, value) in [("zone", &node.zone), ("host", &node.host)] {
         if !value.is_empty() {
             check.name(key, value);
@@ -157,7 +161,8 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
         check.range("memory_limit", limit, MEMORY_LIMIT_MIN, u64::MAX, |n| Size(n).to_string());
         node.memory_limit = limit;
     } else {
-        node.memory_limit = super::memory::default_limit((host.memory)());
+        node.memory_limit =
+            super::memory::default_limit((host.memory)() / instance.map_or(1, |(_, count)| count));
     }
     if let Some(Size(limit)) = settings.value_limit {
         check.range("value_limit", limit, 1, VALUE_LIMIT as u64, |n| Size(n).to_string());
@@ -258,6 +263,20 @@ impl Check<'_> {
         if name.is_empty() || name.len() > NAME_LIMIT || name.chars().any(char::is_control) {
             self.wrong(key, format!("a name must have 1 to {NAME_LIMIT} bytes and no control characters"));
         }
+    }
+
+    /// Parses the daemon's number on its host, and the count of daemons there.
+    fn instance(&mut self, text: &str) -> Option<(u64, u64)> {
+        let parsed =
+            text.split_once('/').and_then(|(number, count)| number.parse().ok().zip(count.parse().ok()));
+        let valid = parsed.filter(|(number, count): &(u64, u64)| (1..=*count).contains(number));
+        if valid.is_none() {
+            self.wrong(
+                "instance",
+                format!("invalid value `{text}`: use `2/4` for the second of four daemons"),
+            );
+        }
+        valid
     }
 
     pub(super) fn path(&self, key: &str, path: &Path) -> PathBuf {

@@ -60,6 +60,10 @@ settings! {
     /// Physical host, if the address does not identify it; replicas are spread across hosts
     #[structopt(long, value_name = "NAME")]
     host: Option<String>,
+    /// Which of this host's daemons this is, such as `2/4`. By default, `host` is then the hostname, `name` is the host
+    /// and the number, and `memory_limit` follows from an equal share of the memory
+    #[structopt(long, value_name = "NUMBER/COUNT")]
+    instance: Option<String>,
     /// Replicas per partition at bootstrap, 1 to 9 [default: 3]
     #[structopt(long, value_name = "COUNT")]
     replicas: Option<u32>,

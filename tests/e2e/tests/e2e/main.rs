@@ -9,6 +9,7 @@ mod daemon;
 mod durable;
 mod input;
 mod inspection;
+mod instances;
 mod leader_death;
 mod lost_majority;
 mod memory;

@@ -218,6 +218,9 @@ pub(crate) struct ConfigSet {
 /// Arguments of `rolling-check`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct RollingCheck {
+    /// Check that all daemons of a host may restart together: of any one host, or of the host with this name or IP address
+    #[structopt(long, value_name = "HOST")]
+    pub(crate) host: Option<Option<String>>,
     /// Wait until a restart is safe, up to --timeout if given
     #[structopt(long)]
     pub(crate) wait: bool,

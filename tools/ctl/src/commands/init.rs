@@ -1,5 +1,7 @@
 //! `init`: writes the config and keys for a daemon's first start, without contacting a daemon.
 
+mod layout;
+
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, Permissions};
 use std::io::{self, Write as _};
@@ -17,7 +19,9 @@ use super::key::random;
 use crate::cli::Init;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::instances::{self, CONFIG_DIR};
 use crate::output;
+use layout::{METRICS_PORT, shared_port};
 
 /// The names of the files.
 const CONFIG: &str = "haystackd.toml";
@@ -35,7 +39,8 @@ const UNTOUCHED: &str = "founders = [\"127.0.0.1:7400\"]";
 pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
     check(&asked.hosts, asked.join)?;
     let path = |name: &str| asked.dir.join(name);
-    let taken = |name: &str| path(name).exists() && (name != CONFIG || !is_untouched(&path(name)));
+    let taken =
+        |name: &str| path(name).symlink_metadata().is_ok() && (name != CONFIG || !is_untouched(&path(name)));
     if asked.join && !path(CLUSTER_KEY).exists() {
         let (key, host) = (path(CLUSTER_KEY), &asked.hosts[0]);
         return Err(Failure::usage(format!("{} does not exist: copy it from {host} first", key.display())));
@@ -47,9 +52,10 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
         let admin = ring.client_key(Rights::ALL).expect("a cluster key has client keys of all rights");
         files.extend([(CLUSTER_KEY, cluster, 0o640), (ADMIN_KEY, admin, 0o600)]);
     }
-    if let Some(name) =
-        [CONFIG].into_iter().chain(files.iter().map(|(name, ..)| *name)).find(|name| taken(name))
-    {
+    // A single daemon and instances would compete for the same ports, so a config of either kind is in the way.
+    let existing = instances::files_in(&asked.dir);
+    let configs = [CONFIG].into_iter().chain(existing.iter().map(String::as_str));
+    if let Some(name) = configs.chain(files.iter().map(|(name, ..)| *name)).find(|name| taken(name)) {
         let path = path(name);
         return Err(Failure::usage(format!(
             "{} already exists; nothing was written. Overwriting it could make its cluster inaccessible: move it \
@@ -57,12 +63,23 @@ pub(crate) fn init(asked: &Init, context: &Context) -> Result<Exit, Failure> {
             path.display()
         )));
     }
-    files.push((CONFIG, config(asked)?, 0o644));
+    let config_names: Vec<String> = asked
+        .instances
+        .map_or_else(|| vec![CONFIG.to_owned()], |count| (1..=count).map(instances::file_name).collect());
+    for (index, name) in (0..).zip(&config_names) {
+        files.push((name, config(asked, index)?, 0o644));
+    }
     fs::create_dir_all(&asked.dir)
         .map_err(|error| Failure::usage(format!("cannot create {}: {error}", asked.dir.display())))?;
-    for (name, text, mode) in &files {
-        write(&path(name), text, *mode)
-            .map_err(|error| Failure::usage(format!("cannot write {}: {error}", path(name).display())))?;
+    for (done, (name, text, mode)) in files.iter().enumerate() {
+        write(&path(name), text, *mode).map_err(|error| {
+            // The files written so far are all new, and would make the next attempt fail.
+            files[..done].iter().for_each(|(name, ..)| drop(fs::remove_file(path(name))));
+            Failure::usage(format!("cannot write {}: {error}", path(name).display()))
+        })?;
+    }
+    if !asked.join && asked.instances > Some(1) && asked.hosts.len() < 3 {
+        say("warning: with fewer than three hosts, one host holds a majority of a partition's replicas");
     }
     if !asked.join && shared_port(&asked.hosts).is_none() {
         say("the hosts use different ports: on each host, add its port to `listen`, as in \"[::]:7401\"");
@@ -103,8 +120,15 @@ fn check(hosts: &[String], join: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-fn config(asked: &Init) -> Result<String, Failure> {
-    let list: Vec<String> = asked.hosts.iter().map(|host| format!("\"{host}\"")).collect();
+/// The config of the daemon with this index on its host.
+fn config(asked: &Init, index: u16) -> Result<String, Failure> {
+    let members = match asked.instances {
+        Some(count) if !asked.join => layout::founders(&asked.hosts, count)?,
+        _ => asked.hosts.clone(),
+    };
+    let list: Vec<String> = members.iter().map(|member| format!("\"{member}\"")).collect();
+    let port = shared_port(&asked.hosts).filter(|_| !asked.join).unwrap_or(DEFAULT_PORT) + index;
+    let shows_port = port != DEFAULT_PORT || asked.instances.is_some();
     let (what, key) = if asked.join {
         ("Members of the existing cluster to join.", "seeds")
     } else {
@@ -112,15 +136,15 @@ fn config(asked: &Init) -> Result<String, Failure> {
     };
     let advertise = if asked.join {
         let own = own_address(&asked.hosts[0])?;
+        let own = if shows_port { SocketAddr::new(own, port).to_string() } else { own.to_string() };
         format!("# Address at which peers reach this node.\nadvertise = \"{own}\"\n\n")
     } else {
         // An initial member finds its own address in `founders`.
         String::new()
     };
-    let listen = match shared_port(&asked.hosts) {
-        Some(port) if !asked.join && port != DEFAULT_PORT => format!("[::]:{port}"),
-        _ => "[::]".to_owned(),
-    };
+    let listen = if shows_port { format!("[::]:{port}") } else { "[::]".to_owned() };
+    let metrics = METRICS_PORT + index;
+    let instance = asked.instances.map(|count| layout::instance_settings(index, count)).unwrap_or_default();
     // For memory mode, omit `durable` instead of writing `false`, because the first release does not know that key.
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
@@ -136,18 +160,9 @@ fn config(asked: &Init) -> Result<String, Failure> {
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {storage}\n\
          # Status page, metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
-         metrics = \"127.0.0.1:9742\"\n",
+         metrics = \"127.0.0.1:{metrics}\"\n{instance}",
         list.join(", ")
     ))
-}
-
-/// The hosts' common port, or `None` if their ports differ.
-fn shared_port(hosts: &[String]) -> Option<u16> {
-    let mut ports = hosts.iter().filter_map(|host| host.parse().ok()).map(|address| match address {
-        Address::Name(_, port) => port,
-        Address::Ip(addr) => addr.port(),
-    });
-    ports.next().filter(|first| ports.all(|port| port == *first))
 }
 
 /// The local source address for traffic to `host`. Nothing is sent.
@@ -192,15 +207,19 @@ fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
 
 fn advice(names: &[&str], asked: &Init) -> String {
     let dir = asked.dir.display();
-    let mut start = "systemctl enable --now haystackd".to_owned();
-    if asked.dir != Path::new("/etc/haystack") {
+    let (unit, config, daemons) = match asked.instances {
+        Some(_) => ("haystackd.target", "instance-N.toml", "daemons"),
+        None => ("haystackd", CONFIG, "daemon"),
+    };
+    let mut start = format!("systemctl enable --now {unit}");
+    if asked.dir != Path::new(CONFIG_DIR) {
         start += &format!(
-            "\nThe service reads /etc/haystack. To use the files in place: haystackd run --config {dir}/haystackd.toml"
+            "\nThe service reads /etc/haystack. To use the files in place: haystackd run --config {dir}/{config}"
         );
     }
     let written = format!("wrote {} in {dir}", names.join(", "));
     if asked.join || asked.hosts.len() == 1 {
-        return format!("{written}\nStart the daemon: {start}");
+        return format!("{written}\nStart the {daemons}: {start}");
     }
     format!(
         "{written}\nCopy these files to the other hosts. For each:\n  scp -p {dir}/{{{}}} root@HOST:{dir}/\n\

@@ -1,25 +1,34 @@
-//! `rolling-check`: whether the next daemon may be restarted.
+//! `rolling-check`: whether the next daemon or host may be restarted.
 
 use serde_json::{Value, json};
 
 use super::status::look;
+use super::until::hosts::hosts;
 use super::until::{Goal, Seen, Waited, Watch, wait};
 use crate::cli::RollingCheck;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
 
-/// Says whether the next daemon may be restarted, or waits until it may.
+/// Says whether the next daemon or host may be restarted, or waits until it may.
 ///
 /// # Errors
-/// If no daemon answers.
+/// If no daemon answers, or the host is unknown.
 pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
-    look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
+    if let Some(Some(host)) = &asked.host
+        && view.founded().is_ok()
+        && hosts(&view, Some(host)).is_empty()
+    {
+        let known = Vec::from_iter(hosts(&view, None)).join(", ");
+        return Err(Failure::usage(format!("no member is on host `{host}`; the hosts are {known}")));
+    }
+    let goal = asked.host.clone().map_or(Goal::Restart, Goal::RestartHost);
     let waited = if asked.wait {
-        wait(&Goal::Restart, &mut connection, context)?
+        wait(&goal, &mut connection, context)?
     } else {
-        match Watch::look_twice(&Goal::Restart, &mut connection, context) {
+        match Watch::look_twice(&goal, &mut connection, context) {
             Seen::Reached => Waited::Reached,
             Seen::Left(left, plans, _) => Waited::Open(left.missing(&plans)),
             Seen::Revoked(why) | Seen::Nothing(why) => Waited::Open(vec![why]),
@@ -28,15 +37,16 @@ pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<E
     if context.json {
         output::json(&shape(&waited))?;
     } else if !asked.wait {
-        output::line(&text(&waited))?;
+        output::line(&text(&goal, &waited))?;
     }
     Ok(waited.exit())
 }
 
-fn text(waited: &Waited) -> String {
+fn text(goal: &Goal, waited: &Waited) -> String {
+    let subject = if *goal == Goal::Restart { "daemon" } else { "host" };
     match waited {
-        Waited::Reached => Goal::Restart.reached(),
-        Waited::Open(missing) => format!("do not restart a daemon yet:\n- {}", missing.join("\n- ")),
+        Waited::Reached => goal.reached(),
+        Waited::Open(missing) => format!("do not restart a {subject} yet:\n- {}", missing.join("\n- ")),
     }
 }
 

@@ -2,6 +2,7 @@
 //! can start at any time and continue with any daemon.
 
 mod goal;
+pub(super) mod hosts;
 mod progress;
 
 use std::collections::BTreeMap;
@@ -171,7 +172,8 @@ impl Watch {
             return Seen::Revoked(goal.revoked());
         }
         self.was_in_force = is_in_force;
-        let behind = if *goal == Goal::Restart { self.behind(view) } else { Vec::new() };
+        let behind =
+            if matches!(goal, Goal::Restart | Goal::RestartHost(_)) { self.behind(view) } else { Vec::new() };
         match goal.left(view, &plans) {
             Some(left) => {
                 let bytes = haystack_status::plans::sum(view, &plans);

@@ -6,6 +6,7 @@ use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanStatus, Plans};
 
 use super::super::status::{View, before_restart, group_name, who};
+use super::hosts::dependent_groups;
 use crate::output::count;
 
 /// Shown when work remains but no plan is open. The coordinator supplies the reason.
@@ -26,6 +27,8 @@ pub(crate) enum Goal {
     NoPlans,
     /// The next daemon may be restarted.
     Restart,
+    /// All daemons of this host, or of any one host, may be restarted together.
+    RestartHost(Option<String>),
 }
 
 /// The work that remains until a goal is reached.
@@ -54,8 +57,11 @@ impl Goal {
             Self::Balanced => level(view, plans),
             Self::Split(group, slots) => divided(view, *group, *slots),
             Self::NoPlans => calm(view, plans),
-            Self::Restart => {
+            Self::Restart | Self::RestartHost(_) => {
                 let mut missing = before_restart(view, plans);
+                if let Self::RestartHost(host) = self {
+                    missing.extend(dependent_groups(view, host.as_deref()));
+                }
                 missing.extend((!plans.held_up.is_empty()).then(|| HELD_UP.to_owned()));
                 (missing.len(), missing)
             }
@@ -71,7 +77,7 @@ impl Goal {
                 !matches!(state, Some(NodeState::Up | NodeState::Joining))
             }
             Self::Degree(degree) => view.base.degree == *degree,
-            Self::Balanced | Self::Split(..) | Self::NoPlans | Self::Restart => true,
+            Self::Balanced | Self::Split(..) | Self::NoPlans | Self::Restart | Self::RestartHost(_) => true,
         }
     }
 
@@ -91,6 +97,9 @@ impl Goal {
             Self::Split(group, _) => format!("{} is split", group_name(*group)),
             Self::NoPlans => "all plans are complete".to_owned(),
             Self::Restart => "the next daemon may be restarted".to_owned(),
+            Self::RestartHost(host) => {
+                format!("all daemons of {} may be restarted", host.as_deref().unwrap_or("the next host"))
+            }
         }
     }
 
@@ -110,6 +119,7 @@ impl Goal {
     pub(crate) const fn goes_on(&self) -> &'static str {
         match self {
             Self::Restart => "Run `haystackctl rolling-check --wait` to keep waiting",
+            Self::RestartHost(_) => "Run `haystackctl rolling-check --wait --host` to keep waiting",
             _ => "The operation continues in the background; run `haystackctl plans --wait` to keep waiting",
         }
     }

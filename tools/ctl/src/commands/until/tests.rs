@@ -202,3 +202,18 @@ fn progress_line_shows_finished_plans_copied_bytes_copy_rate_and_time_left() {
     assert_eq!(part, 0.375);
     assert_eq!(line, "3 to go; 50.0 of 100 MiB copied, 10.0 MiB/s, about 25 s left; 1 of 2 plans finished");
 }
+
+#[test]
+fn host_may_restart_only_if_every_group_has_a_majority_elsewhere() {
+    let mut status = status_of(1);
+    for (row, host) in status.nodes.iter_mut().zip(["a", "a", "b"]) {
+        row.host = host.to_owned();
+    }
+    let view = view_of([status]);
+    let check =
+        |host: Option<&str>| Goal::RestartHost(host.map(str::to_owned)).left(&view, &Plans::default());
+    assert!(check(Some("a")).unwrap().what[0].contains("no majority without host a"));
+    assert_eq!(check(None), check(Some("a")));
+    assert_eq!(check(Some("b")), None);
+    assert_eq!(Goal::Restart.left(&view, &Plans::default()), None);
+}

@@ -1,0 +1,69 @@
+//! The files of `init --instances`. `tests/systemd/instances` runs their daemons.
+
+use std::fs;
+use std::path::Path;
+
+use haystack_e2e::process::outcome;
+use haystack_e2e::{ctl_command, text};
+
+/// Runs `init`, and returns its error message if it fails.
+fn init(dir: &Path, args: &str) -> Result<(), String> {
+    let output =
+        ctl_command("127.0.0.1", &["init", "--dir"]).arg(dir).args(args.split(' ')).output().unwrap();
+    if output.status.success() { Ok(()) } else { Err(text(&output.stderr)) }
+}
+
+/// The value that a daemon with this config file uses for a key.
+fn effective(file: &Path, key: &str) -> String {
+    let (code, settings, error) = outcome(&["check-config", file.to_str().unwrap()]);
+    assert_eq!(code, 0, "{error}");
+    let value = settings.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(" = "));
+    value.unwrap().trim_matches('"').to_owned()
+}
+
+#[test]
+fn instances_share_a_host_and_its_memory_but_no_name_port_or_directory() {
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path(), "--instances 2 127.0.0.1:7500").unwrap();
+    let [first, second] = ["instance-1.toml", "instance-2.toml"].map(|name| dir.path().join(name));
+    for key in ["name", "listen", "advertise", "metrics", "state_dir"] {
+        assert_ne!(effective(&first, key), effective(&second, key));
+    }
+    for key in ["host", "founders", "memory_limit"] {
+        assert_eq!(effective(&first, key), effective(&second, key));
+    }
+    assert_eq!(effective(&second, "advertise"), "127.0.0.1:7501");
+
+    let config = fs::read_to_string(&second).unwrap();
+    fs::write(&second, config.replace("2/2", "2/1000000")).unwrap();
+    assert_eq!(effective(&second, "memory_limit"), "1MiB");
+    for invalid in ["0/0", "3/2", "2"] {
+        fs::write(&second, config.replace("2/2", invalid)).unwrap();
+        assert!(outcome(&["check-config", second.to_str().unwrap()]).2.contains("second of four"));
+    }
+}
+
+#[test]
+fn failed_or_repeated_init_changes_no_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = || {
+        let paths = fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path());
+        paths.map(|path| (fs::read(&path).unwrap(), path)).collect::<std::collections::BTreeSet<_>>()
+    };
+    let refuses = |args, expected| {
+        let (before, error) = (files(), init(dir.path(), args).unwrap_err());
+        assert!(error.contains(expected), "{args}: {error}");
+        assert_eq!(files(), before);
+    };
+    refuses("--instances 0 a", "from 1 to 32");
+    refuses("--instances 22 a b c", "at most 64");
+    refuses("--instances 2 a:65535", "lower port");
+    refuses("--instances 2 a:7400 a:7401", "each host once");
+    fs::write(dir.path().join("instance-3.next"), "").unwrap();
+    refuses("--instances 3 a b c", "cannot write");
+
+    init(dir.path(), "--instances 2 a b c").unwrap();
+    for args in ["--instances 4 a b c", "a b c", "--join localhost", "--join --instances 1 localhost"] {
+        refuses(args, "already exists");
+    }
+}

@@ -1,0 +1,67 @@
+//! The addresses and settings that distinguish the daemons of one host.
+
+use haystack_client::DEFAULT_PORT;
+use haystack_wire::address::Address;
+use haystack_wire::message::directory::FOUNDERS_LIMIT;
+
+use crate::failure::Failure;
+
+/// The TCP ports of a host's first daemon.
+pub(super) const METRICS_PORT: u16 = 9742;
+const RESP_PORT: u16 = 6379;
+const RESP_CLUSTER_PORT: u16 = 7379;
+
+/// The hosts' common port, or `None` if their ports differ.
+pub(super) fn shared_port(hosts: &[String]) -> Option<u16> {
+    let mut ports = hosts.iter().filter_map(|host| host.parse().ok()).map(|address| match address {
+        Address::Name(_, port) => port,
+        Address::Ip(addr) => addr.port(),
+    });
+    ports.next().filter(|first| ports.all(|port| port == *first))
+}
+
+/// The addresses of all initial members, if each host runs `count` daemons on consecutive ports.
+pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Failure> {
+    let first = shared_port(hosts).ok_or_else(|| {
+        Failure::usage(
+            "with --instances, list each host once and with the same port, which its first daemon uses",
+        )
+    })?;
+    let last = first.checked_add(count - 1).ok_or_else(|| {
+        Failure::usage(format!(
+            "{count} ports from {first} on exceed 65535: use a lower port, such as {DEFAULT_PORT}"
+        ))
+    })?;
+    let hosts_max = FOUNDERS_LIMIT / usize::from(count);
+    if hosts.len() > hosts_max {
+        return Err(Failure::usage(format!(
+            "a cluster starts with at most {FOUNDERS_LIMIT} daemons: lower --instances, or list {hosts_max} hosts and add \
+             the others with --join"
+        )));
+    }
+    let daemons = |host: Address| {
+        (first..=last).map(move |port| match &host {
+            Address::Name(name, _) => format!("{name}:{port}"),
+            Address::Ip(addr) => {
+                let mut addr = *addr;
+                addr.set_port(port);
+                addr.to_string()
+            }
+        })
+    };
+    Ok(hosts.iter().filter_map(|host| host.parse().ok()).flat_map(daemons).collect())
+}
+
+/// The config lines that only instances have. `index` counts from 0.
+pub(super) fn instance_settings(index: u16, count: u16) -> String {
+    let (number, resp, resp_cluster) = (index + 1, RESP_PORT + index, RESP_CLUSTER_PORT + index);
+    format!(
+        "\n# This is daemon {number} of {count} on its host. Unless they are set here, `host` is the hostname, `name` is\n\
+         # HOST-{number}, and `memory_limit` follows from 1/{count} of the memory.\n\
+         instance = \"{number}/{count}\"\n\
+         state_dir = \"/var/lib/haystack@instance-{number}\"\n\n\
+         # Ports for Redis clients. Without `resp_users`, they give every user of this host access to all data.\n\
+         # resp = \"127.0.0.1:{resp}\"\n\
+         # resp_cluster = \"127.0.0.1:{resp_cluster}\"\n"
+    )
+}
