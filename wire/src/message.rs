@@ -14,6 +14,7 @@ pub mod membership;
 pub mod memory;
 pub mod plan;
 pub mod snapshot;
+pub mod splitting;
 pub mod turn;
 pub mod view;
 
@@ -36,6 +37,7 @@ use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::MemoryReport;
 use snapshot::Part;
+use splitting::{LoadReport, OVERSIZED_MAX, Oversized, SplitSetting};
 use view::ViewMessage;
 
 /// Longest message that links carry: 16 MiB.
@@ -198,6 +200,17 @@ pub enum PeerMessage {
         /// The unreachable advertised address.
         addr: SocketAddr,
     },
+    /// A report to the coordinator. Class 1: each report replaces the previous one.
+    Load(Box<LoadReport>),
+    /// A change of a setting, forwarded to the coordinator and answered by [`Self::Ordered`]. Class 2.
+    SetSplitting {
+        /// The request ID, echoed in the reply.
+        mark: u64,
+        /// The change.
+        setting: SplitSetting,
+    },
+    /// The partitions that the coordinator cannot split, if there are any. Class 2: it precedes [`Self::Report`].
+    Oversized(Vec<Oversized>),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -245,6 +258,13 @@ pub enum ClientMessage {
     ReadQuarantine {
         /// The request ID.
         id: u64,
+    },
+    /// Changes a setting for automatic splits. Answered by [`ServerMessage::Admin`].
+    SetSplitting {
+        /// The request ID, echoed in the reply.
+        id: u64,
+        /// The change.
+        setting: SplitSetting,
     },
 }
 
@@ -301,6 +321,9 @@ tagged!(PeerMessage {
     23 => Reference(reference: Boxed),
     24 => Inventory(inventory: Boxed),
     25 => Misaddressed { addr: Addr },
+    26 => Load(report: Boxed),
+    27 => SetSplitting { mark: Mark, setting: Plain },
+    28 => Oversized(partitions: Many::cut(OVERSIZED_MAX, 3, Plain)),
 });
 
 tagged!(ClientMessage {
@@ -309,6 +332,7 @@ tagged!(ClientMessage {
     3 => Admin { id: Mark, request: Plain },
     4 => Maintain { id: Mark, request: Plain },
     5 => ReadQuarantine { id: Mark },
+    6 => SetSplitting { id: Mark, setting: Plain },
 });
 
 tagged!(ServerMessage {

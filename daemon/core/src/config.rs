@@ -6,7 +6,10 @@ use std::time::Duration;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT};
+use haystack_wire::message::data::WATCHERS_MAX;
+use haystack_wire::message::directory::{
+    AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
+};
 use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::maintenance::LEVEL_MAX;
 use thiserror::Error;
@@ -56,6 +59,51 @@ impl Default for StorageLimits {
     }
 }
 
+/// The thresholds of automatic splits. Tests use small ones, so that splits are common.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SplitLimits {
+    /// How often a node measures its load.
+    pub report_period: Duration,
+    /// The upper bound on the default `partition_size`, in bytes.
+    pub size: u64,
+    /// Below this many bytes in the cluster, the records say too little about how later data will be distributed.
+    pub data_min: u64,
+    /// How long membership must be stable before partitions are split for new nodes.
+    pub nodes_after: Duration,
+    /// Replaces `nodes_after` for a single new node that the cluster does not need, which may be a replacement.
+    pub spare_after: Duration,
+    /// How long the balancer must have been idle before partitions are split to fill the nodes more evenly.
+    pub balance_after: Duration,
+    /// The processor use from which a node counts as busy.
+    pub busy_percent: u32,
+    /// The processor use below which a node can take more load.
+    pub idle_percent: u32,
+    /// How long a leader must be busy before its partition is split.
+    pub busy_for: Duration,
+    /// The number of single-slot watches at which a partition is split.
+    pub watchers: usize,
+    /// The number of partitions at which automatic splits stop.
+    pub partitions_max: usize,
+}
+
+impl Default for SplitLimits {
+    fn default() -> Self {
+        Self {
+            report_period: Duration::from_secs(5),
+            size: 1 << 30,
+            data_min: 64 << 20,
+            nodes_after: Duration::from_secs(60),
+            spare_after: Duration::from_secs(600),
+            balance_after: Duration::from_secs(15),
+            busy_percent: 80,
+            idle_percent: 50,
+            busy_for: Duration::from_secs(300),
+            watchers: WATCHERS_MAX / 2,
+            partitions_max: GROUPS_LIMIT,
+        }
+    }
+}
+
 /// A node's configuration.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -86,8 +134,10 @@ pub struct Config {
     pub host: String,
     /// Free-form labels for operators.
     pub tags: Vec<(String, String)>,
-    /// The partition count at bootstrap, 1 to 1,024.
+    /// The partition count at bootstrap: 1 to 1,024, or [`AUTO_PARTITIONS`].
     pub partitions: u32,
+    /// The thresholds of automatic splits.
+    pub splits: SplitLimits,
     /// The replication factor at bootstrap, 1 to 9.
     pub replicas: u32,
     /// How long a node may be silent before the coordinator marks it down.
@@ -147,7 +197,7 @@ pub enum ConfigError {
     )]
     NotAFounder(SocketAddr),
     /// `partitions` is out of range.
-    #[error("partitions must be 1 to {GROUPS_LIMIT}")]
+    #[error("partitions must be 1 to {GROUPS_LIMIT}, or `auto`")]
     Partitions,
     /// `read_lease` is out of range.
     #[error("read_lease must be 0 (disabled) or {LEASE_MIN} to {LEASE_MAX} milliseconds")]
@@ -175,6 +225,7 @@ impl Config {
             host: String::new(),
             tags: Vec::new(),
             partitions: 64,
+            splits: SplitLimits::default(),
             replicas: 3,
             repair_after: Duration::from_secs(10),
             repair_after_durable: Duration::from_secs(300),
@@ -190,6 +241,15 @@ impl Config {
             links: haystack_wire::link::Limits::default(),
             observe: false,
             mutations: Mutations::none(),
+        }
+    }
+
+    /// The number of partitions that a bootstrap creates. For `auto` it is the fewest that give all nodes an equal share.
+    pub const fn initial_partitions(&self) -> u32 {
+        match (self.partitions, self.founders.len() as u32) {
+            (AUTO_PARTITIONS, nodes) if nodes > self.replicas => nodes,
+            (AUTO_PARTITIONS, _) => 1,
+            (count, _) => count,
         }
     }
 
@@ -240,7 +300,7 @@ impl Config {
             Err(ConfigError::NotAFounder(self.advertise))
         } else if !(1..=REPLICAS_LIMIT as u32).contains(&self.replicas) {
             Err(ConfigError::Replicas)
-        } else if self.partitions == 0 || self.partitions as usize > GROUPS_LIMIT {
+        } else if !(1..=GROUPS_LIMIT as u32).contains(&self.initial_partitions()) {
             Err(ConfigError::Partitions)
         } else if !self.read_lease.is_zero()
             && !(u128::from(LEASE_MIN)..=u128::from(LEASE_MAX)).contains(&self.read_lease.as_millis())

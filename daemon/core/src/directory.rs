@@ -17,3 +17,4 @@ pub mod mode;
 pub mod placement;
 pub mod planner;
 pub mod rejection;
+mod splitter;

@@ -429,6 +429,11 @@ impl Group {
     pub const fn watchers(&self) -> usize {
         self.requests.watchers()
     }
+
+    /// The slots of the waiting watch requests that match only one slot, with the number of requests per pattern.
+    pub fn watched_slots(&self) -> Vec<(Slot, u64)> {
+        self.requests.watched_slots()
+    }
 }
 
 /// The first view of a group.

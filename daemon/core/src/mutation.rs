@@ -191,6 +191,13 @@ mutations! {
         /// missed it.
         HistoryDroppedSilently,
     }
+    /// Mutations of automatic splits.
+    SPLITS {
+        /// A partition is split although one slot has nearly all of its bytes or load.
+        SplitsHotSlot,
+        /// A partition is split for its load although many requests have keys on both sides of the cut.
+        SplitIgnoresSpans,
+    }
     /// Mutations of point-in-time backups.
     BACKUPS {
         /// A partition resumes writes as soon as it is frozen, without waiting until the other partitions are frozen

@@ -17,6 +17,7 @@ mod types;
 mod worker;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::codec::DecodeError;
@@ -182,6 +183,11 @@ impl Node {
     /// Records the size of the driver's buffers, for the metrics.
     pub const fn note_driver_memory(&mut self, bytes: u64) {
         self.driver_bytes = bytes;
+    }
+
+    /// Records how long the driver has worked since it started, not counting its waits for input.
+    pub const fn note_busy_time(&mut self, total: Duration) {
+        self.control.note_busy_time(total);
     }
 
     /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)
@@ -432,6 +438,11 @@ impl Node {
                 }
                 ClientMessage::Maintain { id, request } => {
                     self.with_control(now, |control, cx| control.handle_maintenance(cx, link, *id, *request));
+                }
+                ClientMessage::SetSplitting { id, setting } => {
+                    self.with_control(now, |control, cx| {
+                        control.handle_split_setting(cx, link, *id, *setting)
+                    });
                 }
                 ClientMessage::ReadQuarantine { id } => {
                     self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));

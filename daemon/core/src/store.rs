@@ -68,6 +68,7 @@ mod backup;
 mod calls;
 mod checkpoint;
 mod digest;
+mod distribution;
 mod expiry;
 mod frozen;
 mod history;

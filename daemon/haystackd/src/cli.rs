@@ -10,7 +10,7 @@ use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, ErrorKind, Shell};
 
-use crate::config::{Settings, values};
+use crate::config::{Partitions, Settings, values};
 use crate::error::{EXIT_CODES, Failure};
 
 const USERS_FILE: &str = "/etc/haystack/users";
@@ -162,9 +162,9 @@ pub(crate) struct Dev {
     /// Number of nodes, 1 to 16 [default: 3]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) nodes: Option<u16>,
-    /// Number of partitions [default: 8]
+    /// Number of partitions, or `auto` to start with few and split them as the data grows [default: 8]
     #[structopt(long, value_name = "COUNT")]
-    pub(crate) partitions: Option<u32>,
+    pub(crate) partitions: Option<Partitions>,
     /// Replicas per partition [default: 3, or the number of nodes if lower]
     #[structopt(long, value_name = "COUNT")]
     pub(crate) replicas: Option<u32>,

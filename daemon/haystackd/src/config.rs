@@ -22,12 +22,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use haystack_wire::message::directory::AUTO_PARTITIONS;
+
 use crate::error::Failure;
 use crate::logging::{Format, Levels};
 pub(crate) use names::{Addresses, Names};
 use settings::KEYS;
 pub(crate) use settings::Settings;
-pub(crate) use values::Size;
+pub(crate) use values::{Partitions, Size};
 
 /// The default TCP port for metrics.
 pub(crate) const METRICS_PORT: u16 = 9742;
@@ -97,7 +99,10 @@ impl fmt::Display for Resolved {
         if !names.is_empty() {
             let addrs = if addrs.is_empty() { NOT_ALL_PRESENT.to_owned() } else { addrs.join(", ") };
             writeln!(f, "founders = [{}] # {addrs}", names.join(", "))?;
-            writeln!(f, "partitions = {}", node.partitions)?;
+            match node.partitions {
+                AUTO_PARTITIONS => writeln!(f, "partitions = \"auto\"")?,
+                count => writeln!(f, "partitions = {count}")?,
+            }
             let founders = node.founder_names.len();
             if node.replicas as usize > founders {
                 let count = if founders == 1 {

@@ -354,6 +354,7 @@ impl EventLoop {
         }
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
+            self.parts.node.note_busy_time(self.took.sum);
             self.parts.node.note_wall_clock(now, unix_millis());
             self.parts.node.handle_timeout(now);
         }

@@ -62,6 +62,8 @@ pub enum Property {
     Live,
     /// Commands on healthy partitions succeed under bounded contention. Unlike `Live`, this counts in mutation runs.
     Progress,
+    /// Under a steady load, splits and moves come to an end, and no split is made in vain.
+    Settle,
     /// An unvalidated address never receives more bytes than it sent.
     Amplification,
     /// Memory limits are respected.
@@ -97,6 +99,7 @@ impl fmt::Display for Property {
             Self::Cut => "CUT",
             Self::Live => "LIVE",
             Self::Progress => "PROGRESS",
+            Self::Settle => "SETTLE",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",
             Self::Assertion => "ASSERT",

@@ -12,7 +12,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
 use crate::lab::redis::{batching, progress};
-use crate::lab::{copies, durable};
+use crate::lab::{copies, durable, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -37,7 +37,7 @@ macro_rules! schedules {
 
 impl Schedule {
     /// All schedules.
-    pub const ALL: [Self; 48] = schedules! {
+    pub const ALL: [Self; 50] = schedules! {
         DecideUnsynced => once(consensus::decided_before_the_sync),
         AdoptByLength => once(consensus::a_long_tail_of_an_old_leader),
         AcceptedRoundEarly => once(consensus::a_sync_that_breaks_off),
@@ -74,6 +74,8 @@ impl Schedule {
         SplitDropsHistory => over_seeds(operations::a_split_behind_a_watcher),
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_falls_behind),
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_oversleeps),
+        SplitsHotSlot => once(splits::a_load_on_one_hash_tag),
+        SplitIgnoresSpans => once(splits::a_load_of_wide_requests),
         ReleasedEarly => once(backups::a_transfer_between_two_holds),
         HoldExpiryIgnored => once(backups::a_hold_that_runs_out),
         ReleaseUnconfirmed => once(backups::a_hold_at_a_deposed_leader),

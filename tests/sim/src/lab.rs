@@ -5,6 +5,7 @@ pub(crate) mod durable;
 pub(crate) mod failover;
 pub(crate) mod operations;
 pub(crate) mod redis;
+pub(crate) mod splits;
 pub(crate) mod wipe;
 
 use std::time::Duration;

@@ -83,6 +83,9 @@ struct Cli {
     /// Adds Redis gateways and their clients. Combines with --durable, --storms and --churn.
     #[structopt(long, conflicts_with_all = &["views", "founding", "operations"])]
     redis: bool,
+    /// Uses `partitions = "auto"` with tiny thresholds. Combines with all workloads.
+    #[structopt(long, conflicts_with = "views")]
+    auto: bool,
     /// Reconfigures a single group under faults, without the link and node layers.
     #[structopt(long, conflicts_with_all = &["storms", "founding"])]
     views: bool,
@@ -149,6 +152,7 @@ impl Cli {
             durable: self.durable,
             operations: self.operations,
             redis: self.redis,
+            auto: self.auto,
             mutations: self.broken_rules()?,
             safety_only: self.broken_rules()? != haystack_core::mutation::Mutations::none(),
             verbose: self.verbose,

@@ -112,6 +112,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             run(&name, &["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"])
                 .map(|found| Report { subject: format!("redis {}", found.subject), ..found })
         }
+        None if Mutation::SPLITS.contains(&mutation) => None,
         None if Mutation::BACKUPS.contains(&mutation) => None,
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {

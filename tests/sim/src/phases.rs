@@ -6,6 +6,7 @@ mod deadlines;
 mod membership;
 pub(crate) mod placement;
 pub(crate) mod recovery;
+pub(crate) mod settle;
 pub(crate) mod workloads;
 
 use std::collections::BTreeSet;
@@ -15,8 +16,8 @@ use haystack_kit::Rot;
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
 use crate::quorum::{
-    Expectation, choose_core, expectation, has_leaders, have_converged, is_answered, is_serving, live_groups,
-    replica_sets,
+    Expectation, are_all_live, choose_core, expectation, has_leaders, have_converged, is_answered,
+    is_serving, live_groups, replica_sets,
 };
 use crate::scenario::{Losses, MILLIS, SECONDS};
 use crate::world::World;
@@ -173,7 +174,11 @@ fn all_recover(sim: &mut Cluster) -> Check {
     let all: BTreeSet<usize> = sim.world.daemons().collect();
     sim.require(SETTLED_WITHIN, "all replicas converge", |world| have_converged(world, &all))?;
     await_membership(sim)?;
-    await_placement(sim)
+    await_placement(sim)?;
+    if sim.world.scenario.splits.is_some() && are_all_live(&sim.world) {
+        settle::await_last_plan(sim, |sim| sim.pass(SECONDS))?;
+    }
+    Ok(())
 }
 
 /// Stops the clients' workload.

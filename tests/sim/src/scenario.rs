@@ -18,7 +18,7 @@ mod storm;
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-use haystack_core::config::LEASE_MIN;
+use haystack_core::config::{LEASE_MIN, SplitLimits};
 use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
@@ -189,6 +189,8 @@ pub(crate) struct Scenario {
     pub(crate) operations: Option<Mix>,
     /// The `--redis` gateways, if enabled.
     pub(crate) redis: Option<Gateways>,
+    /// The thresholds of automatic splits. If set, `auto` replaces the shape's number of partitions.
+    pub(crate) splits: Option<SplitLimits>,
 }
 
 impl Scenario {
@@ -283,6 +285,7 @@ impl Scenario {
             load: load(dice),
             operations: None,
             redis: None,
+            splits: options.auto.then(|| split_limits(seed)),
         };
         if drawn.addressing == Addressing::Loopback {
             drawn.network.mtu = usize::MAX;
@@ -340,6 +343,27 @@ fn limits(dice: &mut Dice) -> Limits {
                 ..product
             }
         }
+    }
+}
+
+/// Draws thresholds at which the workloads cause splits throughout the fault phase.
+fn split_limits(seed: u64) -> SplitLimits {
+    let mut dice = Dice::new(seed, "splits");
+    let [nodes_after, balance_after, busy_for] =
+        [(); 3].map(|()| Duration::from_millis(dice.range(1_000, 8_000)));
+    SplitLimits {
+        report_period: Duration::from_millis(dice.range(300, 2_000)),
+        size: dice.magnitude(128, 8 << 10),
+        data_min: 256,
+        nodes_after,
+        spare_after: nodes_after,
+        balance_after,
+        // Simulated daemons report no processor use, so these values make every node both busy and idle.
+        busy_percent: 0,
+        idle_percent: 1,
+        busy_for,
+        watchers: 2,
+        partitions_max: 16,
     }
 }
 

@@ -18,6 +18,7 @@ use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotR
 use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats, data};
 use crate::error::{Error, Ticket};
@@ -252,6 +253,14 @@ impl Connection {
     /// As [`admin`](Self::admin). A node whose release predates feature levels never responds.
     pub fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> Result<AdminReply, Error> {
         answer::admin(self.driver().maintain(target, request)?)
+    }
+
+    /// Changes a cluster setting for automatic splits. The request is sent to `target`, once.
+    ///
+    /// # Errors
+    /// As [`admin`](Self::admin). A node of version 0.1.0 never responds.
+    pub fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> Result<AdminReply, Error> {
+        answer::admin(self.driver().set_splitting(target, setting)?)
     }
 
     /// Makes a node load its quarantined replicas, which [`AdminRequest::Recover`] can then use for two minutes. The

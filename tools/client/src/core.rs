@@ -40,6 +40,7 @@ use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::client::{COMMAND_LIMIT, Write};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
@@ -266,6 +267,21 @@ impl Client {
         deadline: Instant,
     ) -> Result<OpId, Error> {
         let request = Control::Maintain(request);
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins [`Connection::set_splitting`](crate::Connection::set_splitting), which is answered with [`Answer::Admin`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_set_splitting(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        setting: SplitSetting,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::SetSplitting(setting);
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 

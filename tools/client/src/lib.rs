@@ -58,3 +58,4 @@ pub use haystack_wire::message::admin::{
 pub use haystack_wire::message::client::{Effect, Expect, Pair, Refusal, Versioned, Write};
 pub use haystack_wire::message::directory::PartitionMap;
 pub use haystack_wire::message::maintenance::Maintenance;
+pub use haystack_wire::message::splitting::SplitSetting;

@@ -6,11 +6,13 @@ use std::time::{Duration, SystemTime};
 use haystack_client::NodeId;
 use haystack_wire::ids::Ballot;
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
+use haystack_wire::message::splitting::SplitReason;
 use serde_json::{Map, Value, json};
 use time::OffsetDateTime;
 
 use crate::plans::purpose as purpose_word;
 use crate::show::state_word;
+use crate::splits::explanation;
 use crate::view::group_name;
 
 /// Formats the time `age_ms` before `wall` in UTC, such as `2026-01-31T12:34:56.789Z`.
@@ -25,13 +27,27 @@ pub fn time(wall: SystemTime, age_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millisecond:03}Z")
 }
 
-/// An event as a line.
-pub fn text(record: &EventRecord, time: &str, names: &BTreeMap<NodeId, String>) -> String {
-    format!("{time} {:>6} {:<11} {}", record.number, record.event.name(), subject(&record.event, names))
+/// An event as a line. `reason` is given for the plan of a split.
+pub fn text(
+    record: &EventRecord,
+    reason: Option<SplitReason>,
+    time: &str,
+    names: &BTreeMap<NodeId, String>,
+) -> String {
+    format!(
+        "{time} {:>6} {:<11} {}",
+        record.number,
+        record.event.name(),
+        subject(&record.event, reason, names)
+    )
 }
 
 /// Describes the node or group that an event concerns.
-pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) -> String {
+pub(crate) fn subject(
+    event: &ClusterEvent,
+    reason: Option<SplitReason>,
+    names: &BTreeMap<NodeId, String>,
+) -> String {
     let name = |node: &NodeId| names.get(node).cloned().unwrap_or_else(|| node.short());
     let leader = |ballot: &Ballot| format!("{} (ballot {})", name(&ballot.node), ballot.n);
     match event {
@@ -51,7 +67,8 @@ pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) ->
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
             let replicas: Vec<String> = replicas.iter().map(name).collect();
             let (group, purpose) = (group_name(*group), purpose_word(*purpose));
-            format!("plan {plan}: {group} to {} ({purpose})", replicas.join(", "))
+            let why = reason.map(|reason| format!(" because {}", explanation(reason))).unwrap_or_default();
+            format!("plan {plan}: {group} to {} ({purpose}){why}", replicas.join(", "))
         }
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
             format!("plan {plan}: {}", group_name(*group))
@@ -60,7 +77,13 @@ pub(crate) fn subject(event: &ClusterEvent, names: &BTreeMap<NodeId, String>) ->
 }
 
 /// An event as JSON (docs/reference/json.md).
-pub fn json(record: &EventRecord, time: &str, seen_by: &str, names: &BTreeMap<NodeId, String>) -> Value {
+pub fn json(
+    record: &EventRecord,
+    reason: Option<SplitReason>,
+    time: &str,
+    seen_by: &str,
+    names: &BTreeMap<NodeId, String>,
+) -> Value {
     let mut object = Map::new();
     object.insert("number".into(), record.number.into());
     object.insert("time".into(), time.into());
@@ -100,6 +123,7 @@ pub fn json(record: &EventRecord, time: &str, seen_by: &str, names: &BTreeMap<No
         }
     };
     object.extend(fields.into_iter().map(|(name, value)| (name.to_owned(), value)));
+    object.extend(reason.map(|reason| ("reason".to_owned(), reason.name().into())));
     Value::Object(object)
 }
 

@@ -16,6 +16,7 @@ pub mod plans;
 mod redis;
 mod roster;
 pub mod show;
+pub mod splits;
 mod storage;
 #[cfg(test)]
 mod tests;

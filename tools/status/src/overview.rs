@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 use crate::health::{Health, Report, judge};
 use crate::roster::{Row, rows};
 use crate::show::{self, Load};
+use crate::splits::Reasons;
 use crate::view::{View, counter, group_name};
 use crate::{events, level, plans, storage};
 use links::{Inbound, Matrix};
@@ -207,12 +208,16 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
     });
     let known = view.nodes.iter().filter_map(|row| Some((row.node?, row.name.clone())));
     let names: BTreeMap<NodeId, String> = joined.chain(known).filter(|(_, name)| !name.is_empty()).collect();
+    let mut reasons = Reasons::default();
+    view.answers.iter().for_each(|(_, status)| reasons.learn(status));
     // Each row holds its newest event, the age of its oldest event, and the number of events merged into it.
     let mut rows: Vec<(&EventRecord, u64, u64)> = Vec::new();
     for record in records.iter().rev() {
         let kind = record.event.name();
         let is_bulk = ["leader", "view", "map", "planned", "done", "aborted"].contains(&kind);
-        match rows.iter_mut().rfind(|(newest, ..)| is_bulk && newest.event.name() == kind) {
+        let is_alike =
+            |other: &ClusterEvent| other.name() == kind && reasons.of(other) == reasons.of(&record.event);
+        match rows.iter_mut().rfind(|(newest, ..)| is_bulk && is_alike(&newest.event)) {
             Some((_, oldest, count)) if record.age_ms.saturating_sub(*oldest) <= BURST_MS => {
                 (*oldest, *count) = (record.age_ms, *count + 1);
             }
@@ -220,8 +225,13 @@ fn events_json(view: &View, records: &[EventRecord]) -> Vec<Value> {
         }
     }
     let row = |(record, _, count): (&EventRecord, u64, u64)| {
-        let subject = events::subject(&record.event, &names);
+        let subject = events::subject(&record.event, reasons.of(&record.event), &names);
         json!({"age_ms": record.age_ms, "event": record.event.name(), "subject": subject, "count": count})
     };
-    rows.into_iter().take(EVENTS_MAX).map(row).collect()
+    // Older splits stay listed, because the moves that follow a split would soon displace it.
+    let shown = rows
+        .into_iter()
+        .enumerate()
+        .filter(|(at, (record, ..))| *at < EVENTS_MAX || reasons.of(&record.event).is_some());
+    shown.map(|(_, merged)| row(merged)).collect()
 }

@@ -13,7 +13,7 @@ use crate::health::{Health, Report, cause, names};
 use crate::roster::{Row, rows};
 use crate::text::{self, Column};
 use crate::view::{View, is_restoring};
-use crate::{changes, level, memory, redis, storage};
+use crate::{changes, level, memory, redis, splits, storage};
 
 /// Up to this many unhealthy groups get a row each. Beyond that, groups with the same problem share a row.
 const UNGROUPED_MAX: usize = 4;
@@ -58,7 +58,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
 }
 
 pub(crate) fn warnings(view: &View) -> Vec<String> {
-    memory::warnings(view).into_iter().chain(storage::warnings(view)).collect()
+    memory::warnings(view).into_iter().chain(storage::warnings(view)).chain(splits::warnings(view)).collect()
 }
 
 fn headline(view: &View) -> String {

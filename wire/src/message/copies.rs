@@ -7,7 +7,8 @@ use super::directory::{GROUPS_LIMIT, Partition};
 use super::format::{Addr, Amount, Fixed, Flag, Many, Maybe, Plain, record};
 use super::maintenance::SyncMark;
 use super::membership::{Beacon, Gossip, GossipBody};
-use crate::ids::{Ballot, Boot, ClusterId, GroupId, HistoryId, LogIndex, NodeId, ViewId};
+use super::splitting::SplitSettings;
+use crate::ids::{Ballot, Boot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 
 /// The maximum number of boots that a node's manifest records.
 pub const BOOTS_MAX: usize = 64;
@@ -131,6 +132,10 @@ pub struct Inventory {
     pub floor: HistoryId,
     /// The member's replicas, one per group.
     pub replicas: Vec<ReplicaPosition>,
+    /// The original cluster's settings for automatic splits.
+    pub splitting: SplitSettings,
+    /// The epoch at which `splitting` was in effect.
+    pub epoch: Epoch,
 }
 
 record!(Reference {
@@ -152,4 +157,10 @@ record!(ReplicaPosition {
     len: Plain,
     voters: Amount
 });
-record!(Inventory { origin: Plain, floor: Plain, replicas: Many::cut(GROUPS_LIMIT, 20, Plain) });
+record!(Inventory {
+    origin: Plain,
+    floor: Plain,
+    replicas: Many::cut(GROUPS_LIMIT, 20, Plain),
+    splitting: Plain,
+    epoch: Plain
+});

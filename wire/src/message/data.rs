@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::admin::SlotRange;
 use super::client::Pair;
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
+use crate::slot::slot_of;
 pub use codec::{Kind, stamp, unstamp};
 pub use transaction::{
     Action, Change, Condition, Expiry, Failure, Op, OpResult, Test, Transaction, Verdict, parse_number,
@@ -121,6 +122,14 @@ pub enum Pattern {
 }
 
 impl Pattern {
+    /// The slot of all matching keys, if the pattern is a key or a prefix with a complete `{tag}`.
+    pub fn slot(&self) -> Option<Slot> {
+        let bytes = self.bytes();
+        let inside = bytes.iter().position(|byte| *byte == b'{').map(|open| &bytes[open + 1..]);
+        let tag_len = inside.and_then(|inside| inside.iter().position(|byte| *byte == b'}'));
+        (matches!(self, Self::Key(_)) || tag_len.is_some_and(|len| len > 0)).then(|| slot_of(bytes))
+    }
+
     /// The key or the prefix.
     pub const fn bytes(&self) -> &Bytes {
         let (Self::Key(bytes) | Self::Prefix(bytes)) = self;

@@ -17,6 +17,8 @@ pub const FOUNDERS_LIMIT: usize = 64;
 pub const NODES_LIMIT: usize = 1024;
 /// Maximum groups in a map, the directory not counted.
 pub const GROUPS_LIMIT: usize = 1024;
+/// Stands for `partitions = "auto"` in place of a configured number of partitions.
+pub const AUTO_PARTITIONS: u32 = 0x8000;
 /// Maximum replicas per group. Nine tolerate four failures, and each replica makes writes more expensive.
 pub const REPLICAS_LIMIT: usize = 9;
 /// Maximum number of previous node IDs that a daemon reports.
@@ -148,7 +150,7 @@ pub enum DirectoryMessage {
         cluster: Option<ClusterId>,
         /// Hash of the configured initial members. Must match for a joint bootstrap.
         founders_hash: u64,
-        /// The configured number of partitions. Must match for a joint bootstrap.
+        /// The configured number of partitions, or [`AUTO_PARTITIONS`]. Must match for a joint bootstrap.
         partitions: u32,
         /// The configured replication factor. Must match for a joint bootstrap.
         degree: u32,

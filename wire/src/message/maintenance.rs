@@ -1,7 +1,11 @@
 //! Feature levels, restores, and what nodes tell each other about their disks.
 
+use bytes::BufMut;
+
 use super::admin::Status;
-use super::format::{Amount, Counter, Fixed, Flag, Maybe, Plain, record, tagged};
+use super::format::{Amount, Counter, Fixed, Flag, Format, Maybe, Plain, record, tagged};
+use super::splitting::SplitSettings;
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::ids::{Boot, ClusterId, Epoch, GroupId, HistoryId, NodeId};
 
 /// The feature level of the first release, which predates feature levels.
@@ -62,11 +66,13 @@ pub struct ClusterMode {
     pub level: u32,
     /// The restore in progress.
     pub restore: Option<Restore>,
+    /// The settings for automatic splits. They keep their defaults below feature level 4.
+    pub splitting: SplitSettings,
 }
 
 impl Default for ClusterMode {
     fn default() -> Self {
-        Self { level: LEVEL_MIN, restore: None }
+        Self { level: LEVEL_MIN, restore: None, splitting: SplitSettings::default() }
     }
 }
 
@@ -200,7 +206,6 @@ tagged!(Maintenance {
 });
 tagged!(DiskState { 1 => Healthy, 2 => Low, 3 => Full, 4 => Stalled });
 record!(Restore { backup: Fixed, history: Plain, client: Plain });
-record!(ClusterMode { level: Amount, restore: Maybe(Plain) });
 record!(SyncMark { boot: Plain, batches: Counter });
 record!(Profile {
     supported: Amount,
@@ -215,3 +220,32 @@ record!(Profile {
     synced: Maybe(Plain),
     witnessed: Maybe(Plain)
 });
+
+/// The level is followed by a byte whose bits 0 and 1 announce the restore and the split settings. Default settings are
+/// omitted, which gives the encoding of version 0.1.0.
+impl Encode for ClusterMode {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        let has_splitting = self.splitting != SplitSettings::default();
+        Amount.put(&self.level, out);
+        out.put_u8(u8::from(self.restore.is_some()) | u8::from(has_splitting) << 1);
+        if let Some(restore) = &self.restore {
+            restore.encode(out);
+        }
+        if has_splitting {
+            self.splitting.encode(out);
+        }
+    }
+}
+
+impl Decode for ClusterMode {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let level = Amount.get(reader, "ClusterMode.level")?;
+        let parts = reader.u8("ClusterMode")?;
+        let restore = (parts & 1 != 0).then(|| Restore::decode(reader)).transpose()?;
+        let splitting = (parts & 2 != 0).then(|| SplitSettings::decode(reader)).transpose()?;
+        if parts > 3 || splitting == Some(SplitSettings::default()) {
+            return Err(DecodeError::Invalid("ClusterMode"));
+        }
+        Ok(Self { level, restore, splitting: splitting.unwrap_or_default() })
+    }
+}

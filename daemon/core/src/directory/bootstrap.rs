@@ -157,12 +157,14 @@ impl Bootstrap {
 
     /// The first message to a peer.
     pub fn introduction(&self) -> DirectoryMessage {
+        // Version 0.1.0 cannot decode `auto`, so send it only while a bootstrap depends on it.
+        let may_bootstrap = self.told.0 == Standing::Founding && !self.config.founders.is_empty();
         DirectoryMessage::Introduce {
             info: self.me.clone(),
             standing: self.told.0,
             cluster: self.told.1,
             founders_hash: self.founders_hash,
-            partitions: self.config.partitions,
+            partitions: if may_bootstrap { self.config.partitions } else { self.config.initial_partitions() },
             degree: self.config.replicas,
             succeeds: self.life.predecessors().collect(),
         }
@@ -276,7 +278,7 @@ impl Bootstrap {
         let list = FoundingList {
             proposer: self.me.node,
             cluster: ClusterId(self.rng.bytes()),
-            partitions: self.config.partitions,
+            partitions: self.config.initial_partitions(),
             degree: self.config.replicas,
             founders,
         };
@@ -326,7 +328,7 @@ impl Bootstrap {
     fn on_propose(&mut self, now: Instant, from: NodeId, list: FoundingList) {
         let id = list_id(&list);
         let sound = list.proposer == from
-            && (list.partitions, list.degree) == self.terms()
+            && (list.partitions, list.degree) == (self.config.initial_partitions(), self.config.replicas)
             && list.founders.iter().map(|founder| founder.node).min() == Some(from)
             && list.founders.iter().any(|founder| founder.node == self.me.node)
             && founders_hash(&list.founders.iter().map(|founder| founder.addr).collect::<Vec<_>>())

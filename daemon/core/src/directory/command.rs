@@ -6,6 +6,7 @@ use haystack_wire::ids::{Epoch, GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::directory::{GROUPS_LIMIT, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{PlanId, Purpose, Settings};
+use haystack_wire::message::splitting::SplitReason;
 use haystack_wire::message::view::GroupReport;
 
 /// Maximum commands per log entry. Commands are batched because every node fetches each new version of the map.
@@ -68,8 +69,8 @@ pub enum DirectoryCommand {
     /// Replaces the cluster settings.
     Set(Settings),
     /// Like [`Self::Found`], but also sets the initial feature level.
-    FoundAt(PartitionMap, ClusterMode),
-    /// Raises the feature level, or begins or ends a restore.
+    FoundAt(Box<PartitionMap>, ClusterMode),
+    /// Raises the feature level, changes a split setting, or begins or ends a restore.
     SetMode {
         /// The epoch at which the coordinator checked the change. The command is rejected at any other epoch, since an
         /// unchecked node may have been admitted meanwhile.
@@ -77,6 +78,8 @@ pub enum DirectoryCommand {
         /// The new mode.
         mode: ClusterMode,
     },
+    /// Like [`Self::Open`], for a split that the coordinator has chosen. Rejected unless `auto_split` is on.
+    AutoSplit(Proposal, SplitReason),
 }
 
 /// A proposed reconfiguration. It becomes a plan when the directory assigns it an ID.
@@ -174,6 +177,11 @@ impl Encode for DirectoryCommand {
                 out.put_u8(8);
                 proposal.encode(out);
             }
+            Self::AutoSplit(proposal, reason) => {
+                out.put_u8(16);
+                proposal.encode(out);
+                reason.encode(out);
+            }
             Self::Abort { plan } => {
                 out.put_u8(9);
                 plan.encode(out);
@@ -222,7 +230,7 @@ impl Decode for DirectoryCommand {
                 };
                 (0..count).map(one).collect::<Result<_, _>>().map(Self::All)
             }
-            14 => Ok(Self::FoundAt(PartitionMap::decode(reader)?, known_mode(reader)?)),
+            14 => Ok(Self::FoundAt(PartitionMap::decode(reader)?.into(), known_mode(reader)?)),
             15 => Ok(Self::SetMode { epoch: Epoch::decode(reader)?, mode: known_mode(reader)? }),
             tag => Self::decode_single(tag, reader),
         }
@@ -232,7 +240,7 @@ impl Decode for DirectoryCommand {
 impl DirectoryCommand {
     /// The command that sets the first map, in the oldest format that can express `mode`.
     pub fn found(map: PartitionMap, mode: ClusterMode) -> Self {
-        if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(map, mode) }
+        if mode == ClusterMode::default() { Self::Found(map) } else { Self::FoundAt(Box::new(map), mode) }
     }
 
     /// Decodes a command that is allowed inside a batch.
@@ -254,6 +262,7 @@ impl DirectoryCommand {
                 let new = (0..count).map(|_| GroupReport::decode(reader)).collect::<Result<_, _>>()?;
                 Self::Divide { old, new }
             }
+            16 => Self::AutoSplit(Proposal::decode(reader)?, SplitReason::decode(reader)?),
             _ => return Err(DecodeError::Invalid("directory command")),
         })
     }

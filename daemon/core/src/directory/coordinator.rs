@@ -14,11 +14,15 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::plan::{PlanId, Plans};
+use haystack_wire::message::splitting::{LoadReport, Oversized, PartitionReport};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::health::{Health, MemberStatus};
-use super::loads::Loads;
+use super::loads::{Loads, NodeLoad, PartitionLoad};
 use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, named};
+use super::splitter::Splitter;
+use crate::config::SplitLimits;
+use crate::mutation::Mutations;
 use changes::Changes;
 use leaders::LeaderBalancer;
 
@@ -54,6 +58,7 @@ pub struct Coordinator {
     changes: Changes,
     leaders: LeaderBalancer,
     loads: Loads,
+    splitter: Splitter,
 }
 
 impl Coordinator {
@@ -67,7 +72,15 @@ impl Coordinator {
             changes: Changes::default(),
             leaders: LeaderBalancer::default(),
             loads: Loads::default(),
+            splitter: Splitter::default(),
         }
+    }
+
+    /// Sets the thresholds of automatic splits, and the rules for them that a test breaks.
+    #[must_use]
+    pub fn with_split_limits(mut self, limits: SplitLimits, mutations: Mutations) -> Self {
+        self.splitter = Splitter::new(limits, mutations);
+        self
     }
 
     /// Sets a separate hold-down for durable nodes, which return with their data.
@@ -79,7 +92,9 @@ impl Coordinator {
 
     /// Clears the state when this node stops being the coordinator.
     pub fn resign(&mut self) {
-        *self = Self::new(self.hold_down).with_durable_hold_down(self.durable_hold_down);
+        *self = Self::new(self.hold_down)
+            .with_split_limits(self.splitter.limits, self.splitter.mutations)
+            .with_durable_hold_down(self.durable_hold_down);
     }
 
     /// The leader transfers to request now, so that each node leads an equal share of the partitions.
@@ -103,6 +118,32 @@ impl Coordinator {
         self.changes.on_report(now, report);
     }
 
+    /// Handles a node's load report.
+    pub fn on_load_report(&mut self, now: Instant, map: &PartitionMap, from: NodeId, report: LoadReport) {
+        let LoadReport { memory_limit, processor_percent, has_backup, partitions } = report;
+        self.loads.set_node(
+            now,
+            from,
+            NodeLoad { memory_limit: Some(memory_limit), processor_percent, has_backup },
+        );
+        for PartitionReport { group, slots, bytes, operations, distribution } in partitions {
+            // A report from before a split must not replace a current one.
+            if map.partition(group).is_some_and(|partition| partition.slots() == slots) {
+                self.loads.set_partition(
+                    now,
+                    group,
+                    PartitionLoad { leader: from, slots, bytes, operations },
+                );
+                self.splitter.set_distribution(group, distribution);
+            }
+        }
+    }
+
+    /// The partitions that exceed `partition_size` but cannot be split.
+    pub fn oversized(&self) -> &[Oversized] {
+        self.splitter.oversized()
+    }
+
     /// The change requests of all open plans, with their recipients. Resend them after every call to [`Self::judge`].
     pub fn messages(&self, directory: &DirectoryMachine) -> Vec<(Vec<NodeId>, ViewMessage)> {
         changes::messages(directory)
@@ -123,6 +164,9 @@ impl Coordinator {
         health: &BTreeMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
+        // Without a command this previews a rebalance, which begins with the splits for new nodes.
+        let split = self.splitter.preview(directory, health, &self.loads);
+        let command = command.or(split.as_ref());
         self.changes.foresee(directory, health, &self.loads, command)
     }
 
@@ -130,12 +174,14 @@ impl Coordinator {
     pub fn give_up(&mut self, now: Instant, directory: &DirectoryMachine, plan: PlanId) {
         if let Some(plan) = directory.plans().values().find(|open| open.id == plan) {
             self.changes.avoid(now, directory, plan);
+            self.splitter.postpone(now, plan.group);
         }
     }
 
     /// Rebalances at the next review, without waiting for stable membership.
     pub const fn hurry(&mut self) {
         self.changes.hurry();
+        self.splitter.hurry();
     }
 
     /// Reviews the cluster and returns the commands to propose. Call it a few times a second, once all entries of
@@ -194,6 +240,7 @@ impl Coordinator {
         wanted.retain(|command| self.is_new(now, command));
         let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
         self.loads.refresh(now, map);
+        wanted.extend(self.splitter.review(now, directory, &health, &self.loads));
         wanted.extend(self.changes.judge(now, directory, health, &self.loads));
         wanted
     }

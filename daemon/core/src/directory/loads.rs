@@ -9,7 +9,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::directory::{NodeState, PartitionMap};
 
 /// How long a report stays in the table. A node repeats an unchanged report well within this time.
 pub const FRESH_FOR: Duration = Duration::from_secs(150);
@@ -23,6 +23,8 @@ pub struct NodeLoad {
     pub memory_limit: Option<u64>,
     /// The processor use of the node's event loop, in percent of one core.
     pub processor_percent: u32,
+    /// Whether a point-in-time backup is reading from the node.
+    pub has_backup: bool,
 }
 
 /// A partition's size and traffic, as its leader reported them.
@@ -58,6 +60,12 @@ impl Loads {
     /// A partition's figures, if they are fresh. After a split, both parts have none until their leaders report again.
     pub fn partition(&self, group: GroupId) -> Option<&PartitionLoad> {
         self.partitions.get(&group).map(|(load, _)| load)
+    }
+
+    /// Whether a node that is up has reported a running backup, which a split or a move would force to start again.
+    pub fn has_backup(&self, map: &PartitionMap) -> bool {
+        let mut up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
+        up.any(|record| self.node(record.info.node).is_some_and(|load| load.has_backup))
     }
 
     /// A number that grows after figures have changed, at most once per second.

@@ -13,6 +13,7 @@ use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::plan::{PLANS_LIMIT, Plan, PlanId};
+use haystack_wire::message::splitting::SplitReason;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::command::known_mode;
@@ -43,6 +44,8 @@ pub struct Effect {
     pub verdict: Result<Option<PlanId>, Rejection>,
     /// The plans whose status changed.
     pub news: Vec<News>,
+    /// The reason for each automatic split that was opened.
+    pub split_reasons: BTreeMap<PlanId, SplitReason>,
 }
 
 /// The directory's replicated state.
@@ -101,17 +104,22 @@ impl DirectoryMachine {
 
     /// Applies an entry and returns its result.
     pub fn execute(&mut self, body: &Bytes) -> Effect {
-        let mut effect = Effect { map: false, verdict: Err(Rejection::Unreadable), news: Vec::new() };
+        let mut effect = Effect {
+            map: false,
+            verdict: Err(Rejection::Unreadable),
+            news: Vec::new(),
+            split_reasons: BTreeMap::new(),
+        };
         let Ok(command) = decode_whole::<DirectoryCommand>(body, "directory command") else { return effect };
         let commands = match command {
             DirectoryCommand::Found(map) => return self.found(map, ClusterMode::default()),
-            DirectoryCommand::FoundAt(map, mode) => return self.found(map, mode),
+            DirectoryCommand::FoundAt(map, mode) => return self.found(*map, mode),
             DirectoryCommand::All(commands) => commands,
             command => vec![command],
         };
         let mut first = None;
         for command in commands {
-            match self.carry_out(command, &mut effect.news) {
+            match self.carry_out(command, &mut effect) {
                 Ok((map, plan)) => {
                     effect.map |= map;
                     effect.verdict = Ok(plan);
@@ -145,6 +153,7 @@ impl DirectoryMachine {
             map: first,
             verdict: if first { Ok(None) } else { Err(Rejection::Founding) },
             news: Vec::new(),
+            split_reasons: BTreeMap::new(),
         }
     }
 
@@ -156,7 +165,8 @@ impl DirectoryMachine {
         Ok(())
     }
 
-    fn carry_out(&mut self, command: DirectoryCommand, news: &mut Vec<News>) -> Changed {
+    fn carry_out(&mut self, command: DirectoryCommand, effect: &mut Effect) -> Changed {
+        let news = &mut effect.news;
         let map = |done: Result<(), Rejection>| done.map(|()| (true, None));
         match command {
             DirectoryCommand::Found(_) | DirectoryCommand::FoundAt(..) | DirectoryCommand::All(_) => {
@@ -171,6 +181,12 @@ impl DirectoryMachine {
             DirectoryCommand::Degree { degree } => map(self.set_degree(degree)),
             DirectoryCommand::Set(settings) => map(self.set(settings)),
             DirectoryCommand::Open(proposal) => self.open(proposal, news).map(|plan| (false, Some(plan))),
+            DirectoryCommand::AutoSplit(..) if !self.mode.splitting.auto_split => Err(Rejection::Unchanged),
+            DirectoryCommand::AutoSplit(proposal, reason) => {
+                let plan = self.open(proposal, news)?;
+                effect.split_reasons.insert(plan, reason);
+                Ok((false, Some(plan)))
+            }
             DirectoryCommand::Abort { plan } => self.abort(plan, news).map(|()| (false, None)),
             DirectoryCommand::Record(report) => map(self.record(&report, &[], news)),
             DirectoryCommand::Divide { old, new } => map(self.record(&old, &new, news)),

@@ -1,9 +1,10 @@
-//! The coordinator's checks before it raises the feature level, or begins or ends a restore.
+//! The coordinator's checks before it raises the feature level, changes a split setting, or begins or ends a restore.
 
 use haystack_wire::history::{LEVEL_TIMED, RESTORABLE_MAX, covering, first_of, is_timed};
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_RESTORE, Maintenance, Restore};
+use haystack_wire::message::splitting::{LEVEL_SPLITTING, PARTITION_SIZE_MIN, SplitSetting};
 
 /// The mode after `client`'s request, and a description of the result. `supported` gives a node's highest feature level.
 ///
@@ -72,4 +73,26 @@ pub fn next_mode(
         }
         Maintenance::NewHistory { .. } => Err("send this request to the partition's leader".to_owned()),
     }
+}
+
+/// The mode after a change of a split setting, and a description of the result.
+///
+/// # Errors
+/// Why the change is refused, and the remedy.
+pub fn mode_with_setting(mode: ClusterMode, setting: SplitSetting) -> Result<(ClusterMode, String), String> {
+    if mode.level < LEVEL_SPLITTING {
+        return Err(format!(
+            "automatic splits need feature level {LEVEL_SPLITTING}, and the cluster is at {}: run `haystackctl upgrade finalize`",
+            mode.level
+        ));
+    }
+    let splitting = mode.splitting.with(setting);
+    if splitting.partition_size.is_some_and(|size| size < PARTITION_SIZE_MIN) {
+        return Err(format!("partition_size must be at least {PARTITION_SIZE_MIN} bytes"));
+    }
+    let done = match splitting.auto_split {
+        true => "partitions are split automatically",
+        false => "partitions are split only on request while auto_split is off",
+    };
+    Ok((ClusterMode { splitting, ..mode }, done.to_owned()))
 }

@@ -163,7 +163,7 @@ impl Load<'_> {
     }
 
     /// Whether a group's replica or leadership may move between these nodes.
-    fn may_move(self, replicas: &[usize], from: usize, to: usize) -> bool {
+    pub(super) fn may_move(self, replicas: &[usize], from: usize, to: usize) -> bool {
         match self {
             Self::Replicas(nodes) => {
                 replicas.contains(&from)

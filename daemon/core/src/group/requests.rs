@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::LogIndex;
+use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
@@ -110,6 +110,10 @@ impl Requests {
 
     pub(super) const fn watchers(&self) -> usize {
         self.watchers.len()
+    }
+
+    pub(super) fn watched_slots(&self) -> Vec<(Slot, u64)> {
+        self.watchers.slots()
     }
 
     pub(super) const fn reads_in_round(&self) -> &VecDeque<Read> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
-use haystack_wire::ids::LogIndex;
+use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal};
 use haystack_wire::message::data::{Call, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX};
@@ -81,6 +81,13 @@ impl Watchers {
 
     pub(super) const fn len(&self) -> usize {
         self.len
+    }
+
+    pub(super) fn slots(&self) -> Vec<(Slot, u64)> {
+        self.waiting
+            .iter()
+            .filter_map(|(pattern, (_, polls))| Some((pattern.slot()?, polls.len() as u64)))
+            .collect()
     }
 
     /// Answers a watch request, or queues it until a matching change occurs. The caller has checked the request's

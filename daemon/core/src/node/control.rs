@@ -7,18 +7,21 @@ mod admin;
 mod cluster;
 mod coordinator;
 mod leave;
+mod load_reporter;
 mod quorum_guard;
 mod readiness;
 mod shutdown;
 mod status;
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 use haystack_wire::message::{PeerMessage, ServerMessage};
 use haystack_wire::rng::Rng;
@@ -34,6 +37,7 @@ use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;
 use coordinator::{CoordinatorRole, Request};
 use leave::Leave;
+use load_reporter::LoadReporter;
 pub use quorum_guard::REPAIR_WAIT_MAX;
 use readiness::Readiness;
 use shutdown::Shutdown;
@@ -54,6 +58,7 @@ pub(super) struct Control {
     status: StatusCollector,
     readiness: Readiness,
     leave: Leave,
+    load_reporter: LoadReporter,
     shutdown: Shutdown,
     /// The earliest deadline of control's components. It is cached because the driver asks in every loop iteration.
     deadline: Instant,
@@ -74,6 +79,7 @@ impl Control {
             status: StatusCollector::default(),
             readiness: Readiness::default(),
             leave: Leave::default(),
+            load_reporter: LoadReporter::new(now),
             shutdown: Shutdown::new(log.clone()),
             cluster: Cluster::new(config, identity, intent, now, rng, log),
             deadline: now,
@@ -87,6 +93,9 @@ impl Control {
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
         self.cluster.handle_timeout(cx);
+        if let Some(report) = self.load_reporter.handle_timeout(cx, &self.cluster) {
+            self.coordinator.handle_load_report(cx, self.cluster.me(), report);
+        }
         self.coordinator.handle_timeout(cx, &mut self.cluster);
         self.admin.handle_timeout(cx);
         self.status.handle_timeout(cx, &self.cluster);
@@ -164,8 +173,17 @@ impl Control {
                     Request::Maintain(client, request),
                 );
             }
+            PeerMessage::SetSplitting { mark, setting } => {
+                let (caller, request) = (Caller::Peer { link, mark }, Request::SetSplitting(setting));
+                self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
+            }
+            PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
+            PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
+                if let oversized @ [_, ..] = self.coordinator.oversized() {
+                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Oversized(oversized.to_vec()));
+                }
                 let replicas =
                     status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));
                 cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Report { mark, replicas });
@@ -196,6 +214,7 @@ impl Control {
             |result: Result<String, String>| Some(result.map_or_else(AdminReply::Refused, AdminReply::Done));
         let reply = match request {
             AdminRequest::Status => {
+                self.status.note_oversized(self.coordinator.oversized());
                 self.status.handle_request(cx, &self.cluster, link, id);
                 None
             }
@@ -255,6 +274,23 @@ impl Control {
             );
         }
         self.settle(cx);
+    }
+
+    /// Handles a client's change of a split setting, whose rights the router has checked.
+    pub(super) fn handle_split_setting(
+        &mut self,
+        cx: &mut Context<'_>,
+        link: LinkId,
+        id: u64,
+        setting: SplitSetting,
+    ) {
+        let (caller, request) = (Caller::Client { link, id }, Request::SetSplitting(setting));
+        self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
+        self.settle(cx);
+    }
+
+    pub(super) const fn note_busy_time(&mut self, total: Duration) {
+        self.load_reporter.note_busy_time(total);
     }
 
     /// Replies to an administrator with a status that lists only this node's quarantined replicas.

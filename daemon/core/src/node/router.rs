@@ -151,6 +151,7 @@ impl Router {
                     AdminRequest::Order { .. } | AdminRequest::AbandonOldData | AdminRequest::Recover { .. },
             }
             | ClientMessage::Maintain { id, .. }
+            | ClientMessage::SetSplitting { id, .. }
             | ClientMessage::ReadQuarantine { id } => Some(*id),
             _ => None,
         };

@@ -8,6 +8,7 @@ mod dirty;
 mod durability;
 mod histories;
 mod integrity;
+mod load;
 mod memory;
 mod prefetch;
 mod quarantine;
@@ -54,6 +55,7 @@ use crate::storage::Journal;
 use dirty::Dirty;
 use durability::Durability;
 use integrity::Integrity;
+use load::LoadMeter;
 use memory::MemoryLimiter;
 use quarantine::Quarantine;
 use reclaimer::Reclaimer;
@@ -93,6 +95,7 @@ pub(super) struct Worker {
     integrity: Integrity,
     snapshots: SnapshotScheduler,
     limiter: MemoryLimiter,
+    load: LoadMeter,
     /// An upper bound on the bytes of the frozen states of backups.
     backup_bytes: u64,
     stats: Stats,
@@ -124,6 +127,7 @@ impl Worker {
             quarantine: Quarantine::default(),
             integrity: Integrity::default(),
             snapshots: SnapshotScheduler::default(),
+            load: LoadMeter::new(),
             backup_bytes: 0,
             stats: Stats::default(),
         }
@@ -144,6 +148,13 @@ impl Worker {
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
         if kind.is_some_and(|kind| kind != Kind::Command) && !self.level_allows(request) {
             return self.refuse(to, request, Refusal::Malformed);
+        }
+        self.load.count(request);
+        if kind == Some(Kind::Query)
+            && self.mode.splitting.auto_split
+            && self.watch_awaits_split(now, request)
+        {
+            return self.refuse(to, request, Refusal::Overloaded);
         }
         let is_command = kind.is_some_and(|kind| kind != Kind::Query);
         let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };

@@ -117,7 +117,7 @@ impl Job {
             .map(|names| names.iter().filter(|name| name.starts_with(layout::QUARANTINE)).count() as u64);
         let replicas = match &self.work {
             Work::ReadQuarantine { cluster, slots, config } => {
-                Some(quarantine::read(disk, *cluster, Some(slots), config))
+                Some(quarantine::read(disk, *cluster, Some(slots), config).map(|(replicas, _)| replicas))
             }
             _ => None,
         };

@@ -281,10 +281,11 @@ impl Opener<'_> {
     /// copied replicas.
     fn read_intent(&mut self) -> Result<(Intent, Vec<Quarantined>), Error> {
         if let Some(origin) = pending_fork(self.disk)? {
-            let forked = quarantine::read(self.disk, origin, None, self.config)?;
+            let (forked, facts) = quarantine::read(self.disk, origin, None, self.config)?;
             let replicas: Vec<_> = forked.iter().map(|replica| replica.position).collect();
             let floor = replicas.iter().map(|replica| replica.history).reduce(covering).unwrap_or_default();
-            return Ok((Intent::Fork(Inventory { origin, floor, replicas }), forked));
+            let (splitting, epoch) = (facts.mode.splitting, facts.epoch);
+            return Ok((Intent::Fork(Inventory { origin, floor, replicas, splitting, epoch }), forked));
         }
         let names = self.disk.list("").map_err(Error::io("list", ""))?;
         let has_lost_identity =

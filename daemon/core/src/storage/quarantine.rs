@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use haystack_wire::ids::{Ballot, ClusterId, GroupId, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::copies::ReplicaPosition;
+use haystack_wire::storage::PeerFacts;
 
 use super::disk::{Disk, Error};
 use super::layout::{self, DATA, QUARANTINE};
@@ -20,13 +21,15 @@ pub(crate) struct Quarantined {
     pub(crate) store: Store,
 }
 
-/// The newest quarantined replica of each of the cluster's partitions, or of those that overlap `slots`.
+/// The newest quarantined replica of each of the cluster's partitions, or of those that overlap `slots`. Also
+/// returns the newest facts that were stored with the replicas.
 pub(super) fn read(
     disk: &mut dyn Disk,
     cluster: ClusterId,
     slots: Option<&[SlotRange]>,
     config: &Config,
-) -> Result<Vec<Quarantined>, Error> {
+) -> Result<(Vec<Quarantined>, PeerFacts), Error> {
+    let mut facts = PeerFacts::default();
     let mut newest: BTreeMap<GroupId, Quarantined> = BTreeMap::new();
     let names = disk.list("").map_err(Error::io("list", ""))?;
     for dir in names.iter().filter(|name| name.starts_with(QUARANTINE) && name.ends_with(DATA)) {
@@ -39,6 +42,9 @@ pub(super) fn read(
         if !contents.metadata.map.map_or(has_lineage, |map| map.cluster == cluster) {
             continue;
         }
+        if contents.metadata.peers.epoch >= facts.epoch {
+            facts = contents.metadata.peers;
+        }
         let (owner, is_intact) = (contents.manifest.node, contents.damage.is_none());
         for replica in
             contents.replicas.into_iter().filter_map(|image| Quarantined::new(image, owner, is_intact))
@@ -49,7 +55,7 @@ pub(super) fn read(
             }
         }
     }
-    Ok(newest.into_values().collect())
+    Ok((newest.into_values().collect(), facts))
 }
 
 impl Quarantined {

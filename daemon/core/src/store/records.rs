@@ -78,6 +78,10 @@ impl Records {
         Self { tree, outgoing: None, prefix: 0 }
     }
 
+    pub(super) fn trees(&self) -> impl Iterator<Item = &Tree> {
+        core::iter::once(&self.tree).chain(self.outgoing.as_ref().map(|outgoing| &outgoing.tree))
+    }
+
     /// Returns the trees, for incremental freeing.
     pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
         core::iter::once(self.tree).chain(self.outgoing.map(|outgoing| outgoing.tree))

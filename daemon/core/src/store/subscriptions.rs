@@ -74,7 +74,8 @@ impl<T> ByPattern<T> {
         });
     }
 
-    fn iter(&self) -> impl Iterator<Item = (Pattern, &T)> {
+    /// All patterns with their values.
+    pub fn iter(&self) -> impl Iterator<Item = (Pattern, &T)> {
         let keys = self.keys.iter().map(|(key, value)| (Pattern::Key(key.clone()), value));
         let prefixes = self.prefixes.values().flatten();
         keys.chain(prefixes.map(|(prefix, value)| (Pattern::Prefix(prefix.clone()), value)))
@@ -109,6 +110,14 @@ impl Subscriptions {
 
     pub(super) const fn len(&self) -> u64 {
         self.len as u64
+    }
+
+    pub(super) const fn pattern_bytes(&self) -> usize {
+        self.pattern_bytes
+    }
+
+    pub(super) fn patterns(&self) -> impl Iterator<Item = Pattern> {
+        self.map.iter().map(|(pattern, _)| pattern)
     }
 
     /// Approximate memory use in bytes.

@@ -13,6 +13,7 @@ mod inner;
 mod iter;
 mod leaf;
 mod lookup;
+mod sample;
 #[cfg(test)]
 mod tests;
 

@@ -12,7 +12,9 @@ use haystack_wire::address::{Address, DEFAULT_PORT};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::directory::{FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT};
+use haystack_wire::message::directory::{
+    AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT,
+};
 use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
@@ -20,7 +22,7 @@ use super::dns::{self, Answers, is_name};
 use super::file::Places;
 use super::local_address::{is_local, source_for};
 use super::names::Names;
-use super::{INSECURE_WORDS, METRICS_PORT, Resolved, Settings, Size};
+use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
 
@@ -153,7 +155,9 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     check.range("leave_within", millis(within), 1000, LEAVE_WITHIN_MAX * 1000, format_millis);
     let leave_within = settings.leave_on_stop.unwrap_or_default().then_some(within);
     node.keys = keys.unwrap_or_else(KeyRing::empty);
-    if let Some(partitions) = settings.partitions {
+    if settings.partitions == Some(Partitions::Auto) {
+        node.partitions = AUTO_PARTITIONS;
+    } else if let Some(Partitions::Count(partitions)) = settings.partitions {
         check.range("partitions", u64::from(partitions), 1, GROUPS_LIMIT as u64, |n| n.to_string());
         node.partitions = partitions;
     }

@@ -7,7 +7,7 @@ use haystack_input::units;
 use serde::Deserialize;
 use structopt::StructOpt;
 
-use super::values::{self, Size};
+use super::values::{self, Partitions, Size};
 
 /// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
 macro_rules! settings {
@@ -80,9 +80,9 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
     #[serde(deserialize_with = "values::de_seconds")]
     leave_within: Option<Duration>,
-    /// Number of partitions at bootstrap [default: 64]
+    /// Number of partitions at bootstrap, or `auto` to start with few and split them as the cluster grows [default: 64]
     #[structopt(long, value_name = "COUNT")]
-    partitions: Option<u32>,
+    partitions: Option<Partitions>,
     /// Cluster key file, created by `haystackctl key new`
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     key_file: Option<PathBuf>,

@@ -111,7 +111,7 @@ const WRONG: &[(&str, &str, &str)] = &[
     ("\n\nkey-file = \"k\"", "h.toml:3", "did you mean `key_file`"),
     ("kitchen = 1", "h.toml:1", "The keys are name, cluster"),
     ("founders = [\"n1\"\npartitions = 3", "h.toml:", "array"),
-    ("partitions = \"many\"", "h.toml:1", "expected u32"),
+    ("partitions = \"many\"", "h.toml:1", "neither `auto` nor a number"),
     ("a = 1\nname = \"x\"\nname = \"y\"", "h.toml:3", "duplicate key"),
     ("name = \"x\"", "founders", "haystackd dev"),
     ("founders = [\"n1\", \"10.0.0.1:7400\"]", "h.toml:1: founders", "the same address"),
@@ -260,7 +260,7 @@ fn key_file_is_refused_if_world_readable_malformed_or_holding_a_client_key() {
 #[test]
 fn flags_override_the_config_file_and_errors_name_the_flag() {
     let (written, places) = parse(Path::new("h.toml"), "founders = [\"n1\"]\npartitions = 0").unwrap();
-    let flags = Settings { partitions: Some(7), log_level: Some("x".into()), ..Settings::default() };
+    let flags = Settings { partitions: "7".parse().ok(), log_level: Some("x".into()), ..Settings::default() };
     let places = places.overlaid(&flags);
     let failure = resolve_on(&host(), flags.over(written), places).unwrap_err().to_string();
     assert!(

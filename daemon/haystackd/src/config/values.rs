@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use haystack_input::units;
+use haystack_wire::message::directory::GROUPS_LIMIT;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use toml::Value;
@@ -27,6 +28,41 @@ impl fmt::Display for Size {
 }
 
 impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scalar(deserializer, str::parse)
+    }
+}
+
+/// The setting `partitions`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Partitions {
+    /// The cluster starts with few partitions, and splits them by itself.
+    Auto,
+    Count(u32),
+}
+
+impl FromStr for Partitions {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        if text.eq_ignore_ascii_case("auto") {
+            return Ok(Self::Auto);
+        }
+        text.parse()
+            .map(Self::Count)
+            .map_err(|_| format!("`{text}` is neither `auto` nor a number from 1 to {GROUPS_LIMIT}"))
+    }
+}
+
+impl fmt::Display for Partitions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::Count(count) => count.fmt(f),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Partitions {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         scalar(deserializer, str::parse)
     }

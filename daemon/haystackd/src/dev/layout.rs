@@ -11,6 +11,7 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 use crate::cli::Dev;
+use crate::config::Partitions;
 use crate::error::Failure;
 use crate::life;
 
@@ -24,7 +25,7 @@ const FILE: &str = "dev.toml";
 #[serde(deny_unknown_fields)]
 pub(super) struct Layout {
     ports: Vec<u16>,
-    pub(super) partitions: u32,
+    pub(super) partitions: Partitions,
     pub(super) replicas: u32,
 }
 
@@ -71,16 +72,19 @@ impl Layout {
             )));
         }
         let ports = (0..count).map(|position| if port == 0 { 0 } else { port + position }).collect();
-        Ok(Self { ports, partitions: options.partitions.unwrap_or(8), replicas })
+        Ok(Self { ports, partitions: options.partitions.unwrap_or(Partitions::Count(8)), replicas })
     }
 
     /// Refuses options that contradict this stored layout.
     fn check(&self, options: &Dev, dir: &Path) -> Result<(), Failure> {
-        for (flag, given, stored) in [
-            ("--nodes", options.nodes.map(u32::from), self.ports.len() as u32),
-            ("--port", options.port.filter(|port| *port != 0).map(u32::from), self.ports[0].into()),
-            ("--partitions", options.partitions, self.partitions),
-            ("--replicas", options.replicas, self.replicas),
+        fn texts<T: ToString>(given: Option<T>, stored: &T) -> (Option<String>, String) {
+            (given.map(|given| given.to_string()), stored.to_string())
+        }
+        for (flag, (given, stored)) in [
+            ("--nodes", texts(options.nodes.map(usize::from), &self.ports.len())),
+            ("--port", texts(options.port.filter(|port| *port != 0), &self.ports[0])),
+            ("--partitions", texts(options.partitions, &self.partitions)),
+            ("--replicas", texts(options.replicas, &self.replicas)),
         ] {
             if let Some(given) = given.filter(|given| *given != stored) {
                 return Err(Failure::Usage(format!(
@@ -135,6 +139,10 @@ impl Home {
     pub(super) fn store(&self, Layout { ports, partitions, replicas }: &Layout) -> Result<(), Failure> {
         let Self::Kept(dir, lock) = self else { return Ok(()) };
         let (path, next) = (dir.join(FILE), dir.join(FILE).with_extension("next"));
+        let partitions = match partitions {
+            Partitions::Auto => "\"auto\"".to_owned(),
+            Partitions::Count(count) => count.to_string(),
+        };
         let text = format!(
             "# Written by `haystackd dev`.\nports = {ports:?}\npartitions = {partitions}\nreplicas = {replicas}\n"
         );
@@ -179,7 +187,10 @@ mod tests {
     #[test]
     fn dev_defaults_to_three_nodes_eight_partitions_and_three_replicas() {
         let layout = Layout::new(&Dev::from_iter(["dev"])).unwrap();
-        assert_eq!((layout.ports, layout.partitions, layout.replicas), (vec![7400, 7401, 7402], 8, 3));
+        assert_eq!(
+            (layout.ports, layout.partitions, layout.replicas),
+            (vec![7400, 7401, 7402], Partitions::Count(8), 3)
+        );
     }
 
     #[test]

@@ -26,6 +26,8 @@ pub struct Options {
     pub operations: bool,
     /// Whether most clients are Redis gateways.
     pub redis: bool,
+    /// Whether the coordinator splits partitions by itself, at tiny thresholds.
+    pub auto: bool,
     /// The deliberate bugs to enable.
     pub mutations: Mutations,
     /// Whether to ignore liveness violations. A mutation often stops progress before it shows its safety violation.
@@ -201,6 +203,9 @@ impl Options {
         }
         if self.redis {
             line += " --redis";
+        }
+        if self.auto {
+            line += " --auto";
         }
         if let Some(until) = self.until {
             line += &format!(" --until {}", until.as_secs_f64());

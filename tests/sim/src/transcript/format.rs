@@ -186,6 +186,7 @@ fn client_message(message: ClientMessage) -> String {
         ClientMessage::Admin { .. } => "Admin".to_owned(),
         ClientMessage::ReadQuarantine { .. } => "ReadQuarantine".to_owned(),
         ClientMessage::Maintain { .. } => "Maintain".to_owned(),
+        ClientMessage::SetSplitting { .. } => "SetSplitting".to_owned(),
     }
 }
 

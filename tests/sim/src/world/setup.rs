@@ -9,6 +9,7 @@ use haystack_kit::Dice;
 use haystack_wire::Instant;
 use haystack_wire::ids::NetworkId;
 use haystack_wire::keys::{KeyRing, Rights, new_cluster_key};
+use haystack_wire::message::directory::AUTO_PARTITIONS;
 use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::rng::Rng;
 use slog::Logger;
@@ -62,6 +63,9 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.network = NetworkId::of_cluster("sim");
     config.keys = world.setup.cluster_keys.clone();
     config.partitions = shape.partitions;
+    if let Some(splits) = world.scenario.splits {
+        (config.partitions, config.splits) = (AUTO_PARTITIONS, splits);
+    }
     config.replicas = shape.degree;
     config.limits = world.scenario.limits;
     config.links = world.scenario.links;

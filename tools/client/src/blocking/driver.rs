@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, data};
 use crate::error::{Error, Wait};
@@ -114,6 +115,11 @@ impl Driver {
     pub(super) fn maintain(&mut self, target: AdminTarget, request: Maintenance) -> End {
         let now = self.io.now();
         let op = self.io.client.submit_maintenance(now, target, request, now + self.timeout)?;
+        self.finish(op)
+    }
+
+    pub(super) fn set_splitting(&mut self, target: AdminTarget, setting: SplitSetting) -> End {
+        let op = self.io.client.submit_set_splitting(self.io.now(), target, setting, self.deadline())?;
         self.finish(op)
     }
 

@@ -41,7 +41,9 @@ impl Script for Store {
             ClientMessage::MapRequest { id, .. } => {
                 Some(ServerMessage::Map { id, map: self.cluster.map.clone() })
             }
-            ClientMessage::Maintain { .. } | ClientMessage::ReadQuarantine { .. } => None,
+            ClientMessage::Maintain { .. }
+            | ClientMessage::ReadQuarantine { .. }
+            | ClientMessage::SetSplitting { .. } => None,
             ClientMessage::Admin { id, request } => {
                 Some(ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) })
             }

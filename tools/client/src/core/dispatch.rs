@@ -56,6 +56,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
                 Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
                 Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
                 Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
+                Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
             };
             return endpoint.send(now, link, Class::Client, encode_whole(&message));
         }

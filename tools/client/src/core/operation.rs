@@ -8,6 +8,7 @@ use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Slot, Version, Vi
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
 use haystack_wire::message::client::{Effect, Expect, Pair, Versioned, Write};
 use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::slot::slot_of;
 
 use super::calls::Data;
@@ -170,6 +171,7 @@ pub(super) enum Control {
     Admin(AdminRequest),
     Maintain(Maintenance),
     ReadQuarantine,
+    SetSplitting(SplitSetting),
 }
 
 /// The request of a pending operation.
@@ -239,6 +241,7 @@ impl Work {
             self,
             Self::Admin {
                 request: Control::Maintain(_)
+                    | Control::SetSplitting(_)
                     | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),
                 ..
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance};
+use haystack_client::{AdminReply, AdminRequest, AdminTarget, Connection, Error, Maintenance, SplitSetting};
 use haystack_wire::message::plan::{Order, Plans, Settings};
 
 use crate::clock::{self, Limit};
@@ -112,6 +112,21 @@ pub(crate) fn maintain(
     request: Maintenance,
 ) -> Result<String, Denial> {
     match ask_with(connection, |connection| connection.maintain(target, request))? {
+        AdminReply::Done(result) => Ok(result),
+        other => Err(out_of_turn(&other)),
+    }
+}
+
+/// Changes a setting for automatic splits, and returns the description of the result.
+///
+/// # Errors
+/// If the request was refused, or its outcome is unknown.
+pub(crate) fn set_splitting(
+    connection: &mut Connection,
+    target: AdminTarget,
+    setting: SplitSetting,
+) -> Result<String, Denial> {
+    match ask_with(connection, |connection| connection.set_splitting(target, setting))? {
         AdminReply::Done(result) => Ok(result),
         other => Err(out_of_turn(&other)),
     }

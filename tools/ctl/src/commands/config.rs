@@ -1,5 +1,7 @@
 //! `config get` and `config set`: the cluster-wide settings.
 
+mod splitting;
+
 use std::time::Duration;
 
 use haystack_client::{AdminTarget, Connection};
@@ -7,6 +9,7 @@ use haystack_input::near::did_you_mean;
 use haystack_input::units;
 use haystack_wire::message::directory::REPLICAS_LIMIT;
 use haystack_wire::message::plan::{Order, PLANS_LIMIT, Settings};
+use haystack_wire::message::splitting::SplitSettings;
 use serde_json::{Value, json};
 
 use super::ask::{self, Accepted};
@@ -33,11 +36,30 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
         ConfigCommand::Get(asked) => {
             let key = asked.key.as_deref().map(known).transpose()?;
             let mut connection = context.open_for_status()?;
-            let (settings, _) = newest(&mut connection, context)?;
+            let (settings, splits, _) = newest(&mut connection, context)?;
             if context.json {
-                output::json(&shape(&settings))?;
+                output::json(&shape(&settings, splits))?;
+            } else if let Some(key) = key.filter(|key| splitting::KEYS.contains(key)) {
+                output::line(&splitting::text(splits.unwrap_or_default(), key))?;
             } else {
                 output::line(&text(&settings, key))?;
+                if let (None, Some(splits)) = (key, splits) {
+                    for key in splitting::KEYS {
+                        output::line(&format!("{key} = {}", splitting::text(splits, key)))?;
+                    }
+                }
+            }
+        }
+        ConfigCommand::Set(asked) if splitting::KEYS.contains(&asked.key.as_str()) => {
+            let change = splitting::parse(&asked.key, &asked.value)?;
+            let mut connection = context.open_for_status()?;
+            let (settings, before, admin_target) = newest(&mut connection, context)?;
+            let splits = before.ok_or_else(splitting::unsupported)?.with(change);
+            let next = ask::set_splitting(&mut connection, admin_target, change)
+                .map_err(|denial| denial.failure_of_order(context))?;
+            say(&format!("{} is {}: {next}", asked.key, splitting::text(splits, &asked.key)));
+            if context.json {
+                output::json(&shape(&settings, Some(splits)))?;
             }
         }
         ConfigCommand::Set(asked) => {
@@ -45,7 +67,7 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
             // Validate the value before contacting the cluster.
             with(Settings::default(), key, &asked.value)?;
             let mut connection = context.open_for_status()?;
-            let (before, admin_target) = newest(&mut connection, context)?;
+            let (before, splits, admin_target) = newest(&mut connection, context)?;
             let settings = with(before, key, &asked.value)?;
             if settings == before {
                 say(&format!("{key} is already {}", text(&settings, Some(key))));
@@ -56,20 +78,25 @@ pub(crate) fn config(asked: &Config, context: &Context) -> Result<Exit, Failure>
                 }
             }
             if context.json {
-                output::json(&shape(&settings))?;
+                output::json(&shape(&settings, splits))?;
             }
         }
     }
     Ok(Exit::Done)
 }
 
-/// Returns the coordinator's current settings, and the daemon through which to change them.
-fn newest(connection: &mut Connection, context: &Context) -> Result<(Settings, AdminTarget), Failure> {
+/// Returns the coordinator's current settings, and the daemon through which to change them. The split settings are
+/// `None` if the release of that daemon or of the coordinator lacks them.
+fn newest(
+    connection: &mut Connection,
+    context: &Context,
+) -> Result<(Settings, Option<SplitSettings>, AdminTarget), Failure> {
     let view = look(connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     view.founded()?;
     connection.set_timeout(context.timeout);
-    let settings = ask::settings(connection, view.admin_target());
-    settings.map(|settings| (settings, view.admin_target())).map_err(|denial| denial.failure(context))
+    let settings =
+        ask::settings(connection, view.admin_target()).map_err(|denial| denial.failure(context))?;
+    Ok((settings, splitting::newest(connection, &view), view.admin_target()))
 }
 
 /// Validates the name of a setting.
@@ -80,9 +107,10 @@ fn known(key: &str) -> Result<&'static str, Failure> {
              `haystackctl rolling-check --wait` before each",
         ));
     }
-    KEYS.into_iter().find(|known| *known == key).ok_or_else(|| {
-        let near = did_you_mean(key, KEYS);
-        Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", KEYS.join(", ")))
+    let keys = [&KEYS[..], &splitting::KEYS].concat();
+    keys.iter().copied().find(|known| *known == key).ok_or_else(|| {
+        let near = did_you_mean(key, keys.iter().copied());
+        Failure::usage(format!("unknown setting `{key}`{near}\nThe settings are {}", keys.join(", ")))
     })
 }
 
@@ -146,14 +174,19 @@ fn text(settings: &Settings, key: Option<&str>) -> String {
 }
 
 /// The settings as JSON (docs/reference/json.md).
-fn shape(settings: &Settings) -> Value {
-    json!({
+fn shape(settings: &Settings, splits: Option<SplitSettings>) -> Value {
+    let mut shape = json!({
         "min_replicas_for_writes": settings.min_replicas_for_writes,
         "repair_after_ms": settings.repair_after_ms,
         "max_concurrent_repairs": settings.max_concurrent_repairs,
         "snapshot_rate": settings.snapshot_rate,
         "pause_repairs": settings.pause_repairs,
-    })
+    });
+    if let Some(splits) = splits {
+        shape["auto_split"] = splits.auto_split.into();
+        shape["partition_size"] = splits.partition_size.into();
+    }
+    shape
 }
 
 #[cfg(test)]
@@ -226,10 +259,10 @@ mod tests {
     #[test]
     fn settings_json_has_the_documented_shape() {
         assert_eq!(
-            shape(&Settings::default()),
+            shape(&Settings::default(), Some(SplitSettings::default())),
             json!({
                 "min_replicas_for_writes": 1, "repair_after_ms": null, "max_concurrent_repairs": 8,
-                "snapshot_rate": 0, "pause_repairs": false
+                "snapshot_rate": 0, "pause_repairs": false, "auto_split": false, "partition_size": null
             })
         );
     }

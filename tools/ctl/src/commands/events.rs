@@ -49,10 +49,11 @@ fn tell(told: &Update, follower: &Follower, as_json: bool) -> Result<(), Failure
     match told {
         Update::Event { seen_by, record } => {
             let time = time(wall(), record.age_ms);
+            let reason = follower.reasons().of(&record.event);
             if as_json {
-                output::json(&show::json(record, &time, seen_by, follower.names()))
+                output::json(&show::json(record, reason, &time, seen_by, follower.names()))
             } else {
-                output::line(&show::text(record, &time, follower.names()))
+                output::line(&show::text(record, reason, &time, follower.names()))
             }
         }
         other => {

@@ -145,7 +145,12 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     let listen = if shows_port { format!("[::]:{port}") } else { "[::]".to_owned() };
     let metrics = METRICS_PORT + index;
     let instance = asked.instances.map(|count| layout::instance_settings(index, count)).unwrap_or_default();
-    // For memory mode, omit `durable` instead of writing `false`, because the first release does not know that key.
+    let partitions = if asked.join {
+        ""
+    } else {
+        "# Start with few partitions, and split them as the cluster grows.\npartitions = \"auto\"\n\n"
+    };
+    // For memory mode, omit `durable`, so that a joining daemon of the first release can read the file.
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
     } else {
@@ -158,7 +163,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          # Listen on all addresses of this host.\n\
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
-         {storage}\n\
+         {partitions}{storage}\n\
          # Status page, metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:{metrics}\"\n{instance}",
         list.join(", ")

@@ -61,7 +61,7 @@ fn event_text_shows_time_sequence_number_kind_and_node_names() {
     ];
     for (event, expected) in all().into_iter().zip(expected) {
         let record = EventRecord { number: 17, age_ms: 0, event };
-        assert_eq!(text(&record, "T", &names()), format!("T     17 {expected}"));
+        assert_eq!(text(&record, None, "T", &names()), format!("T     17 {expected}"));
     }
 }
 
@@ -100,7 +100,7 @@ fn events_have_the_documented_shape() {
             ("time".into(), "T".into()),
             ("seen_by".into(), "n1".into()),
         ]);
-        assert_eq!(json(&record, "T", "n1", &names()), expected);
+        assert_eq!(json(&record, None, "T", "n1", &names()), expected);
     }
 }
 

@@ -3,9 +3,9 @@
 use bytes::BufMut;
 
 use super::{
-    DirectoryMessage, FOUNDERS_LIMIT, FoundingList, GROUPS_LIMIT, GroupView, ListId, MapDelta, NAME_LIMIT,
-    NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap, REPLICAS_LIMIT, SUCCEEDS_LIMIT,
-    Standing, Testimony,
+    AUTO_PARTITIONS, DirectoryMessage, FOUNDERS_LIMIT, FoundingList, GROUPS_LIMIT, GroupView, ListId,
+    MapDelta, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
+    REPLICAS_LIMIT, SUCCEEDS_LIMIT, Standing, Testimony,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::message::format::{ADDR_MIN, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
@@ -27,7 +27,7 @@ tagged!(DirectoryMessage {
         standing: Plain,
         cluster: Maybe(Plain),
         founders_hash: Fixed,
-        partitions: Partitions,
+        partitions: Partitions { allows_auto: true },
         degree: Degree,
         succeeds: ids(SUCCEEDS_LIMIT),
     },
@@ -77,7 +77,7 @@ record!(GroupView { view: Plain, replicas: ids(REPLICAS_LIMIT) });
 record!(FoundingList {
     proposer: Plain,
     cluster: Plain,
-    partitions: Partitions,
+    partitions: Partitions { allows_auto: false },
     degree: Degree,
     founders: infos(FOUNDERS_LIMIT),
 });
@@ -91,19 +91,24 @@ record!(Partition {
 });
 
 /// A number of partitions: two bytes, 1 to [`GROUPS_LIMIT`].
-struct Partitions;
+struct Partitions {
+    /// Whether [`AUTO_PARTITIONS`] is valid too.
+    allows_auto: bool,
+}
 
 impl Format<u32> for Partitions {
     fn len(&self, _: &u32) -> usize {
         2
     }
     fn put<B: BufMut>(&self, value: &u32, out: &mut B) {
-        assert!((1..=GROUPS_LIMIT as u32).contains(value), "{value} partitions");
+        let is_auto = self.allows_auto && *value == AUTO_PARTITIONS;
+        assert!(is_auto || (1..=GROUPS_LIMIT as u32).contains(value), "{value} partitions");
         out.put_u16(*value as u16);
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u32, DecodeError> {
         match u32::from(reader.u16(field)?) {
             0 => Err(DecodeError::Invalid(field)),
+            AUTO_PARTITIONS if self.allows_auto => Ok(AUTO_PARTITIONS),
             count if count > GROUPS_LIMIT as u32 => Err(DecodeError::TooLong(field)),
             count => Ok(count),
         }

@@ -10,6 +10,7 @@ mod directory;
 mod maintenance;
 mod membership;
 mod plan;
+mod splitting;
 mod storage;
 mod turn;
 
@@ -441,7 +442,7 @@ fn commands_match_golden_bytes() {
 #[test]
 fn requests_match_golden_bytes() {
     check(&requests());
-    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 5);
+    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 6);
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
@@ -464,5 +465,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 25);
+    has_all_kinds(&samples, 0, 28);
 }

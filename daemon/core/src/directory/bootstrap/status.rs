@@ -3,7 +3,7 @@
 use std::fmt;
 
 use haystack_wire::ids::{ClusterId, NodeId};
-use haystack_wire::message::directory::Standing;
+use haystack_wire::message::directory::{AUTO_PARTITIONS, Standing};
 
 use super::discovery::{Blocker, SEED_TIMEOUT};
 use super::{Bootstrap, Phase};
@@ -90,7 +90,10 @@ impl Bootstrap {
     }
 
     fn other_terms(&self, (partitions, replicas): (u32, u32)) -> String {
-        let counts = |partitions, replicas| format!("partitions = {partitions} and replicas = {replicas}");
+        let counts = |partitions, replicas| match partitions {
+            AUTO_PARTITIONS => format!("partitions = \"auto\" and replicas = {replicas}"),
+            _ => format!("partitions = {partitions} and replicas = {replicas}"),
+        };
         let (own_partitions, own_replicas) = self.terms();
         format!(
             "configured with {}, and this daemon with {}",

@@ -1,3 +1,5 @@
+mod splits;
+
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{HistoryId, Slot, ViewId};

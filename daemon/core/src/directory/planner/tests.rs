@@ -98,7 +98,7 @@ impl Model {
             stuck: &self.stuck,
             avoided: &self.avoided,
             calm: self.calm,
-            loads: &crate::directory::loads::Loads::default(),
+            loads: &Loads::default(),
         })
     }
 

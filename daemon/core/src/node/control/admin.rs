@@ -9,7 +9,8 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
-use haystack_wire::message::maintenance::LEVEL_MIN;
+use haystack_wire::message::maintenance::LEVEL_RESTORE;
+use haystack_wire::message::splitting::LEVEL_SPLITTING;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::Context;
@@ -161,17 +162,19 @@ impl AdminRequests {
             .and_then(|ballot| cx.transport.link_to(ballot.node))
             .ok_or_else(|| no_coordinator(cx, cluster))?;
         self.last_mark += 1;
+        let level = if matches!(request, Request::SetSplitting(_)) { LEVEL_SPLITTING } else { LEVEL_RESTORE };
         let message = match request {
             Request::Admin(request) => PeerMessage::Order { mark: self.last_mark, request: request.clone() },
-            Request::Maintain(..)
-                if let Some(old) = coordinator
-                    .filter(|ballot| cluster.profiles().supported_by(ballot.node) == LEVEL_MIN) =>
+            Request::Maintain(..) | Request::SetSplitting(_)
+                if let Some(old) =
+                    coordinator.filter(|ballot| cluster.profiles().supported_by(ballot.node) < level) =>
             {
                 return Err(AdminReply::Refused(format!(
                     "the coordinator {} runs an older release: upgrade all nodes first",
                     cluster.name_of(old.node)
                 )));
             }
+            Request::SetSplitting(setting) => PeerMessage::SetSplitting { mark: self.last_mark, setting },
             Request::Maintain(client, request) => {
                 PeerMessage::Maintain { mark: self.last_mark, client, request }
             }

@@ -351,6 +351,11 @@ impl Cluster {
         (self.beacon.coordinator != Ballot::default()).then_some(self.beacon.coordinator)
     }
 
+    /// The status counters that give the reasons for recent splits.
+    pub(super) fn split_counters(&self) -> impl Iterator<Item = (String, u64)> {
+        self.events.split_reasons().map(|(plan, reason)| reason.to_counter(plan))
+    }
+
     /// The newest history of the directory that gossip has reported.
     pub(super) const fn latest_history(&self) -> HistoryId {
         self.beacon.history

@@ -7,9 +7,10 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::{LEVEL_MAX, Maintenance};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX, Maintenance};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Order, Plans};
+use haystack_wire::message::splitting::{LoadReport, Oversized, SplitReason, SplitSetting};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::Context;
@@ -19,7 +20,7 @@ use crate::directory::admin::{Action, action_for};
 use crate::directory::coordinator::{Coordinator, removed_members};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
-use crate::directory::mode::next_mode;
+use crate::directory::mode::{mode_with_setting, next_mode};
 use crate::mutation::mutated;
 
 /// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.
@@ -31,6 +32,7 @@ pub(super) enum Request<'a> {
     Admin(&'a AdminRequest),
     /// A maintenance request, with the ID of the client that sent it.
     Maintain(NodeId, Maintenance),
+    SetSplitting(SplitSetting),
 }
 
 /// How the coordinator handles an admin request.
@@ -54,6 +56,7 @@ impl CoordinatorRole {
     pub(super) fn new(config: &Config) -> Self {
         Self {
             coordinator: Coordinator::new(config.repair_after)
+                .with_split_limits(config.splits, config.mutations)
                 .with_durable_hold_down(config.repair_after_durable),
             next_review: None,
         }
@@ -105,12 +108,29 @@ impl CoordinatorRole {
         self.coordinator.on_report(cx.now, report);
     }
 
+    pub(super) fn handle_load_report(&mut self, cx: &Context<'_>, from: NodeId, report: LoadReport) {
+        if let Some(map) = cx.worker.as_coordinator().and_then(|(_, directory)| directory.map()) {
+            self.coordinator.on_load_report(cx.now, map, from, report);
+        }
+    }
+
+    /// The partitions that are too large but cannot be split. Empty unless this node is the coordinator.
+    pub(super) fn oversized(&self) -> &[Oversized] {
+        self.coordinator.oversized()
+    }
+
     /// Publishes plan events and schedules a review, after the local replica of the directory has applied a command.
     pub(super) fn handle_applied(&mut self, now: Instant, cluster: &mut Cluster, effect: Effect) {
         if effect.map || !effect.news.is_empty() {
             self.wake(now);
         }
         for news in effect.news {
+            if let News::Opened(plan) = &news
+                && plan.split.is_some()
+            {
+                let reason = effect.split_reasons.get(&plan.id).copied();
+                cluster.events().note_split(plan.id, reason.unwrap_or(SplitReason::Manual));
+            }
             let event = match news {
                 News::Opened(plan) => ClusterEvent::Planned {
                     plan: plan.id,
@@ -143,14 +163,10 @@ impl CoordinatorRole {
                         cluster.profiles().supported_by(node)
                     }
                 };
-                return Some(match next_mode(map, directory.mode(), request, client, supported) {
-                    Ok((mode, done)) if mode == directory.mode() => Decision::Reply(AdminReply::Done(done)),
-                    Ok((mode, done)) => Decision::Propose {
-                        command: DirectoryCommand::SetMode { epoch: map.epoch, mode },
-                        done,
-                    },
-                    Err(reason) => Decision::Reply(AdminReply::Refused(reason)),
-                });
+                return decide_mode(directory, next_mode(map, directory.mode(), request, client, supported));
+            }
+            Request::SetSplitting(setting) => {
+                return decide_mode(directory, mode_with_setting(directory.mode(), setting));
             }
             Request::Admin(AdminRequest::Order { order, dry }) => (order, *dry),
             Request::Admin(AdminRequest::Settings) => {
@@ -188,6 +204,19 @@ impl CoordinatorRole {
         };
         Some(Decision::Reply(reply))
     }
+}
+
+/// Proposes the cluster mode that a request leads to, unless the request was refused or changes nothing.
+fn decide_mode(
+    directory: &DirectoryMachine,
+    next: Result<(ClusterMode, String), String>,
+) -> Option<Decision> {
+    let epoch = directory.map()?.epoch;
+    Some(match next {
+        Ok((mode, done)) if mode == directory.mode() => Decision::Reply(AdminReply::Done(done)),
+        Ok((mode, done)) => Decision::Propose { command: DirectoryCommand::SetMode { epoch, mode }, done },
+        Err(reason) => Decision::Reply(AdminReply::Refused(reason)),
+    })
 }
 
 fn request_leaders(cx: &mut Context<'_>, cluster: &Cluster, leaders: Vec<(GroupId, NodeId)>) {

@@ -18,6 +18,7 @@ use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG, port_counter};
 use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
 
 use super::Context;
@@ -67,6 +68,8 @@ pub(super) struct StatusCollector {
     mark: u64,
     round: Option<Round>,
     replies: VecDeque<StatusReply>,
+    /// The coordinator's findings for the next reply.
+    oversized: Vec<Oversized>,
 }
 
 impl StatusCollector {
@@ -92,6 +95,12 @@ impl StatusCollector {
         {
             round.reports.insert(from, replicas);
             self.handle_timeout(cx, cluster);
+        }
+    }
+
+    pub(super) fn note_oversized(&mut self, partitions: &[Oversized]) {
+        if !partitions.is_empty() {
+            self.oversized = partitions.to_vec();
         }
     }
 
@@ -134,6 +143,9 @@ impl StatusCollector {
         let mut status = assemble(cx.now, cx.transport, cx.worker, cluster, reports);
         status.counters.push(("limits.value_bytes".to_owned(), cluster.config().value_limit as u64));
         status.counters.extend(cx.worker.unix_ms(cx.now).map(|time| (CLOCK_COUNTER.to_owned(), time)));
+        status.counters.extend(cx.worker.mode().splitting.to_counters());
+        status.counters.extend(self.oversized.drain(..).map(Oversized::to_counter));
+        status.counters.extend(cluster.split_counters());
         let restore = cx.worker.mode().restore;
         status.counters.extend(restore.map(|restore| ("restore.history".to_owned(), restore.history.0)));
         let liveness = cluster.liveness(cx.now, cx.transport);

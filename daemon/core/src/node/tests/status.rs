@@ -22,6 +22,17 @@ fn mismatched_initial_members_do_not_bootstrap_and_both_report_why() {
 }
 
 #[test]
+fn auto_does_not_match_an_explicit_count_even_if_the_initial_counts_are_equal() {
+    let mut sim = NodeSim::founders(1, 2, haystack_wire::message::directory::AUTO_PARTITIONS);
+    sim.add(Config { partitions: 1, ..Config::new("n1", addr(1), (0..2).map(addr).collect()) }, &[]);
+    sim.pass(Duration::from_secs(10));
+    for node in sim.live() {
+        let reason = node.waits_for();
+        assert!(reason.contains("partitions = \"auto\"") && reason.contains("partitions = 1"), "{reason}");
+    }
+}
+
+#[test]
 fn status_lists_the_possible_causes_when_no_seed_answers_a_join_request() {
     let mut sim = NodeSim::new(0);
     let at = sim.join("n9", &[]);

@@ -9,6 +9,11 @@ use super::Worker;
 use crate::store::Store;
 
 impl Worker {
+    /// Whether any replica keeps a frozen state for a backup.
+    pub(in crate::node) fn has_backup(&self) -> bool {
+        self.groups().filter_map(|group| group.store()).any(|store| store.backups().next().is_some())
+    }
+
     /// Accounts for `bytes` of backup growth, and aborts the largest backups until the rest fit the memory budget.
     /// Client writes are never refused to keep a backup alive.
     #[cold]

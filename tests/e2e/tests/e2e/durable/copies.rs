@@ -34,6 +34,7 @@ fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     let mut records = load(&production, "early", 200);
     let oldest = snapshot(&production, "n1", drill.state_dir("n1"));
     production.order(&["split", "1", "--wait", "--timeout", "60"]);
+    production.order(&["config", "set", "partition_size", "3GiB"]);
     production.order(&["put", "session", "x", "--ttl", "1h"]);
     records.extend(load(&production, "late", 200));
     let [n2, n3] = ["n2", "n3"].map(|name| snapshot(&production, name, drill.state_dir(name)));
@@ -53,6 +54,7 @@ fn a_copy_of_a_running_cluster_is_refused_until_it_is_forked() {
     drill.start_all();
     NAMES.iter().for_each(|name| until_repaired(&drill, name));
     assert_holds(&drill, &records);
+    assert_eq!(drill.ask(&["config", "get"])["partition_size"], 3_u64 << 30);
     assert!(drill.ask(&["ttl", "session"])["ttl_ms"].as_u64().unwrap() > 3_000_000);
     assert_ne!(drill.ask(&["status"])["cluster"], production.ask(&["status"])["cluster"]);
     drill.order(&["delete", "--prefix", "data-", "--timeout", "60"]);

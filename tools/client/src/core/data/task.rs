@@ -6,7 +6,7 @@ use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Pattern, WATCHERS_MAX};
-use haystack_wire::slot::{SLOTS, slot_of};
+use haystack_wire::slot::SLOTS;
 use thiserror::Error;
 
 use crate::error::{Error, Usage};
@@ -76,11 +76,7 @@ pub(super) const fn is_transient(error: &Error) -> bool {
 /// The slot range that can contain matching keys. It is a single slot for an exact key or for a prefix with a complete
 /// `{tag}`, and all slots otherwise.
 pub(super) fn slots_of(pattern: &Pattern) -> SlotRange {
-    let bytes = pattern.bytes();
-    let inside = bytes.iter().position(|byte| *byte == b'{').map(|open| &bytes[open + 1..]);
-    let tag_len = inside.and_then(|inside| inside.iter().position(|byte| *byte == b'}'));
-    if matches!(pattern, Pattern::Key(_)) || tag_len.is_some_and(|len| len > 0) {
-        let slot = slot_of(bytes);
+    if let Some(slot) = pattern.slot() {
         SlotRange { first: slot, last: slot }
     } else {
         SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }

@@ -249,7 +249,7 @@ impl ClientSim {
                     drop(cluster);
                     self.answer(index, link, &ServerMessage::Map { id, map });
                 }
-                ClientMessage::ReadQuarantine { .. } => {}
+                ClientMessage::ReadQuarantine { .. } | ClientMessage::SetSplitting { .. } => {}
                 ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
                 ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_client::{Error, NodeId, Status};
+use haystack_status::splits::Reasons;
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 
 /// The source of events: a real cluster, or a test double.
@@ -58,11 +59,12 @@ pub(super) struct Follower {
     names: BTreeMap<NodeId, String>,
     /// Nodes whose names were looked up without success, so that the lookup is not repeated.
     nameless: BTreeSet<NodeId>,
+    reasons: Reasons,
 }
 
 impl Follower {
     /// Starts at event number `from`.
-    pub(super) const fn new(from: u64) -> Self {
+    pub(super) fn new(from: u64) -> Self {
         Self {
             daemon: None,
             lost: None,
@@ -70,6 +72,7 @@ impl Follower {
             heard: Duration::ZERO,
             names: BTreeMap::new(),
             nameless: BTreeSet::new(),
+            reasons: Reasons::default(),
         }
     }
 
@@ -81,6 +84,11 @@ impl Follower {
     /// The known node names.
     pub(super) const fn names(&self) -> &BTreeMap<NodeId, String> {
         &self.names
+    }
+
+    /// The known reasons for splits.
+    pub(super) const fn reasons(&self) -> &Reasons {
+        &self.reasons
     }
 
     /// Fetches the updates since the previous poll.
@@ -144,12 +152,14 @@ impl Follower {
     }
 
     fn learn(&mut self, status: &Status) {
+        self.reasons.learn(status);
         let rows = status.nodes.iter().filter_map(|row| Some((row.node?, row.name.clone())));
         self.names
             .extend(rows.chain([(status.node, status.name.clone())]).filter(|(_, name)| !name.is_empty()));
     }
 
     /// Learns the names of the nodes in `records`, from the events themselves or else from the daemon's status.
+    /// The status also has the reasons for splits.
     fn learn_from(&mut self, records: &[EventRecord], daemon: NodeId, source: &mut impl Source) {
         for record in records {
             if let ClusterEvent::Alive { info } = &record.event {
@@ -159,7 +169,7 @@ impl Follower {
         let named = records.iter().filter_map(|record| subject(&record.event));
         let strange: BTreeSet<NodeId> =
             named.filter(|node| !self.names.contains_key(node) && !self.nameless.contains(node)).collect();
-        if strange.is_empty() {
+        if strange.is_empty() && !records.iter().any(|record| self.reasons.lacks(&record.event)) {
             return;
         }
         if let Ok(status) = source.status_of(daemon) {

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
+use crate::message::splitting::SplitSettings;
 
 pub(super) fn request() -> impl Strategy<Value = Maintenance> {
     prop_oneof![
@@ -18,7 +19,13 @@ pub(super) fn mode() -> impl Strategy<Value = ClusterMode> {
         history,
         client,
     });
-    (amount32(), option::of(restore)).prop_map(|(level, restore)| ClusterMode { level, restore })
+    let splitting = (any::<bool>(), option::of(amount()))
+        .prop_map(|(auto_split, partition_size)| SplitSettings { auto_split, partition_size });
+    (amount32(), option::of(restore), splitting).prop_map(|(level, restore, splitting)| ClusterMode {
+        level,
+        restore,
+        splitting,
+    })
 }
 
 pub(super) fn sync_mark() -> impl Strategy<Value = SyncMark> {

@@ -32,7 +32,13 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         len: LogIndex(9),
         voters: 3,
     };
-    let inventory = Inventory { origin: CLUSTER, floor: HistoryId(4), replicas: vec![replica] };
+    let inventory = Inventory {
+        origin: CLUSTER,
+        floor: HistoryId(4),
+        replicas: vec![replica],
+        splitting: splitting::SETTINGS,
+        epoch: Epoch(7),
+    };
     let addr = "04 7f000001 1ce8";
     vec![
         (
@@ -41,7 +47,7 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
         ),
         (
             PeerMessage::Inventory(Box::new(inventory)),
-            "18 cc*16 04 01 05 0001 0002 03 02 07 00 bb*16 09 03".to_owned(),
+            "18 cc*16 04 01 05 0001 0002 03 02 07 00 bb*16 09 03 01 01 404d 07".to_owned(),
         ),
     ]
 }

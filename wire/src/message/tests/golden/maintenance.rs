@@ -2,12 +2,16 @@
 
 use super::*;
 use crate::message::maintenance::{ClusterMode, DiskState, Maintenance, Profile, Restore, SyncMark};
+use crate::message::splitting::SplitSettings;
 
 /// Encodes as `43e8 09`.
 pub(super) const MARK: SyncMark = SyncMark { boot: Boot(1000), batches: 9 };
 /// Encodes as `02 01 0102030405060708 03 bb*16`.
-pub(super) const RESTORING: ClusterMode =
-    ClusterMode { level: 2, restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }) };
+pub(super) const RESTORING: ClusterMode = ClusterMode {
+    level: 2,
+    restore: Some(Restore { backup: NONCE, history: HistoryId(3), client: B }),
+    splitting: SplitSettings { auto_split: false, partition_size: None },
+};
 
 fn requests() -> Vec<(Maintenance, &'static str)> {
     vec![
@@ -33,6 +37,7 @@ pub(super) fn clients() -> Vec<(ClientMessage, String)> {
         .into_iter()
         .map(wrap)
         .chain([(ClientMessage::ReadQuarantine { id: 77 }, "05 404d".to_owned())])
+        .chain(splitting::clients())
         .collect()
 }
 
@@ -77,7 +82,12 @@ pub(super) fn peers() -> Vec<(PeerMessage, String)> {
     let forwarded = requests().into_iter().map(|(request, bytes)| {
         (PeerMessage::Maintain { mark: 77, client: B, request }, format!("16 404d bb*16 {bytes}"))
     });
-    fixed.into_iter().map(|(message, bytes)| (message, bytes.to_owned())).chain(forwarded).collect()
+    fixed
+        .into_iter()
+        .map(|(message, bytes)| (message, bytes.to_owned()))
+        .chain(forwarded)
+        .chain(splitting::peers())
+        .collect()
 }
 
 #[test]

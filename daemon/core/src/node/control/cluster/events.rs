@@ -5,8 +5,13 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, GroupId};
 use haystack_wire::message::admin::{ClusterEvent, EVENTS_LIMIT, EventRecord};
+use haystack_wire::message::plan::PlanId;
+use haystack_wire::message::splitting::SplitReason;
 
 use crate::node::types::Event;
+
+/// How many splits keep their reason. Each reason takes one of the counters of a status.
+const SPLIT_REASONS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(in crate::node) struct EventLog {
@@ -15,6 +20,7 @@ pub(in crate::node) struct EventLog {
     history: VecDeque<(Instant, ClusterEvent)>,
     /// The sequence number of the newest cluster event.
     count: u64,
+    split_reasons: VecDeque<(PlanId, SplitReason)>,
 }
 
 impl EventLog {
@@ -32,6 +38,17 @@ impl EventLog {
     pub(in crate::node) fn leader_changed(&mut self, now: Instant, group: GroupId, leader: Option<Ballot>) {
         self.record(now, ClusterEvent::Leader { group, leader });
         self.emit(Event::Leader { group, leader });
+    }
+
+    pub(in crate::node) fn note_split(&mut self, plan: PlanId, reason: SplitReason) {
+        if self.split_reasons.len() == SPLIT_REASONS_MAX {
+            self.split_reasons.pop_front();
+        }
+        self.split_reasons.push_back((plan, reason));
+    }
+
+    pub(super) fn split_reasons(&self) -> impl Iterator<Item = (PlanId, SplitReason)> {
+        self.split_reasons.iter().copied()
     }
 
     pub(in crate::node) fn poll(&mut self) -> Option<Event> {

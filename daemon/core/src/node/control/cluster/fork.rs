@@ -6,8 +6,9 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
-use haystack_wire::message::directory::{FoundingList, PartitionMap};
+use haystack_wire::message::directory::{AUTO_PARTITIONS, FoundingList, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
+use haystack_wire::message::splitting::{LEVEL_SPLITTING, SplitSettings};
 use slog::warn;
 
 use super::Cluster;
@@ -49,7 +50,19 @@ impl Cluster {
     pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &FoundingList) {
         self.inventories.retain(|node, _| list.founders.iter().any(|founder| founder.node == *node));
         let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
-        let mode = ClusterMode { level: levels.fold(self.config.feature_level, u32::min), restore: None };
+        let mut level = levels.fold(self.config.feature_level, u32::min);
+        // A fork inherits the settings of the original cluster, as it inherits the partitions.
+        let splitting = match self.inventories.values().max_by_key(|inventory| inventory.epoch) {
+            Some(newest) => newest.splitting,
+            None => {
+                SplitSettings { auto_split: self.config.partitions == AUTO_PARTITIONS, partition_size: None }
+            }
+        };
+        if splitting != SplitSettings::default() {
+            // Members that agreed on `auto` or on a fork support this level, even if their profiles have not arrived.
+            level = level.max(LEVEL_SPLITTING);
+        }
+        let mode = ClusterMode { level, restore: None, splitting };
         let map = match self.inventories.is_empty() {
             true => Some(bootstrap_map(list)),
             false => self.fork_waits_for().is_none().then(|| fork::first_map(list, &self.inventories)),

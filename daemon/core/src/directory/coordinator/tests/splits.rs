@@ -1,0 +1,271 @@
+//! Automatic splits with the default thresholds, on a model cluster whose data is a number of bytes per slot.
+
+use haystack_wire::ids::ClusterId;
+use haystack_wire::message::directory::{FoundingList, Partition};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
+use haystack_wire::message::plan::Plan;
+use haystack_wire::message::splitting::{Distribution, SAMPLE_LEN, SplitReason, SplitSettings};
+use haystack_wire::rng::Rng;
+use haystack_wire::slot::SLOTS;
+
+use super::*;
+use crate::directory::placement::bootstrap_map;
+
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+
+struct Model {
+    now: Instant,
+    coordinator: Coordinator,
+    directory: DirectoryMachine,
+    members: BTreeMap<NodeId, MemberStatus>,
+    /// For each slot, the total weight of the slots below it. Bytes and requests are distributed by these weights.
+    weight_below: Vec<u64>,
+    bytes: u64,
+    /// The processor use of a node that leads all slots.
+    demand_percent: u64,
+    has_backup: bool,
+    reasons: Vec<SplitReason>,
+}
+
+impl Model {
+    /// Three nodes with one partition.
+    fn new(bytes: u64, mut weight: impl FnMut(u64) -> u64) -> Self {
+        let founders = (1..=3).map(info).collect();
+        let list = FoundingList {
+            proposer: info(1).node,
+            cluster: ClusterId([9; 16]),
+            partitions: 1,
+            degree: 3,
+            founders,
+        };
+        let splitting = SplitSettings { auto_split: true, partition_size: None };
+        let mut model = Self {
+            now: Instant::ZERO,
+            coordinator: Coordinator::new(HOLD_DOWN),
+            directory: DirectoryMachine::default(),
+            members: BTreeMap::new(),
+            weight_below: vec![0],
+            bytes,
+            demand_percent: 0,
+            has_backup: false,
+            reasons: Vec::new(),
+        };
+        for slot in 0..SLOTS {
+            model.weight_below.push(model.weight_below[usize::from(slot)] + weight(slot.into()));
+        }
+        model.apply(&DirectoryCommand::found(
+            bootstrap_map(&list),
+            ClusterMode { level: LEVEL_MAX, restore: None, splitting },
+        ));
+        model.grow_to(3);
+        model
+    }
+
+    fn apply(&mut self, command: &DirectoryCommand) {
+        self.reasons.extend(self.directory.execute(&command.to_bytes()).split_reasons.values());
+    }
+
+    fn grow_to(&mut self, nodes: u8) {
+        self.members = (1..=nodes).map(info).map(|info| (info.node, member(info, Health::Alive))).collect();
+    }
+
+    fn partitions(&self) -> &[Partition] {
+        &self.directory.map().unwrap().partitions
+    }
+
+    fn weight_range(&self, part: &Partition) -> [u64; 2] {
+        [part.first.0, part.last.0 + 1].map(|slot| self.weight_below[usize::from(slot)])
+    }
+
+    /// A partition's share of `total`.
+    fn share(&self, part: &Partition, total: u64) -> u64 {
+        let [low, high] = self.weight_range(part);
+        total * (high - low) / self.weight_below[usize::from(SLOTS)]
+    }
+
+    fn partition_report(&self, part: &Partition) -> PartitionReport {
+        let ([low, high], len) = (self.weight_range(part), SAMPLE_LEN as u64);
+        let slot_at = |weight| Slot(self.weight_below.partition_point(|below| *below <= weight) as u16 - 1);
+        let records: Vec<Slot> = (0..len)
+            .filter(|_| low < high)
+            .map(|at| slot_at(low + (high - low) * (2 * at + 1) / (2 * len)))
+            .collect();
+        let requests = records.iter().map(|slot| SlotRange { first: *slot, last: *slot }).collect();
+        let (bytes, operations) =
+            (self.share(part, self.bytes), self.share(part, 1000 * self.demand_percent));
+        let distribution = Some(Distribution { record_bytes: bytes, records, requests, watches: Vec::new() });
+        PartitionReport { group: part.group, slots: part.slots(), bytes, operations, distribution }
+    }
+
+    fn report(&mut self) {
+        for node in self.members.keys() {
+            let led = || self.partitions().iter().filter(|part| part.replicas[0] == *node);
+            let report = LoadReport {
+                memory_limit: 4 * GIB,
+                processor_percent: led().map(|part| self.share(part, self.demand_percent) as u32).sum(),
+                has_backup: self.has_backup,
+                partitions: led().map(|part| self.partition_report(part)).collect(),
+            };
+            self.coordinator.on_load_report(self.now, self.directory.map().unwrap(), *node, report);
+        }
+    }
+
+    /// Runs the cluster, in which every plan takes two seconds. Returns the number of completed plans.
+    fn pass(&mut self, seconds: u64) -> usize {
+        let mut completed = 0;
+        for step in 0..seconds / 2 {
+            self.now += Duration::from_secs(2);
+            let open = self.directory.plans().clone();
+            for command in self.coordinator.judge(self.now, &self.directory, &self.members) {
+                self.apply(&command);
+            }
+            open.values().for_each(|plan| self.complete(plan.clone()));
+            completed += open.len();
+            if step % 10 == 0 || !open.is_empty() {
+                self.report();
+            }
+        }
+        completed
+    }
+
+    fn complete(&mut self, Plan { group, view, replicas, split, .. }: Plan) {
+        let slots = self.directory.map().unwrap().partition(group).map(Partition::slots);
+        let mut old = GroupReport {
+            group,
+            history: HistoryId(0),
+            view: ViewId(view.0 + 1),
+            replicas,
+            slots,
+            progress: None,
+        };
+        let Some(child) = split else { return self.apply(&DirectoryCommand::Record(old)) };
+        old.slots.as_mut().unwrap().last = Slot(child.first.0 - 1);
+        let new =
+            GroupReport { group: child.group, view: child.view, slots: Some(child.slots()), ..old.clone() };
+        self.apply(&DirectoryCommand::Divide { old, new: vec![new] });
+    }
+
+    /// The bytes of the fullest node, in percent of those of the emptiest.
+    fn spread_percent(&self) -> u64 {
+        let held = self.members.keys().map(|node| {
+            let own = self.partitions().iter().filter(|part| part.replicas.contains(node));
+            own.map(|part| self.share(part, self.bytes)).sum::<u64>()
+        });
+        100 * held.clone().max().unwrap() / held.min().unwrap().max(1)
+    }
+}
+
+#[test]
+fn growth_from_three_nodes_to_nine_ends_balanced_and_quiet() {
+    let shapes: [fn(u64, &mut Rng) -> u64; 6] = [
+        |_, _| 1,
+        |slot, _| slot,
+        |slot, _| u64::from(slot < 2000),
+        // One hash tag has a fifth of the data.
+        |slot, _| if slot == 7000 { 4096 } else { 1 },
+        // About 60 hash tags of different sizes have all the data.
+        |_, rng| u64::from(rng.below(256) == 0) * rng.below(1000),
+        |_, rng| 100_000 / (1 + rng.below(5000)),
+    ];
+    // The data grows in 30 steps. Each pair gives the step of the first join, and the steps between two joins.
+    for (first, gap) in [(0, 0), (5, 0), (12, 0), (29, 0), (0, 5), (10, 1), (14, 3)] {
+        for (number, shape) in shapes.into_iter().enumerate() {
+            let rng = &mut Rng::from_u64(first + gap);
+            let mut model = Model::new(0, |slot| shape(slot, rng));
+            model.demand_percent = 70;
+            for step in 0..30 {
+                model.grow_to(3 + (0..6).filter(|joiner| first + joiner * gap <= step).count() as u8);
+                model.bytes = 3 * GIB * step.pow(2) / 29_u64.pow(2);
+                model.pass(30);
+            }
+            model.pass(240);
+            let case = format!("shape {number}, joins from step {first} every {gap}: {:?}", model.reasons);
+            assert!(model.spread_percent() < 120, "{} %, {case}", model.spread_percent());
+            assert!((9..=20).contains(&model.partitions().len()), "{case}");
+            assert_eq!(model.pass(600), 0, "{case}");
+        }
+    }
+}
+
+#[test]
+fn new_nodes_get_equal_partitions_after_a_minute() {
+    let mut model = Model::new(500 * MIB, |_| 1);
+    model.grow_to(9);
+    model.pass(58);
+    assert_eq!(model.reasons, []);
+    model.pass(120);
+    assert_eq!((model.spread_percent(), model.reasons), (100, vec![SplitReason::Nodes; 8]));
+}
+
+#[test]
+fn fourth_node_of_a_small_cluster_causes_splits_only_if_no_node_is_drained() {
+    for (drains, expected) in [(true, 1), (false, 4)] {
+        let mut model = Model::new(100 * MIB, |_| 1);
+        model.grow_to(4);
+        model.pass(500);
+        if drains {
+            model.apply(&DirectoryCommand::Drain { node: info(1).node, heir: None });
+        }
+        model.pass(1000);
+        assert_eq!(model.partitions().len(), expected);
+    }
+}
+
+#[test]
+fn split_waits_for_a_backup_a_failed_replica_and_the_opt_in() {
+    let obstacles: [fn(&mut Model, bool); 3] = [
+        |model, blocks| model.has_backup = blocks,
+        |model, blocks| {
+            let health = if blocks { Health::Doubtful } else { Health::Alive };
+            model.members.insert(info(3).node, member(info(3), health));
+        },
+        |model, blocks| {
+            let (epoch, mut mode) = (model.directory.map().unwrap().epoch, model.directory.mode());
+            mode.splitting.auto_split = !blocks;
+            model.apply(&DirectoryCommand::SetMode { epoch, mode });
+        },
+    ];
+    for set in obstacles {
+        let mut model = Model::new(GIB + MIB, |_| 1);
+        set(&mut model, true);
+        model.pass(100);
+        assert_eq!(model.reasons, []);
+        set(&mut model, false);
+        model.pass(100);
+        assert_eq!(model.reasons, [SplitReason::Size]);
+    }
+}
+
+#[test]
+fn only_uninterrupted_load_causes_a_split() {
+    let mut model = Model::new(MIB, |_| 1);
+    for percent in [100, 40, 100] {
+        model.demand_percent = percent;
+        model.pass(280);
+    }
+    assert_eq!(model.reasons, []);
+    model.pass(2000);
+    assert_eq!(model.reasons, [SplitReason::Load]);
+}
+
+#[test]
+fn partition_of_one_hash_tag_is_reported_instead_of_split() {
+    let mut model = Model::new(2 * GIB, |slot| if slot == 77 { 1 << 20 } else { 1 });
+    model.demand_percent = 100;
+    model.grow_to(5);
+    model.pass(1000);
+    assert_eq!(model.reasons, []);
+    assert_eq!(model.coordinator.oversized(), [Oversized { group: GroupId(1), slot: Slot(77) }]);
+}
+
+#[test]
+fn imbalance_that_zones_enforce_does_not_keep_causing_splits() {
+    let mut model = Model::new(GIB / 2, |_| 1);
+    model.grow_to(6);
+    for (member, zone) in model.members.values_mut().zip("abcccc".chars()) {
+        member.info.zone = zone.to_string();
+    }
+    model.pass(1000);
+    assert!(model.spread_percent() > 300 && model.partitions().len() <= 10, "{:?}", model.reasons);
+}

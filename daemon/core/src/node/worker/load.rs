@@ -1,0 +1,217 @@
+//! Measures the partitions that this node leads, for its reports to the coordinator.
+
+mod sample;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{Request, RequestBody};
+use haystack_wire::message::data::{Query, WATCHERS_MAX};
+use haystack_wire::message::splitting::{Distribution, PartitionReport};
+use haystack_wire::rng::Rng;
+
+use super::Worker;
+use crate::group::Group;
+use crate::store::Store;
+use sample::{condense, span_of};
+
+/// The mean distance between two sampled requests at the start of a period.
+const STRIDE_MIN: u64 = 16;
+/// The distance doubles after this many samples, so the cost of a period grows only with the logarithm of the traffic.
+const SAMPLES_PER_STRIDE: u64 = 1024;
+/// The records of a partition that is written to are sampled again after this long, even if their size is unchanged.
+const RESAMPLE_AFTER: Duration = Duration::from_secs(60);
+/// How long new watches wait for the split of a partition that is nearly at its limit.
+const WATCH_DELAY_MAX: Duration = Duration::from_secs(3);
+
+#[derive(Debug)]
+pub(super) struct LoadMeter {
+    /// The number of requests until the next sample.
+    countdown: u64,
+    /// The mean number of requests that the next sample stands for.
+    stride: u64,
+    /// The number of samples in this period.
+    samples: u64,
+    rng: Rng,
+    led: BTreeMap<GroupId, Measured>,
+}
+
+/// The measurements of one partition. They start again when its leader or its slots change.
+#[derive(Debug)]
+struct Measured {
+    slots: SlotRange,
+    /// Whether the map has these slots. Until it does, the coordinator would discard a report.
+    is_mapped: bool,
+    /// The requests sampled since `period_start`, each with the number of operations that it stands for.
+    spans: Vec<(SlotRange, u64)>,
+    period_start: Instant,
+    /// The operations per second in the last period.
+    operations: u64,
+    distribution: Distribution,
+    /// When the records were last sampled.
+    sampled_at: Option<Instant>,
+    /// The partition's watch usage when its watches were last sampled.
+    watch_usage: usize,
+    /// When new watches began to wait for a split.
+    watches_delayed_at: Option<Instant>,
+}
+
+impl LoadMeter {
+    pub(super) fn new() -> Self {
+        Self {
+            countdown: STRIDE_MIN,
+            stride: STRIDE_MIN,
+            samples: 0,
+            rng: Rng::from_u64(0),
+            led: BTreeMap::new(),
+        }
+    }
+
+    #[inline]
+    pub(super) fn count(&mut self, request: &Request) {
+        self.countdown -= 1;
+        if self.countdown == 0 {
+            self.sample(request);
+        }
+    }
+
+    #[cold]
+    fn sample(&mut self, request: &Request) {
+        if let Some(measured) = self.led.get_mut(&request.group)
+            && let Some((span, keys)) = span_of(&request.body, measured.slots)
+        {
+            measured.spans.push((span, keys * self.stride));
+        }
+        self.samples += 1;
+        self.stride = STRIDE_MIN << (self.samples / SAMPLES_PER_STRIDE);
+        // The distance is random, because a fixed one could fall in step with a client's pattern of requests.
+        self.countdown = 1 + self.rng.below(2 * self.stride - 1);
+    }
+}
+
+impl Measured {
+    fn new(now: Instant, slots: SlotRange) -> Self {
+        Self {
+            slots,
+            is_mapped: false,
+            spans: Vec::new(),
+            period_start: now,
+            operations: 0,
+            distribution: Distribution::default(),
+            sampled_at: None,
+            watch_usage: 0,
+            watches_delayed_at: None,
+        }
+    }
+
+    fn needs_record_sample(&self, now: Instant, store: &Store, period: Duration) -> bool {
+        let Some(age) = self.sampled_at.map(|at| now.saturating_since(at)) else { return true };
+        let change = store.record_bytes().abs_diff(self.distribution.record_bytes);
+        age >= period && change > 0 || age >= RESAMPLE_AFTER && self.operations > 0
+    }
+
+    /// Samples the watches if they reach `threshold` and have changed. Returns whether the sample has changed.
+    fn sample_watches(&mut self, group: &Group, store: &Store, threshold: usize) -> bool {
+        let usage = store.subscription_usage().max(group.watchers());
+        let mut sample = Vec::new();
+        if usage < threshold {
+            (self.watch_usage, self.watches_delayed_at) = (0, None);
+        } else if usage.abs_diff(self.watch_usage) <= threshold / 16 {
+            return false;
+        } else {
+            self.watch_usage = usage;
+            // Subscriptions and waiting requests have separate limits, so either may call for a split.
+            let is_crowded = |slots: &Vec<(Slot, u64)>| {
+                slots.iter().map(|(_, weight)| weight).sum::<u64>() >= threshold as u64
+            };
+            let crowded = [store.subscribed_slots(), group.watched_slots()].into_iter().find(is_crowded);
+            sample = condense(crowded.unwrap_or_default(), |slot| slot);
+        }
+        std::mem::replace(&mut self.distribution.watches, sample) != self.distribution.watches
+    }
+}
+
+impl Worker {
+    /// Turns the sampled requests into rates, and starts a new period.
+    pub(in crate::node) fn end_load_period(&mut self, now: Instant) {
+        self.load.samples = 0;
+        for measured in self.load.led.values_mut() {
+            let spans = std::mem::take(&mut measured.spans);
+            let millis = now.saturating_since(measured.period_start).as_millis() as u64;
+            measured.operations = spans.iter().map(|(_, weight)| weight).sum::<u64>() * 1000 / millis.max(1);
+            measured.distribution.requests = condense(spans, |span| span.first);
+            measured.period_start = now;
+        }
+    }
+
+    /// Follows changes of leadership, and renews outdated samples. Returns whether a report should be sent at once.
+    pub(in crate::node) fn survey_partitions(&mut self, now: Instant) -> bool {
+        let Self { groups, load: LoadMeter { led, rng, .. }, config, map, mode, .. } = self;
+        led.retain(|id, known| {
+            groups.get(id).is_some_and(|own| own.leads() && own.slots() == Some(known.slots))
+        });
+        let (mut is_urgent, mut outdated) = (false, Vec::new());
+        for group in groups.values().filter(|group| group.leads()) {
+            let Some(store) = group.store() else { continue };
+            let measured = led.entry(group.id()).or_insert_with(|| Measured::new(now, store.slots()));
+            if !measured.is_mapped {
+                let mapped = map.as_ref().and_then(|map| map.partition(group.id()));
+                measured.is_mapped = mapped.is_some_and(|partition| partition.slots() == measured.slots);
+                is_urgent |= measured.is_mapped;
+            }
+            if mode.splitting.auto_split {
+                is_urgent |= measured.sample_watches(group, store, config.splits.watchers);
+                if measured.needs_record_sample(now, store, config.splits.report_period) {
+                    outdated.push((measured.sampled_at, group.id(), store));
+                }
+            }
+        }
+        // A sample of records reads a thousand leaves, so renew only the oldest one in this loop iteration.
+        if let Some((_, id, store)) = outdated.into_iter().min_by_key(|(at, ..)| *at)
+            && let Some(measured) = led.get_mut(&id)
+        {
+            is_urgent |= measured.sampled_at.replace(now).is_none()
+                || store.record_bytes() / 2 > measured.distribution.record_bytes;
+            measured.distribution.record_bytes = store.record_bytes();
+            measured.distribution.records = condense(store.sample_slots(rng), |slot| slot);
+        }
+        is_urgent
+    }
+
+    /// The latest measurements of the partitions that this node leads.
+    pub(in crate::node) fn partition_reports(&self) -> Vec<PartitionReport> {
+        let report = |(id, measured): (&GroupId, &Measured)| {
+            let is_sampled = self.mode.splitting.auto_split && measured.sampled_at.is_some();
+            Some(PartitionReport {
+                group: *id,
+                slots: measured.slots,
+                bytes: self.group(*id)?.stored_bytes(),
+                operations: measured.operations,
+                distribution: is_sampled.then(|| measured.distribution.clone()),
+            })
+        };
+        self.load.led.iter().filter(|(_, measured)| measured.is_mapped).filter_map(report).collect()
+    }
+
+    /// Whether `request` starts a watch that should wait for a split. A burst of watches reaches the partition's limit
+    /// faster than the coordinator reacts. Clients retry `Overloaded`, whereas `TooManyWatchers` would end the watch.
+    pub(super) fn watch_awaits_split(&mut self, now: Instant, request: &Request) -> bool {
+        let Some(group) = self.groups.get(&request.group) else { return false };
+        let (Some(store), RequestBody::Command(query)) = (group.store(), &request.body) else { return false };
+        // Any entry that is not applied yet may be another subscription.
+        let unapplied = group.broadcast().len().0.saturating_sub(group.broadcast().applied().0) as usize;
+        if store.subscription_usage().max(group.watchers()) + unapplied < WATCHERS_MAX / 10 * 9
+            || !group.leads()
+            || !matches!(decode_whole(query, "query"), Ok(Query::Watch { from: None, .. }))
+        {
+            return false;
+        }
+        let measured = self.load.led.get_mut(&request.group);
+        measured
+            .is_none_or(|measured| now < *measured.watches_delayed_at.get_or_insert(now) + WATCH_DELAY_MAX)
+    }
+}

@@ -1,0 +1,88 @@
+//! Reduces requests and weighted observations to the samples of a load report.
+
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{BorrowedWrite, RequestBody};
+use haystack_wire::message::data::{Call, Kind, Query, Wanted};
+use haystack_wire::message::splitting::SAMPLE_LEN;
+use haystack_wire::message::turn::{Envelope, TurnRequest};
+use haystack_wire::slot::slot_of;
+
+/// The range of a request's keys within `owned`, and the number of those keys. `None` if there are no such keys.
+pub(super) fn span_of(request: &RequestBody, owned: SlotRange) -> Option<(SlotRange, u64)> {
+    let mut slots = slots_of(request)?;
+    slots.retain(|slot| (owned.first..=owned.last).contains(slot));
+    Some((SlotRange { first: *slots.iter().min()?, last: *slots.iter().max()? }, slots.len() as u64))
+}
+
+fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
+    let command = match request {
+        RequestBody::Get { key, .. } => return Some(vec![slot_of(key)]),
+        RequestBody::Scan { .. } => return None,
+        RequestBody::Command(command) => command,
+    };
+    let of_wanted = |keys: Vec<Wanted>| keys.iter().map(|wanted| slot_of(&wanted.key)).collect();
+    match Kind::of(command) {
+        Kind::Command => Some(vec![slot_of(BorrowedWrite::of(command)?.change.key())]),
+        Kind::Query if TurnRequest::matches(command) => {
+            Some(decode_whole::<TurnRequest>(command, "turn").ok()?.keys().map(|key| slot_of(key)).collect())
+        }
+        Kind::Query => match decode_whole(command, "query").ok()? {
+            Query::Read { keys } | Query::Observe { keys } => Some(of_wanted(keys)),
+            _ => None,
+        },
+        Kind::Call => {
+            // A gateway sends a merged pipeline as one transaction in an envelope.
+            let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
+            match decode_whole(&call, "call").ok()? {
+                Call::Execute { transaction, .. } => {
+                    Some(transaction.keys().map(|(key, _)| slot_of(key)).collect())
+                }
+                Call::Prepare { keys, .. } => Some(of_wanted(keys)),
+                _ => None,
+            }
+        }
+    }
+}
+
+/// Picks [`SAMPLE_LEN`] of the weighted items in the order of their slots, so that each pick stands for an equal share
+/// of the total weight. A heavy item is picked several times.
+pub(super) fn condense<T: Copy>(mut items: Vec<(T, u64)>, slot: impl Fn(T) -> Slot) -> Vec<T> {
+    items.sort_by_key(|(item, _)| slot(*item));
+    let total: u64 = items.iter().map(|(_, weight)| weight).sum();
+    let (mut sample, mut passed) = (Vec::new(), 0);
+    for (item, weight) in items {
+        passed += weight;
+        sample.resize(((passed * SAMPLE_LEN as u64 + total / 2) / total.max(1)) as usize, item);
+    }
+    sample
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::ids::{GroupId, LogIndex, SessionId};
+    use haystack_wire::message::data::{Action, Transaction};
+    use haystack_wire::message::turn::CommitOptions;
+
+    use super::*;
+
+    #[test]
+    fn items_appear_in_a_sample_in_proportion_to_their_weight() {
+        let sample = condense(vec![(Slot(9), 300), (Slot(5), 0), (Slot(2), 100)], |slot| slot);
+        assert_eq!(sample, [vec![Slot(2); 32], vec![Slot(9); 96]].concat());
+    }
+
+    #[test]
+    fn merged_pipeline_spans_its_keys_within_the_partition() {
+        let [mut transaction, second, foreign] =
+            ["hello", "bar", "foo"].map(|key| Transaction::single(key.into(), Action::Get));
+        transaction.then.extend([second.then, foreign.then].concat());
+        let session = SessionId { group: GroupId(1), index: LogIndex(1) };
+        let call = Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() };
+        let options = CommitOptions { is_merged: true, ..CommitOptions::default() };
+        let request = RequestBody::Command(Envelope::encode_call(options, &call));
+        let span = span_of(&request, SlotRange { first: Slot(0), last: Slot(8191) });
+        assert_eq!(span, Some((SlotRange { first: slot_of(b"hello"), last: slot_of(b"bar") }, 2)));
+    }
+}
