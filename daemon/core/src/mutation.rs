@@ -224,6 +224,8 @@ mutations! {
         PipelineReordered,
         /// When a job commits only the first commands of a pipeline, the others are dropped.
         PipelineTailDropped,
+        /// Pipelined reads of several partitions are answered without a check that their values existed together.
+        PipelinedReadsUnvalidated,
         /// A write across partitions locks keys without checking that all its partitions are available.
         PartitionsNotProbed,
         /// After a conflict, a job tries again without taking a turn.

@@ -6,6 +6,7 @@ mod evaluation;
 pub(crate) mod executor;
 mod job;
 mod queues;
+mod reads;
 pub(crate) mod scan;
 mod snapshot;
 pub(crate) mod span;

@@ -37,7 +37,7 @@ macro_rules! schedules {
 
 impl Schedule {
     /// All schedules.
-    pub const ALL: [Self; 50] = schedules! {
+    pub const ALL: &[Self] = &schedules! {
         DecideUnsynced => once(consensus::decided_before_the_sync),
         AdoptByLength => once(consensus::a_long_tail_of_an_old_leader),
         AcceptedRoundEarly => once(consensus::a_sync_that_breaks_off),
@@ -87,12 +87,13 @@ impl Schedule {
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
+        PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
     };
 
     /// Looks up a schedule by name.
     pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|schedule| schedule.name == name)
+        Self::ALL.iter().copied().find(|schedule| schedule.name == name)
     }
 
     /// Runs the schedule, and returns the first violation.

@@ -1,11 +1,11 @@
 //! A Redis thread's event loop.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_resp::{ConnectionId, Gateway, Port};
+use haystack_resp::{ConnectionId, Gateway, IdMap, Port};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
@@ -54,7 +54,7 @@ pub(super) struct Server {
     /// When to accept next, if connections may be waiting.
     accept_at: Option<Instant>,
     tls: Option<Arc<ServerConfig>>,
-    streams: BTreeMap<ConnectionId, Box<Stream>>,
+    streams: IdMap<ConnectionId, Box<Stream>>,
     /// The streams that may have input, without duplicates. Streams in a TLS handshake are queued in `handshaking`,
     /// which has a smaller budget.
     readable: VecDeque<ConnectionId>,
@@ -99,7 +99,7 @@ impl Server {
             listeners,
             accept_at: None,
             tls,
-            streams: BTreeMap::new(),
+            streams: IdMap::default(),
             readable: VecDeque::new(),
             handshaking: VecDeque::new(),
             lingering: Lingering::default(),
@@ -338,7 +338,7 @@ impl Server {
 
     fn close(&mut self, id: ConnectionId, is_orderly: bool) {
         self.gateway.handle_disconnect(id);
-        if let Some(stream) = self.streams.remove(&id).filter(|_| is_orderly) {
+        if let Some(stream) = self.streams.swap_remove(&id).filter(|_| is_orderly) {
             self.lingering.push(self.clock.now(), id, *stream, &mut self.buffer);
         }
     }

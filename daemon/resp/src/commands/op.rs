@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use haystack_wire::message::data::{Expiry, parse_number};
 
 use super::float::Float;
-use super::view::View;
+use super::view::{Entry, View};
 use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply};
 pub(crate) use direct::Plan;
 pub(crate) use parse::{Context, Name, Time, check_database, integer};
@@ -257,8 +257,13 @@ impl Read {
     fn execute(&self, view: &mut View, key: &Bytes) -> Reply {
         view.lacks_token |=
             matches!(self, Self::Token(_)) && view.get(key).is_some_and(|entry| entry.token.is_none());
-        match (self, view.get(key)) {
-            (Self::Value, Some(entry)) => Reply::Bulk(entry.value.clone()),
+        self.reply(view.get(key).cloned())
+    }
+
+    /// The reply for a key in this state.
+    pub(crate) fn reply(&self, entry: Option<Entry>) -> Reply {
+        match (self, entry) {
+            (Self::Value, Some(entry)) => Reply::Bulk(entry.value),
             (Self::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
             (Self::Range(start, end), entry) => {
                 Reply::Bulk(entry.map(|entry| range(&entry.value, *start, *end)).unwrap_or_default())

@@ -1,8 +1,11 @@
 //! The command table. docs/reference/redis.md lists the same commands.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 
 use super::op::{Name, Time, integer};
+use crate::id_map::IdMap;
 use crate::protocol::reply::{Reply, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -242,11 +245,9 @@ fn unknown(words: &[Bytes]) -> Reply {
 
 impl Command {
     pub(crate) fn named(name: &[u8]) -> Option<&'static Self> {
-        let name = lowercase(name);
-        COMMANDS
-            .binary_search_by(|command| command.name.bytes().cmp(name.iter().copied()))
-            .ok()
-            .map(|at| &COMMANDS[at])
+        static BY_NAME: LazyLock<IdMap<&[u8], &Command>> =
+            LazyLock::new(|| COMMANDS.iter().map(|command| (command.name.as_bytes(), command)).collect());
+        BY_NAME.get(&*lowercase(name)).copied()
     }
 
     /// Looks up a request's command, and checks the number of arguments.

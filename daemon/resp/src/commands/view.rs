@@ -20,10 +20,10 @@ pub(crate) struct Entry {
     pub(crate) token: Option<u64>,
 }
 
-impl From<&Item> for Entry {
-    fn from(item: &Item) -> Self {
+impl From<Item> for Entry {
+    fn from(item: Item) -> Self {
         let token = (item.version != UNCOMMITTED).then_some(item.version.index.0);
-        Self { value: item.value.clone(), ttl_ms: item.ttl_ms, token }
+        Self { value: item.value, ttl_ms: item.ttl_ms, token }
     }
 }
 

@@ -72,6 +72,8 @@ pub(super) struct Connection {
     pub(super) refused_below: u64,
     output: Vec<u8>,
     sent: usize,
+    /// When the output must be sent, if it waits for the replies to the rest of a pipeline.
+    pub(super) flush_at: Option<Instant>,
     /// Whether the driver has stopped reading.
     is_paused: bool,
     pub(super) is_runnable: bool,
@@ -108,6 +110,7 @@ impl Connection {
             refused_below: 0,
             output: Vec::new(),
             sent: 0,
+            flush_at: None,
             is_paused: false,
             is_runnable: false,
             charged: [0; 2],
@@ -184,6 +187,7 @@ impl Connection {
 
     pub(super) fn handle_sent(&mut self, bytes: usize) {
         self.sent += bytes;
+        self.flush_at = None;
         if self.sent > self.output.len() / 2 {
             self.output.drain(..std::mem::take(&mut self.sent));
             self.output.shrink_to(KEPT_BYTES.max(2 * self.output.len()));
@@ -281,10 +285,15 @@ impl Connection {
         has_work || !self.output().is_empty() || !matches!(self.life, Life::Open)
     }
 
+    /// Whether the output may wait briefly for more replies, so that they share a system call.
+    pub(super) fn may_delay_output(&self) -> bool {
+        self.awaited.is_some() && !self.run.is_empty() && (1..KEPT_BYTES).contains(&self.output().len())
+    }
+
     pub(super) fn has_news(&mut self) -> bool {
         let wants_input = self.wants_input();
         std::mem::replace(&mut self.is_paused, !wants_input) && wants_input
-            || !self.output().is_empty()
+            || !self.output().is_empty() && !self.may_delay_output()
             || self.is_finished()
     }
 

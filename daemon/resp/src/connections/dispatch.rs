@@ -105,8 +105,8 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) fn user(&self) -> Result<Arc<User>, Reply> {
-        self.session.user.clone().ok_or(Reply::error("NOAUTH Authentication required."))
+    pub(super) fn user(&self) -> Result<&Arc<User>, Reply> {
+        self.session.user.as_ref().ok_or_else(|| Reply::error("NOAUTH Authentication required."))
     }
 
     /// Looks up a request's command, and checks that the connection may run it on the request's keys.
@@ -126,7 +126,7 @@ impl Connection {
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
             Kind::Data(name) => {
                 if let Ok(op) = name.parse(command.name, &words, shared.context()) {
-                    check_op(&*self.user()?, command, &op)?;
+                    check_op(self.user()?, command, &op)?;
                 }
             }
             _ => {}
@@ -167,7 +167,7 @@ impl Connection {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
         let op = name.parse(command.name, words, shared.context())?;
-        check_op(&*self.user()?, command, &op).map(|()| Step::Op(op))
+        check_op(self.user()?, command, &op).map(|()| Step::Op(op))
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.

@@ -1,6 +1,6 @@
 //! The gateway's interface to its I/O driver.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,15 @@ use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Outcomes};
-use crate::execution::backend::{Backend, ConnectionId, Owner};
+use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::executor::Executor;
+use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
+/// How long replies may wait for those to the rest of their pipeline.
+const OUTPUT_DELAY_MAX: Duration = Duration::from_millis(3);
 /// The shortest time between two requests for a newer partition map.
 const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);
 /// How often an idle gateway that buffers more than its share checks whether the other gateways need the memory.
@@ -41,9 +44,11 @@ const SHARE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 /// 4. sleeps until [`poll_timeout`](Self::poll_timeout).
 pub struct Gateway {
     shared: Shared,
-    connections: BTreeMap<ConnectionId, Box<Connection>>,
+    connections: IdMap<ConnectionId, Box<Connection>>,
     runnable: VecDeque<ConnectionId>,
     ready: VecDeque<ConnectionId>,
+    /// The connections whose output waits for more replies, in the order of their deadlines.
+    delayed: VecDeque<(Instant, ConnectionId)>,
     /// The epoch of the node's partition map, and when the native client may next ask for that map.
     node_epoch: Epoch,
     map_request_at: Instant,
@@ -97,9 +102,10 @@ impl Gateway {
         };
         Ok(Self {
             shared,
-            connections: BTreeMap::new(),
+            connections: IdMap::default(),
             runnable: VecDeque::new(),
             ready: VecDeque::new(),
+            delayed: VecDeque::new(),
             node_epoch: Epoch(0),
             map_request_at: now,
             primaries_epoch: None,
@@ -209,7 +215,7 @@ impl Gateway {
 
     fn oldest_anonymous(&self) -> Option<ConnectionId> {
         self.shared.config.users.as_ref()?;
-        self.connections.iter().find(|(_, connection)| connection.is_anonymous()).map(|(id, _)| *id)
+        self.connections.iter().filter(|(_, connection)| connection.is_anonymous()).map(|(id, _)| *id).min()
     }
 
     /// Admits a new connection. At the connection limit, an unauthenticated connection is closed to make room.
@@ -301,11 +307,12 @@ impl Gateway {
     /// The gateway's next deadline, until which the driver may sleep.
     pub fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         let Shared { backend, executor, .. } = &self.shared;
-        let has_work = !self.runnable.is_empty() || executor.has_done() || backend.has_results();
+        let has_work = !self.runnable.is_empty() || executor.has_work() || backend.has_results();
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
             executor.poll_timeout(),
+            self.delayed.front().map(|(at, _)| *at),
             self.next_map_request(),
             self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
         ])
@@ -331,12 +338,20 @@ impl Gateway {
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
                     self.ready.push_back(id);
+                } else if connection.may_delay_output() && connection.flush_at.is_none() {
+                    connection.flush_at = Some(now + OUTPUT_DELAY_MAX);
+                    self.delayed.push_back((now + OUTPUT_DELAY_MAX, id));
                 }
                 connection.charge(&mut self.shared.stats);
                 self.enforce_memory_limit();
             }
         }
+        self.shared.executor.flush(now, &mut self.shared.backend);
         self.deliver(now);
+        while let Some((at, id)) = self.delayed.pop_front_if(|(at, _)| *at <= now) {
+            let is_due = self.connections.get_mut(&id).and_then(|it| it.flush_at.take_if(|due| *due == at));
+            self.ready.extend(is_due.map(|_| id));
+        }
         // Once a client has its reply, `INFO` on any gateway must count the command.
         self.exchange_stats();
     }
@@ -350,7 +365,10 @@ impl Gateway {
             } else {
                 match backend.poll(now) {
                     Some((Owner::Direct(id), outcome)) => executor.handle_direct(now, backend, id, outcome),
-                    Some((Owner::Job(id, part), outcome)) => {
+                    Some((Owner::Part(Reader::Batch(id), part), outcome)) => {
+                        executor.handle_reads(now, backend, (id, part), outcome)
+                    }
+                    Some((Owner::Part(Reader::Job(id), part), outcome)) => {
                         executor.handle_job(now, backend, (id, part), outcome)
                     }
                     Some((Owner::Connection(id), outcome)) => {
@@ -369,7 +387,7 @@ impl Gateway {
         change(connection, &mut self.shared);
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
-            self.connections.remove(&id);
+            self.connections.swap_remove(&id);
             self.shared.pool.close_connection();
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)

@@ -20,6 +20,8 @@ const WRITE_SWITCHES_MIN: usize = 6;
 const BULK_SWITCHES_MIN: usize = 256;
 /// After a unit of up to this many commands has failed, they run one by one. A longer one is divided by this.
 const DIVISOR: usize = 8;
+/// An empty run keeps room for this many commands.
+const KEPT_STEPS: usize = 4;
 
 /// The state of the gateway that limits a unit.
 #[derive(Clone, Copy, Debug)]
@@ -27,6 +29,8 @@ pub(super) struct Budget {
     pub(super) merges_writes: bool,
     /// Whether the gateway can afford more requests to save round trips.
     pub(super) is_idle: bool,
+    /// Whether pipelined reads share their requests with those of other connections.
+    pub(super) shares_reads: bool,
 }
 
 #[derive(Debug, Default)]
@@ -81,7 +85,7 @@ impl Run {
         self.has_deadline = false;
         if self.is_empty() {
             (self.keys, self.bytes, self.is_by_partition) = (0, 0, false);
-            self.steps.shrink_to(1);
+            self.steps.shrink_to(KEPT_STEPS);
         }
     }
 
@@ -123,6 +127,10 @@ impl Run {
 
     /// Whether the first `count` commands should form one unit, whatever their partitions.
     fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget) -> bool {
+        let are_reads = || self.steps.range(..count).all(|step| step.as_read().is_some());
+        if map.partitions.len() == 1 || budget.shares_reads && count > READ_SWITCHES_MIN && are_reads() {
+            return true;
+        }
         let (mut span, mut partitions, mut writes) = (Span::default(), BTreeSet::new(), false);
         for step in self.steps.range(..count) {
             writes |= step.writes();

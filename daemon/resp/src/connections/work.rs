@@ -59,10 +59,11 @@ impl Connection {
     }
 
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
-        let Shared { backend, config, now, .. } = &*shared;
+        let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
             merges_writes: !backend.has_old_leaders(*now),
             is_idle: backend.in_flight() < IDLE_REQUESTS,
+            shares_reads: executor.shares_reads(*now),
         };
         let map = backend.client.map().filter(|_| config.batches);
         let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();

@@ -1,6 +1,7 @@
 //! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
 use crate::cache::Cache;
+use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
 use crate::locked::Locked;
 use crate::mutation::Mutation;
@@ -54,7 +56,7 @@ impl From<Instant> for Deadline {
 }
 
 /// A connection's ID, as `CLIENT ID` reports it. IDs start at 1 and are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 
 /// The recipient of a request's result.
@@ -63,8 +65,17 @@ pub(crate) enum Owner {
     Connection(ConnectionId),
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
-    /// An optimistic job's ID, and the index of the request within that job.
-    Job(u64, usize),
+    /// One of a reader's requests, by index.
+    Part(Reader, usize),
+}
+
+/// Work that reads several partitions at once.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    /// An optimistic job's ID.
+    Job(u64),
+    /// The ID of a batch of pipelined reads.
+    Batch(u64),
 }
 
 #[derive(Clone, Debug)]
@@ -122,9 +133,9 @@ pub(crate) struct Backend {
     pub(super) rng: Rng,
     pub(crate) mutation: Mutation,
     /// When each partition last proved that it has a majority.
-    answered: BTreeMap<GroupId, Instant>,
+    answered: IdMap<GroupId, Instant>,
     old_leaders_until: Instant,
-    flights: BTreeMap<OpId, Flight>,
+    flights: IdMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     doubts: Locked<Doubts>,
 }
@@ -199,13 +210,15 @@ impl Failure {
 }
 
 /// A plain PUT or GET is cheaper than the equivalent transaction, and needs no feature level.
-fn plain(request: &Request) -> Option<Operation> {
+/// If the request has such a form, this moves its key and value out.
+fn take_plain(request: &mut Request) -> Option<Operation> {
     let Request::Transaction(transaction) = request else { return None };
-    match transaction.as_single()? {
+    transaction.as_single()?;
+    match &mut transaction.then[0] {
         Op { key, action: Action::Put { value, expiry: Expiry::Never } } => {
-            Some(Operation::put(key.clone(), value.clone()))
+            Some(Operation::put(take(key), take(value)))
         }
-        Op { key, action: Action::Get } => Some(Operation::get(key.clone())),
+        Op { key, action: Action::Get } => Some(Operation::get(take(key))),
         _ => None,
     }
 }
@@ -228,9 +241,9 @@ impl Backend {
             client,
             rng,
             mutation: Mutation::default(),
-            answered: BTreeMap::new(),
+            answered: IdMap::default(),
             old_leaders_until: Instant::ZERO,
-            flights: BTreeMap::new(),
+            flights: IdMap::default(),
             ended: VecDeque::new(),
             doubts,
         }
@@ -274,7 +287,7 @@ impl Backend {
         &mut self,
         now: Instant,
         owner: Owner,
-        request: Request,
+        mut request: Request,
         deadline: impl Into<Deadline>,
     ) {
         let Deadline { attempt, outcome: deadline } = deadline.into();
@@ -293,7 +306,7 @@ impl Backend {
             _ => (Purpose::Read, attempt),
         };
         let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
-        let submitted = match plain(&request) {
+        let submitted = match take_plain(&mut request) {
             Some(operation) => self.client.submit(now, operation, until),
             None => self.client.submit_data(now, request, until),
         };
@@ -355,7 +368,7 @@ impl Backend {
                     .poll_data_completion()
                     .map(|completion| (completion.op, completion.group, completion.outcome))?,
             };
-            if let Some(flight) = self.flights.remove(&op) {
+            if let Some(flight) = self.flights.swap_remove(&op) {
                 if outcome.is_ok() && !matches!(flight.purpose, Purpose::Peek) {
                     self.answered.insert(group, now);
                 }

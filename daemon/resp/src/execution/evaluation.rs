@@ -31,7 +31,7 @@ pub(super) struct Evaluation {
 impl Evaluation {
     pub(super) fn new(seen: BTreeMap<Bytes, Seen>) -> Self {
         let mut view = View::default();
-        seen.iter().for_each(|(key, seen)| view.load(key, seen.item.as_ref().map(Entry::from)));
+        seen.iter().for_each(|(key, seen)| view.load(key, seen.item.clone().map(Entry::from)));
         Self { seen, view, ..Self::default() }
     }
 

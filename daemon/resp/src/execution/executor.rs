@@ -13,15 +13,17 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 
-use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::job::{Context, Job, Progress, is_contended};
 use super::queues::Queues;
+use super::reads::{Ended, Reads};
 use super::snapshot::{Mode, Round};
 use super::span::Span;
 use super::unit::{Done, Unit};
 use crate::cache::Cache;
 use crate::commands::script::{Batch, BatchId, Outcomes};
+use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
 
 /// The maximum number of units in one job, and of uses of keys by those units.
@@ -39,7 +41,8 @@ pub(crate) struct Executor {
     /// Units that wait for their partitions to answer a read before they queue. Their IDs are job IDs.
     probing: BTreeMap<u64, (Unit, Round)>,
     queues: Queues,
-    direct: BTreeMap<ConnectionId, Unit>,
+    direct: IdMap<ConnectionId, Unit>,
+    reads: Reads,
     jobs: BTreeMap<u64, Box<Job>>,
     /// The owners whose running units must not be tried again.
     cancelled: BTreeSet<ConnectionId>,
@@ -50,7 +53,7 @@ pub(crate) struct Executor {
     /// For each batch that an interpreter has taken, its jobs and their numbers of scripts.
     interpreting: BTreeMap<u64, Vec<(u64, usize)>>,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
-    /// The memory of all jobs' reads, writes and replies.
+    /// The memory of all jobs' reads, writes and replies, and of pipelined reads.
     pub(crate) bytes: usize,
     /// The same figure for the daemon's other gateways.
     pub(crate) bytes_elsewhere: usize,
@@ -67,8 +70,50 @@ impl Executor {
     }
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        self.admit(now, backend, unit);
-        self.resume(now, backend);
+        let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
+        if is_reads && !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
+            self.reads.start_alone(now, backend, unit);
+        } else if is_reads && self.shares_reads(now) {
+            self.reads.share(now, backend, unit);
+        } else {
+            self.admit(now, backend, unit);
+            self.resume(now, backend);
+        }
+    }
+
+    /// Whether the pipelined reads of different connections currently share their requests.
+    pub(crate) fn shares_reads(&self, now: Instant) -> bool {
+        self.reads.is_sharing(now)
+    }
+
+    /// Starts the reads that have waited for those of other connections.
+    pub(crate) fn flush(&mut self, now: Instant, backend: &mut Backend) {
+        if self.reads.has_batch() {
+            self.reads.start_shared(now, backend);
+        }
+    }
+
+    pub(crate) fn handle_reads(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        request: (u64, usize),
+        outcome: Result<Answer, Failure>,
+    ) {
+        let (before, is_refused) = (self.reads.bytes, self.is_full());
+        self.reads.handle_answer(
+            now,
+            backend,
+            request,
+            if is_refused { Err(Failure::busy()) } else { outcome },
+        );
+        self.bytes = self.bytes - before + self.reads.bytes;
+        while let Some((unit, ended)) = self.reads.poll_ended() {
+            match ended {
+                Ended::Finished(done) => self.finish(&unit, done),
+                Ended::Separated => self.start(now, backend, unit),
+            }
+        }
     }
 
     /// Whether a read needs a snapshot of several partitions that writers would keep invalidating.
@@ -100,7 +145,8 @@ impl Executor {
         // A write that involves an unavailable partition must hold no key of the others, in the queues or as a lock.
         let keys = silent.into_values().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
         let (id, deadline) = (self.next_id(), Deadline::new(now, unit.deadline, unit.is_pipeline));
-        self.probing.insert(id, (unit, Round::start(now, backend, id, Mode::Confirmed, keys, deadline)));
+        self.probing
+            .insert(id, (unit, Round::start(now, backend, Reader::Job(id), Mode::Confirmed, keys, deadline)));
     }
 
     fn enqueue(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
@@ -154,7 +200,8 @@ impl Executor {
         if !unit.is_direct() {
             return self.start_job(now, backend, vec![unit]);
         }
-        let mut transaction = Transaction::default();
+        let mut transaction =
+            Transaction { then: Vec::with_capacity(unit.steps.len()), ..Transaction::default() };
         unit.ops().for_each(|op| op.add_to(&mut transaction));
         let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
         let (options, deadline) = (
@@ -185,7 +232,7 @@ impl Executor {
             if job.may_abandon() {
                 self.end_job(now, backend, id, Some(Failure::cancelled()));
             } else if job.owners().count() == 1 {
-                backend.give_up(now, Owner::Job(id, 0));
+                backend.give_up(now, Owner::Part(Reader::Job(id), 0));
             }
         }
         self.resume(now, backend);
@@ -215,7 +262,7 @@ impl Executor {
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
     ) {
-        let Some(unit) = self.direct.remove(&owner) else { return };
+        let Some(unit) = self.direct.swap_remove(&owner) else { return };
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
             && let Some(key) = unit.home_key()
         {
@@ -253,6 +300,10 @@ impl Executor {
         self.resume(now, backend);
     }
 
+    const fn is_full(&self) -> bool {
+        self.bytes + self.bytes_elsewhere > BUFFERED_BYTES_MAX
+    }
+
     /// Lets a job take a step, unless the jobs hold too much memory already.
     fn advance(
         &mut self,
@@ -261,9 +312,10 @@ impl Executor {
         id: u64,
         step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
     ) {
+        let is_full = self.is_full();
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
-        let is_refused = self.bytes + self.bytes_elsewhere > BUFFERED_BYTES_MAX && job.may_abandon();
+        let is_refused = is_full && job.may_abandon();
         let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += std::mem::take(&mut job.conflicts);
@@ -356,8 +408,8 @@ impl Executor {
         self.resume(now, backend);
     }
 
-    pub(crate) fn has_done(&self) -> bool {
-        !self.done.is_empty()
+    pub(crate) fn has_work(&self) -> bool {
+        !self.done.is_empty() || self.reads.has_batch()
     }
 
     pub(crate) fn poll_done(&mut self) -> Option<(ConnectionId, Result<Done, Failure>)> {

@@ -14,7 +14,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::turn::CommitOptions;
 
-use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::snapshot::{Mode, Round, Seen, release_turn};
 use super::unit::{Done, Unit, Watch};
@@ -157,7 +157,14 @@ impl Job {
     fn round(&self, cx: &mut Context<'_>, mode: Mode, with_values: bool) -> Round {
         let wanted =
             |(key, needs): (&Bytes, &bool)| Wanted { key: key.clone(), needs_value: *needs && with_values };
-        Round::start(cx.now, cx.backend, self.id, mode, self.keys.iter().map(wanted).collect(), self.deadline)
+        Round::start(
+            cx.now,
+            cx.backend,
+            Reader::Job(self.id),
+            mode,
+            self.keys.iter().map(wanted).collect(),
+            self.deadline,
+        )
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
@@ -355,7 +362,7 @@ impl Job {
             is_merged: self.evaluation.writers.len() > 1,
             ..CommitOptions::default()
         };
-        cx.backend.commit(cx.now, Owner::Job(self.id, 0), transaction, options, self.deadline);
+        cx.backend.commit(cx.now, Owner::Part(Reader::Job(self.id), 0), transaction, options, self.deadline);
         self.phase = phase;
         Progress::Waits
     }

@@ -14,7 +14,7 @@ use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::turn::{HOLD_MAX_MS, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::backend::{Backend, Deadline, Failure, Owner};
+use super::backend::{Backend, Deadline, Failure, Owner, Reader};
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
@@ -60,7 +60,12 @@ pub(super) enum Mode {
 
 /// The first slot of a key's partition, if the map is known.
 fn first_slot(backend: &Backend, key: &[u8]) -> Option<Slot> {
-    Some(backend.client.map()?.partition_of(slot_of(key))?.first)
+    let map = backend.client.map()?;
+    if let [only] = &map.partitions[..] {
+        Some(only.first)
+    } else {
+        Some(map.partition_of(slot_of(key))?.first)
+    }
 }
 
 /// Ends a turn in the partitions of these keys. If a request is lost, the turn times out.
@@ -80,7 +85,7 @@ pub(super) fn release_turn<'a>(
 /// One round of reads.
 #[derive(Debug)]
 pub(super) struct Round {
-    job: u64,
+    reader: Reader,
     mode: Mode,
     deadline: Deadline,
     keys: Vec<Wanted>,
@@ -98,13 +103,13 @@ impl Round {
     pub(super) fn start(
         now: Instant,
         backend: &mut Backend,
-        job: u64,
+        reader: Reader,
         mode: Mode,
         keys: Vec<Wanted>,
         deadline: Deadline,
     ) -> Self {
         let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
-        let mut round = Self { job, mode, deadline, keys, seen, unsent, parts, in_flight: 0, bytes: 0 };
+        let mut round = Self { reader, mode, deadline, keys, seen, unsent, parts, in_flight: 0, bytes: 0 };
         round.plan(backend, 0..round.keys.len());
         round.send(now, backend);
         round
@@ -133,7 +138,7 @@ impl Round {
                     Request::Turn(TurnRequest::Take { turn, hold_ms, keys })
                 }
             };
-            backend.submit(now, Owner::Job(self.job, self.parts.len()), request, self.deadline);
+            backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
             self.parts.push(part);
             self.in_flight += 1;
         }

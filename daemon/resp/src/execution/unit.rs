@@ -9,7 +9,7 @@ use haystack_wire::slot::slot_of;
 use super::backend::ConnectionId;
 use super::snapshot::Seen;
 use super::span::Span;
-use crate::commands::op::{Op, Plan};
+use crate::commands::op::{Op, Plan, Read};
 use crate::commands::script::Call;
 use crate::protocol::reply::Reply;
 
@@ -72,6 +72,11 @@ impl Step {
             Self::Script(call) => call.scope.writes(),
             Self::Reply(_) => false,
         }
+    }
+
+    /// The step as a read of a single key.
+    pub(crate) const fn as_read(&self) -> Option<&Read> {
+        if let Self::Op(Op::Read(_, read)) = self { Some(read) } else { None }
     }
 
     /// Whether the step does the same operations whatever its keys hold.

@@ -145,6 +145,18 @@ impl Parser {
     fn header(&self, problem: &str) -> Result<Option<(i64, usize)>, ProtocolError> {
         let unread = self.unread();
         let line = &unread[..unread.len().min(HEADER_BYTES_MAX)];
+        // Nearly all lengths have at most three digits.
+        let digit = |byte: u8| i64::from(byte - b'0');
+        match *line {
+            [_, a @ b'0'..=b'9', b'\r', b'\n', ..] => return Ok(Some((digit(a), 4))),
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                return Ok(Some((10 * digit(a) + digit(b), 5)));
+            }
+            [_, a @ b'1'..=b'9', b @ b'0'..=b'9', c @ b'0'..=b'9', b'\r', b'\n', ..] => {
+                return Ok(Some((100 * digit(a) + 10 * digit(b) + digit(c), 6)));
+            }
+            _ => {}
+        }
         let Some(end) = line.iter().position(|byte| *byte == b'\n') else {
             return if line.len() == HEADER_BYTES_MAX { error(problem) } else { Ok(None) };
         };

@@ -45,6 +45,7 @@ pub(crate) async fn work(mut io: Connection) -> Check {
                 let sequence = sequence.saturating_sub(io.dice.index(12));
                 read_sequence(&mut io, sequence).await?;
             }
+            Some(2) if io.dice.chance(250_000) => read_group_in_order(&mut io).await?,
             Some(2) => group(&mut io).await?,
             Some(3) if io.dice.chance(600_000) => transfer(&mut io).await?,
             Some(3) => drop(read_bank(&mut io).await?),
@@ -148,6 +149,25 @@ async fn group(io: &mut Connection) -> Check {
     if fate(&reply)? == WriteOutcome::Applied && whole > 0 {
         ensure!([0, whole].contains(&number(&reply)?), Linearizable, "{line} returned {reply:?}");
     }
+    Ok(())
+}
+
+/// Reads the group twice in one pipeline. Each MSET has its own value, so a value that was replaced cannot return.
+async fn read_group_in_order(io: &mut Connection) -> Check {
+    let reads = GROUP.split(' ').cycle().take(8).map(|key| command(&format!("GET {key}")));
+    let mut values = Vec::new();
+    for reply in io.pipeline(reads.collect()).await? {
+        if fate(&reply)? == WriteOutcome::Applied {
+            values.push(number(&reply)?);
+        }
+    }
+    values.dedup();
+    let has_returned = |at: usize| values[at] != 0 && values[..at].contains(&values[at]);
+    ensure!(
+        !(0..values.len()).any(has_returned),
+        Linearizable,
+        "pipelined reads went back in time: {values:?}"
+    );
     Ok(())
 }
 

@@ -9,7 +9,7 @@ use haystack_wire::message::data::{self, Action, Condition, Expiry, OpResult, Te
 
 use super::{Deadline, ExpireFlags, Op, Read, SetReply, When, decimal};
 use crate::commands::view::{Entry, View};
-use crate::protocol::reply::Reply;
+use crate::protocol::reply::{OK, Reply};
 
 /// How a command maps to native operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,10 +110,22 @@ impl Op {
 
     /// Builds the command's reply, consuming its share of the results of the transaction branch that ran.
     pub(crate) fn reply(&self, has_held: bool, results: &mut slice::Iter<'_, OpResult>) -> Reply {
+        // The most frequent commands need no view.
+        match (self, results.as_slice()) {
+            (Self::Set { condition: None, reply: SetReply::OkOrNil, .. }, _) => {
+                results.next();
+                return OK;
+            }
+            (Self::Read(_, read), [OpResult::Got(item), ..]) => {
+                results.next();
+                return read.reply(item.clone().map(Entry::from));
+            }
+            _ => {}
+        }
         let mut view = View::default();
         let mut load = |key: &Bytes, action: Action| {
             let entry = match (results.next(), action) {
-                (Some(OpResult::Got(item)), _) => item.as_ref().map(Entry::from),
+                (Some(OpResult::Got(item)), _) => item.clone().map(Entry::from),
                 (Some(OpResult::Done { previous }), _) => previous.map(|_| Entry::default()),
                 (Some(OpResult::Number(new)), Action::Increment(by)) => {
                     Some(Entry { value: decimal(new.wrapping_sub(by)), ..Entry::default() })

@@ -126,17 +126,17 @@ enum TtlOption<'a> {
 impl Name {
     pub(crate) fn parse(self, command: &'static str, words: &[Bytes], context: Context) -> Result<Op, Reply> {
         let request = Request { command, words, context };
-        let (key, limit) = (words[1].clone(), context.value_limit);
+        let (key, limit) = (|| words[1].clone(), context.value_limit);
         let never = Deadline::Set(Expiry::Never);
         Ok(match self {
-            Self::Get => Op::Read(key, Read::Value),
-            Self::StrLen => Op::Read(key, Read::Length),
-            Self::GetRange => Op::Read(key, Read::Range(integer(&words[2])?, integer(&words[3])?)),
-            Self::Type => Op::Read(key, Read::Type),
-            Self::Token => Op::Read(key, Read::Token(words[2].clone())),
+            Self::Get => Op::Read(key(), Read::Value),
+            Self::StrLen => Op::Read(key(), Read::Length),
+            Self::GetRange => Op::Read(key(), Read::Range(integer(&words[2])?, integer(&words[3])?)),
+            Self::Type => Op::Read(key(), Read::Type),
+            Self::Token => Op::Read(key(), Read::Token(words[2].clone())),
             Self::Ttl(time) => {
                 let base_ms = if time.is_absolute() { context.unix_ms } else { 0 };
-                Op::Read(key, Read::Ttl { base_ms, unit_ms: time.unit_ms() })
+                Op::Read(key(), Read::Ttl { base_ms, unit_ms: time.unit_ms() })
             }
             Self::MGet => Op::MultiGet(words[1..].to_vec()),
             Self::Exists => Op::Exists(words[1..].to_vec()),
@@ -156,31 +156,31 @@ impl Name {
                 Op::MultiSet { pairs, only_new: self == Self::MSetNx }
             }
             Self::Del => Op::Delete(words[1..].to_vec()),
-            Self::DelIfEq => Op::DeleteIfEqual(key, request.value(2)?),
-            Self::GetDel => Op::GetExpire(key, Deadline::Passed),
+            Self::DelIfEq => Op::DeleteIfEqual(key(), request.value(2)?),
+            Self::GetDel => Op::GetExpire(key(), Deadline::Passed),
             Self::GetEx => request.get_ex()?,
             Self::Expire(time) => {
                 let flags = expire_flags(&words[3..])?;
-                Op::Expire { key, ttl_ms: request.ttl_ms(time, integer(&words[2])?)?, flags }
+                Op::Expire { key: key(), ttl_ms: request.ttl_ms(time, integer(&words[2])?)?, flags }
             }
-            Self::Persist => Op::Persist(key),
-            Self::Incr => Op::Increment(key, 1),
-            Self::Decr => Op::Increment(key, -1),
-            Self::IncrBy => Op::Increment(key, integer(&words[2])?),
+            Self::Persist => Op::Persist(key()),
+            Self::Incr => Op::Increment(key(), 1),
+            Self::Decr => Op::Increment(key(), -1),
+            Self::IncrBy => Op::Increment(key(), integer(&words[2])?),
             Self::DecrBy => Op::Increment(
-                key,
+                key(),
                 integer(&words[2])?.checked_neg().ok_or(Reply::error("ERR decrement would overflow"))?,
             ),
-            Self::IncrByFloat => Op::IncrementFloat(key, Float::parse(&words[2])?),
-            Self::Append => Op::Splice { key, offset: None, value: words[2].clone(), limit },
+            Self::IncrByFloat => Op::IncrementFloat(key(), Float::parse(&words[2])?),
+            Self::Append => Op::Splice { key: key(), offset: None, value: words[2].clone(), limit },
             Self::SetRange => {
                 let offset = usize::try_from(integer(&words[2])?)
                     .map_err(|_| Reply::error("ERR offset is out of range"))?;
-                Op::Splice { key, offset: Some(offset), value: words[3].clone(), limit }
+                Op::Splice { key: key(), offset: Some(offset), value: words[3].clone(), limit }
             }
             Self::Copy => request.copy()?,
             Self::Rename | Self::RenameNx => {
-                Op::Rename { from: key, to: words[2].clone(), replaces: self == Self::Rename }
+                Op::Rename { from: key(), to: words[2].clone(), replaces: self == Self::Rename }
             }
         })
     }

@@ -19,6 +19,7 @@ use crate::redis::connection::{Command, command, script, transaction};
 use crate::redis::events::WATCHED;
 use crate::redis::replies::number;
 use crate::redis::workloads::{INCREMENT, TRANSFER};
+use crate::scenario::MILLIS;
 
 /// The prefixes of the unwatched keys that one connection pipelines to, and that many connections share.
 const PRIVATE: &str = "private/";
@@ -94,6 +95,42 @@ fn run(seed: u64, batches: bool, mutations: Mutations) -> Result<(Results, [usiz
         histories.filter(|(key, _)| key.starts_with(prefix.as_bytes())).map(|(_, past)| past.len()).sum()
     });
     Ok((results, changes))
+}
+
+/// One connection increments four keys in rotation, while others read them in pipelines. Once a read has seen an
+/// increment, each later read of its pipeline must see all earlier increments.
+pub(crate) fn pipelined_reads_keep_their_order(seed: u64, mutations: Mutations) -> Check {
+    const KEYS: i64 = 4;
+    let mut sim = lab::start(seed, scenario(seed, 16, mutations), mutations)?;
+    connect(&mut sim, 0, |mut io| async move {
+        while io.think().await {
+            let increments = (0..KEYS).cycle().take(KEYS as usize * io.dice.range(1, 3) as usize);
+            let replies =
+                io.pipeline(increments.map(|key| command(&format!("INCR k{key}"))).collect()).await?;
+            replies.iter().try_for_each(|reply| number(reply).map(drop))?;
+        }
+        Ok(())
+    });
+    for at in 0..9 {
+        connect(&mut sim, at, |mut io| async move {
+            while io.think().await {
+                let keys: Vec<i64> = (0..12).map(|_| io.dice.below(KEYS as u64) as i64).collect();
+                let replies =
+                    io.pipeline(keys.iter().map(|key| command(&format!("GET k{key}"))).collect()).await?;
+                let mut newest = 0;
+                for (key, reply) in keys.iter().zip(&replies) {
+                    let position = number(reply)? * KEYS + key;
+                    ensure!(newest < position + KEYS, Linearizable, "reads of {keys:?} returned {replies:?}");
+                    newest = newest.max(position);
+                }
+            }
+            Ok(())
+        });
+    }
+    sim.pass(500 * MILLIS)?;
+    sim.heal(|_| false);
+    sim.world.stop_clients();
+    await_gateways(&mut sim, "Redis commands")
 }
 
 /// Draws a pipeline that ends with a read of all keys. Some of its increments fail, because the key holds text.

@@ -167,8 +167,14 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
     sim.pass(200 * MILLIS)?;
 
     let sets = |count| keys.iter().cycle().take(count).map(|key| command(&format!("SET {key} 1"))).collect();
-    let stuck: [Vec<Command>; 4] =
-        [sets(20), sets(600), vec![command("MSET a 1 b 1")], vec![script("EVAL", TRANSFER, "2 a b -1 1")]];
+    let gets = |keys: [&str; 2]| keys.repeat(4).iter().map(|key| command(&format!("GET {key}"))).collect();
+    let stuck: [Vec<Command>; 5] = [
+        gets(keys),
+        sets(20),
+        sets(600),
+        vec![command("MSET a 1 b 1")],
+        vec![script("EVAL", TRANSFER, "2 a b -1 1")],
+    ];
     for (at, commands) in stuck.into_iter().enumerate() {
         connect(&mut sim, at, |mut io| async move {
             while io.think().await {
@@ -180,11 +186,15 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
     }
     for at in 0..GATEWAYS {
         connect(&mut sim, at, move |mut io| async move {
-            let commands =
-                [command(&format!("SET {healthy} 2")), script("EVAL", INCREMENT, &format!("1 {healthy} 1"))];
+            let commands = [
+                vec![command(&format!("SET {healthy} 2"))],
+                vec![script("EVAL", INCREMENT, &format!("1 {healthy} 1"))],
+                // The key `c` lies in the third partition, so these reads share a batch with those of other connections.
+                gets([healthy, "c"]),
+            ];
             while io.think().await {
-                let (start, command) = (io.now(), &commands[io.dice.index(2)]);
-                succeed(&mut io, vec![command.clone()]).await?;
+                let (start, command) = (io.now(), &commands[io.dice.index(3)]);
+                succeed(&mut io, command.clone()).await?;
                 let millis = (io.now() - start) / MILLIS;
                 ensure!(millis < 150, Progress, "{command:?} took {millis} ms on a healthy partition");
             }
