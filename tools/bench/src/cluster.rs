@@ -9,14 +9,13 @@ use haystack_e2e::Dev;
 
 use crate::process;
 
-/// The path of the `haystackd` executable in the same directory as this program.
-pub(crate) fn haystackd() -> Result<PathBuf, String> {
-    let mut daemon = std::env::current_exe().map_err(|error| error.to_string())?;
-    daemon.set_file_name("haystackd");
-    if !daemon.is_file() {
-        return Err(format!("{} does not exist; build it first", daemon.display()));
+/// The path of an executable in the same directory as this program.
+pub(crate) fn program(name: &str) -> Result<PathBuf, String> {
+    let path = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name);
+    if !path.is_file() {
+        return Err(format!("{} does not exist; build it first", path.display()));
     }
-    Ok(daemon)
+    Ok(path)
 }
 
 /// A local cluster that is stopped on drop.
@@ -41,7 +40,11 @@ impl Cluster {
     /// If `haystackd` has not been built.
     pub(crate) fn start(flags: &[&str]) -> Result<Self, String> {
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "TERM"]).arg(haystackd()?).args(["dev", "--port", "0"]).args(flags);
+        command
+            .args(["--pdeathsig", "TERM"])
+            .arg(program("haystackd")?)
+            .args(["dev", "--port", "0"])
+            .args(flags);
         // Without `HAYSTACK_DUMPABLE`, only root may read the memory maps of the daemons.
         let dev =
             Dev::spawn(command.env("HAYSTACK_DUMPABLE", "1").stdin(Stdio::null()).stdout(Stdio::piped()));

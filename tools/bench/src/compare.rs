@@ -1,14 +1,13 @@
-//! Compares haystack's default configuration with a raw UDP baseline and with other systems, all in one run.
+//! Compares configurations of haystack with a raw UDP baseline and with other systems, all in one run.
 
-mod chart;
-mod table;
-
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use structopt::StructOpt;
 
+use crate::chart::{self, Bar, Panel};
 use crate::daemons::{Daemons, VALUE};
 use crate::floor::{self, Relay};
 use crate::hosts::Hosts;
@@ -16,13 +15,13 @@ use crate::keys::Choice;
 use crate::load::{self, Load, Mix};
 use crate::others::{Operation, Other, Running, Shape};
 use crate::report::{Measured, machine};
+use crate::samples::{Samples, Unit};
 use crate::stream;
 use crate::turns::{self, Run, WARM_UP};
+use crate::variants::{Variant, Variants, seconds, select};
 
 /// The number of keys loaded into each system before the measurements.
 const KEYS: u64 = 1_000_000;
-/// The number of keys for [`Subject::BestCase`].
-const FEW_KEYS: u64 = 10_000;
 /// The longest that storing the keys may take.
 const FILL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Bytes of a request to the baseline: a value and its overhead.
@@ -40,17 +39,54 @@ const ONE: Clients = (1, 1);
 const MANY: Clients = (64, 1);
 const PIPELINED: Clients = (4, 64);
 
+/// Every workload, with its name on the command line.
+const WORKLOADS: [(&str, Workload); 8] = [
+    ("put", Workload::PUT),
+    ("get", Workload::GET),
+    ("pipelined", Workload::PIPELINED),
+    ("ycsb-a", Workload::YCSB_A),
+    ("ycsb-b", Workload::YCSB_B),
+    ("ycsb-c", Workload::YCSB_C),
+    ("put-1", Workload::PUT_ONE),
+    ("get-1", Workload::GET_ONE),
+];
+
+#[derive(StructOpt)]
+pub(crate) struct Options {
+    #[structopt(flatten)]
+    variants: Variants,
+    /// Workloads to measure [default: all]
+    #[structopt(long, use_delimiter = true, possible_values = &WORKLOADS.map(|(name, _)| name))]
+    workloads: Vec<String>,
+    /// Systems to compare with; Valkey replaces Redis if it is installed [default: all that are installed]
+    #[structopt(long, use_delimiter = true, possible_values = &Other::ALL.map(|(name, _)| name))]
+    others: Vec<String>,
+    /// First of 20 UDP and TCP ports for the baseline and the other systems; Redis Cluster also uses these plus 10,000
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+    /// Seconds per measurement
+    #[structopt(long, default_value = "2", parse(try_from_str = seconds))]
+    duration: Duration,
+    /// Leave out the UDP baselines, CAS, `busy_poll` and `read_lease`
+    #[structopt(long)]
+    no_extras: bool,
+    /// Run the servers in three network namespaces with an MTU of 1500, instead of on loopback
+    #[structopt(long)]
+    namespaces: bool,
+    /// Also write the throughput as an SVG bar chart to this file
+    #[structopt(long)]
+    chart: Option<PathBuf>,
+}
+
 /// A system or configuration under measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subject {
-    Installed,
-    ThreePartitions,
-    OnePartition,
-    /// One partition, with [`FEW_KEYS`] keys written in order.
-    BestCase,
+    Ours(Variant),
+    /// The first variant, with `busy_poll`.
     BusyPoll,
+    /// The first variant, with `read_lease`.
     ReadLease,
-    /// The installed configuration, with CAS instead of PUT.
+    /// The first variant, with CAS instead of PUT.
     Cas,
     /// A raw UDP relay that exchanges the same pattern of datagrams as a replicated write.
     Relay,
@@ -77,48 +113,33 @@ impl Workload {
     const YCSB_A: Self = Self { name: "YCSB A (50 % reads)", reads: 50, is_zipfian: true, ..Self::PUT };
     const YCSB_B: Self = Self { name: "YCSB B (95 % reads)", reads: 95, ..Self::YCSB_A };
     const YCSB_C: Self = Self { name: "YCSB C (reads only)", reads: 100, ..Self::YCSB_A };
-    /// The workloads whose throughput is reported.
-    const THROUGHPUT: [Self; 6] =
-        [Self::PUT, Self::GET, Self::PIPELINED, Self::YCSB_A, Self::YCSB_B, Self::YCSB_C];
 
     /// The additional subjects that this workload is measured on.
     fn beside(self) -> &'static [Subject] {
-        use Subject::{BestCase, BusyPoll, Cas, Echo, OnePartition, ReadLease, Relay, ThreePartitions};
+        use Subject::{BusyPoll, Cas, Echo, ReadLease, Relay};
         match self {
             Self::PUT_ONE => &[Relay, BusyPoll],
             Self::GET_ONE => &[Relay, BusyPoll, ReadLease, Echo],
-            Self::PUT => &[ThreePartitions, OnePartition, BestCase, Relay, Cas],
-            Self::GET | Self::PIPELINED => &[ThreePartitions, OnePartition, BestCase],
+            Self::PUT => &[Relay, Cas],
             _ => &[],
         }
     }
 }
 
-/// Everything that one run measured.
-#[derive(Debug, Default)]
-struct Results {
-    /// A description of the machine, the network and the software versions.
-    setup: String,
-    /// The systems that are installed, ours first, with their names.
-    systems: Vec<(Subject, String)>,
-    measured: Vec<(Workload, Subject, Measured)>,
-    /// Resident memory in MB of the host that uses the most: first when empty, then with [`KEYS`] records.
-    memory: Vec<(Subject, [f64; 2])>,
-    /// One-way bulk throughput in bytes per second: first over a haystack link, then over raw UDP. Measured only on
-    /// loopback, because the baseline's datagrams exceed other networks' MTU.
-    bulk: Option<[f64; 2]>,
+struct Tables {
+    systems: Samples,
+    /// The subjects that [`Workload::beside`] adds.
+    extras: Samples,
+    ratios: Samples,
 }
 
-impl Results {
-    fn get(&self, workload: Workload, subject: Subject) -> Option<&Measured> {
-        self.measured
-            .iter()
-            .find(|(of, by, _)| (*of, *by) == (workload, subject))
-            .map(|(.., measured)| measured)
-    }
-
-    fn rate(&self, workload: Workload, subject: Subject) -> Option<f64> {
-        self.get(workload, subject).map(Measured::rate)
+impl Tables {
+    fn of(&mut self, subject: Subject) -> &mut Samples {
+        if matches!(subject, Subject::Ours(_) | Subject::Other(_)) {
+            &mut self.systems
+        } else {
+            &mut self.extras
+        }
     }
 }
 
@@ -133,34 +154,59 @@ struct Bench<'a> {
     over: &'a AtomicBool,
 }
 
-/// Runs all measurements and prints the tables. If `chart` is given, also writes an SVG chart to that path.
-pub(crate) fn run(hosts: Hosts, port: u16, duration: Duration, chart: Option<&Path>) -> Result<(), String> {
+/// Runs the selected measurements and prints the tables.
+pub(crate) fn run(options: &Options) -> Result<(), String> {
+    let hosts = if options.namespaces { Hosts::unshare()? } else { Hosts::Loopback };
     let over = &*turns::catch_signals()?;
     let cores = pin()?;
-    let bench = Bench::start(hosts, port, over)?;
-    let mut versions =
-        vec![format!("haystack {}", bench.daemons(Subject::Installed).observer()?()?[0].version)];
+    let workloads = select(&WORKLOADS, &options.workloads);
+    let extras = |workload: &Workload| if options.no_extras { &[] } else { workload.beside() };
+    let bench =
+        Bench::start(hosts, options, &workloads.iter().flat_map(extras).copied().collect::<Vec<_>>(), over)?;
+    let mut versions = vec![format!("haystack {}", bench.ours[0].1.observer()?()?[0].version)];
     versions.extend(bench.others.iter().map(|other| other.version.clone()));
     versions.dedup();
-    let others = bench.others.iter().map(|other| (Subject::Other(other.system), other.name.clone()));
-    let mut results = Results {
-        setup: format!("{}; {cores} cores; {}; {}", machine(), hosts.name(), versions.join(", ")),
-        systems: [(Subject::Installed, "haystack".to_owned())].into_iter().chain(others).collect(),
-        memory: bench.fill()?,
-        bulk: (hosts == Hosts::Loopback).then(|| bench.bulk(duration)).transpose()?,
-        ..Results::default()
+    let mut tables = Tables {
+        systems: Samples::new("Workload"),
+        extras: Samples::new("Baselines and options"),
+        ratios: Samples::new("Ratio"),
     };
-    for workload in [Workload::PUT_ONE, Workload::GET_ONE].into_iter().chain(Workload::THROUGHPUT) {
-        let systems = results.systems.iter().map(|(subject, _)| subject);
-        let subjects: Vec<Subject> = systems.chain(workload.beside()).copied().collect();
-        let runs = subjects.iter().map(|subject| bench.run_of(workload, *subject));
-        let measured = turns::alternate(&runs.collect::<Result<Vec<_>, _>>()?, duration, over)?;
-        results.measured.extend(subjects.into_iter().zip(measured).map(|(by, it)| (workload, by, it)));
+    for (subject, [idle, filled]) in bench.fill()? {
+        tables.of(subject).add("Memory per host, idle", bench.name(subject), Unit::Megabytes, idle);
+        tables.of(subject).add("Memory per host, 1M records", bench.name(subject), Unit::Megabytes, filled);
     }
-    print!("{}", table::render(&results));
-    chart.map_or(Ok(()), |file| {
-        std::fs::write(file, chart::render(&results)).map_err(|error| format!("{}: {error}", file.display()))
-    })
+    let mut failed = 0;
+    for workload in &workloads {
+        let mut subjects: Vec<Subject> = options.variants.all().into_iter().map(Subject::Ours).collect();
+        subjects.extend(bench.others.iter().map(|other| Subject::Other(other.system)));
+        subjects.extend(extras(workload));
+        let runs = subjects
+            .iter()
+            .map(|subject| bench.run_of(*workload, *subject))
+            .collect::<Result<Vec<_>, _>>()?;
+        for _ in 0..options.variants.runs.get() {
+            let measured = turns::alternate(&runs, options.duration, over)?;
+            failed += measured.iter().map(|measured| measured.failed).sum::<u64>();
+            bench.record(&mut tables, *workload, &subjects.iter().copied().zip(measured).collect::<Vec<_>>());
+        }
+    }
+    println!("{}; {cores} cores; {}; {}", machine(), hosts.name(), versions.join(", "));
+    println!("{}{}{}\nfailed operations: {failed}", tables.systems, tables.extras, tables.ratios);
+    // The baseline's datagrams exceed the MTU of any network but loopback.
+    if hosts == Hosts::Loopback && !options.no_extras {
+        let [link, bare] = bench.bulk(options.duration)?.map(|bytes| bytes / 1e9);
+        println!("bulk transfer: {link:.2} GB/s over a link, {bare:.2} GB/s over bare UDP");
+    }
+    let bar = |(name, rate)| Bar {
+        is_highlighted: bench.others.iter().all(|other| other.name != name),
+        name,
+        rate,
+    };
+    let panels = workloads.iter().filter(|workload| workload.clients != ONE).map(|workload| Panel {
+        title: workload.name,
+        bars: tables.systems.medians(workload.name).into_iter().map(bar).collect(),
+    });
+    options.chart.as_ref().map_or(Ok(()), |file| chart::write(file, &panels.collect::<Vec<_>>()))
 }
 
 /// Restricts this process and its children to at most [`CORES`] cores, and returns the number of cores selected.
@@ -179,23 +225,28 @@ fn pin() -> Result<usize, String> {
 }
 
 impl<'a> Bench<'a> {
-    fn start(hosts: Hosts, port: u16, over: &'a AtomicBool) -> Result<Self, String> {
-        let configurations = [
-            (Subject::Installed, ""),
-            (Subject::ThreePartitions, "partitions = 3"),
-            (Subject::OnePartition, "partitions = 1"),
-            (Subject::BestCase, "partitions = 1"),
-            (Subject::BusyPoll, "busy_poll = \"100us\""),
-            (Subject::ReadLease, "read_lease = \"500ms\""),
-        ];
+    fn start(
+        hosts: Hosts,
+        options: &Options,
+        extras: &[Subject],
+        over: &'a AtomicBool,
+    ) -> Result<Self, String> {
+        let (variants, port) = (options.variants.all(), options.port);
+        let tuned =
+            [(Subject::BusyPoll, "busy_poll = \"100us\""), (Subject::ReadLease, "read_lease = \"500ms\"")]
+                .into_iter()
+                .filter(|(subject, _)| extras.contains(subject))
+                .map(|(subject, line)| (subject, variants[0].settings() + line));
         let mut ours = Vec::new();
-        for (subject, settings) in configurations {
-            ours.push((subject, Daemons::in_memory(hosts, settings, over)?));
+        for (subject, settings) in
+            variants.iter().map(|variant| (Subject::Ours(*variant), variant.settings())).chain(tuned)
+        {
+            ours.push((subject, Daemons::on(hosts, &options.variants.dir, &settings, over)?));
         }
         let (mut others, mut next) = (Vec::new(), port);
-        for (other, ports) in Other::ALL {
+        for other in select(&Other::ALL, &options.others) {
             others.extend(other.start(hosts, next)?);
-            next += ports;
+            next += other.ports();
         }
         let text = |error: std::io::Error| error.to_string();
         let relays = [
@@ -204,6 +255,51 @@ impl<'a> Bench<'a> {
         ];
         let echo = Relay::sink(hosts, port + 6).map_err(text)?;
         Ok(Self { port, ours, others, relays, echo, over })
+    }
+
+    fn name(&self, subject: Subject) -> String {
+        match subject {
+            Subject::Ours(variant) => format!("haystack, {variant}"),
+            Subject::BusyPoll => "`busy_poll`".to_owned(),
+            Subject::ReadLease => "`read_lease`".to_owned(),
+            Subject::Cas => "CAS instead of PUT".to_owned(),
+            Subject::Relay => "UDP relay".to_owned(),
+            Subject::Echo => "UDP round trip".to_owned(),
+            Subject::Other(system) => self
+                .others
+                .iter()
+                .find(|other| other.system == system)
+                .map(|other| other.name.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Adds one run of a workload to the tables: the latency of a single client, or else the throughput.
+    fn record(&self, tables: &mut Tables, workload: Workload, all: &[(Subject, Measured)]) {
+        let is_latency = workload.clients == ONE;
+        let figure =
+            |measured: &Measured| if is_latency { measured.percentile(0.5) } else { measured.rate() };
+        let (row, unit, baselines) = if is_latency {
+            (format!("{}, p50", workload.name), Unit::Micros, &[Subject::Relay][..])
+        } else {
+            (
+                workload.name.to_owned(),
+                Unit::Rate,
+                &[Subject::Other(Other::RedisWait), Subject::Other(Other::Etcd)][..],
+            )
+        };
+        for (subject, measured) in all {
+            let (table, name) = (tables.of(*subject), self.name(*subject));
+            table.add(&row, &name, unit, figure(measured));
+            if [Workload::PUT, Workload::PUT_ONE].contains(&workload) {
+                table.add(format!("{}, p99", workload.name), &name, Unit::Micros, measured.percentile(0.99));
+            }
+            let Subject::Ours(variant) = subject else { continue };
+            for (baseline, theirs) in all.iter().filter(|(other, _)| baselines.contains(other)) {
+                let row = format!("{row}, to {}", self.name(*baseline));
+                tables.ratios.add(row, variant, Unit::Ratio, figure(measured) / figure(theirs));
+            }
+        }
     }
 
     fn daemons(&self, subject: Subject) -> &Daemons {
@@ -215,11 +311,7 @@ impl<'a> Bench<'a> {
         let mut memory = Vec::new();
         for (subject, daemons) in &self.ours {
             let idle = daemons.resident()?;
-            daemons.fill(
-                if *subject == Subject::BestCase { FEW_KEYS } else { KEYS },
-                Choice::Permuted,
-                self.over,
-            )?;
+            daemons.fill(KEYS, Choice::Permuted, self.over)?;
             memory.push((*subject, [idle, daemons.resident()?]));
         }
         let all = Shape {
@@ -238,7 +330,7 @@ impl<'a> Bench<'a> {
     }
 
     fn run_of(&self, workload: Workload, subject: Subject) -> Result<Run<'_>, String> {
-        let (name, shape) = (format!("{subject:?}: {}", workload.name), shape(workload));
+        let (name, shape) = (format!("{}: {}", self.name(subject), workload.name), shape(workload));
         if let Some(other) = self.others.iter().find(|other| subject == Subject::Other(other.system)) {
             return Ok(Box::new(move |duration| {
                 other.load(workload.name, &Shape { duration, ..shape }, self.over)
@@ -254,7 +346,6 @@ impl<'a> Bench<'a> {
                     ..self.daemons(subject).puts(&name, workload.clients, KEYS)
                 };
                 let load = match subject {
-                    Subject::BestCase => Load { keys: FEW_KEYS, choice: Choice::Sequential, ..load },
                     Subject::Cas => Load { mix: Mix::Plain(0, 0, 1), ..load },
                     _ => load,
                 };
@@ -268,6 +359,7 @@ impl<'a> Bench<'a> {
         }))
     }
 
+    /// One-way bulk throughput in bytes per second: first over a haystack link, then over raw UDP.
     fn bulk(&self, duration: Duration) -> Result<[f64; 2], String> {
         let ((bytes, in_flight), duration) = (BULK, duration / BULK_TURNS);
         let (mut link, mut bare) = (0.0, 0.0);

@@ -1,5 +1,5 @@
-//! A cluster of three daemons that can be killed and restarted. Unless overridden, it has the settings of a normal
-//! installation: 64 partitions and encryption.
+//! An encrypted cluster whose daemons can be added, killed and restarted. Unless overridden, it has three daemons with
+//! the default settings.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,18 +9,19 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use haystack_client::core::Config;
-use haystack_client::{AdminTarget, Connection, KeyRing, Operation, Options, Status};
-use haystack_e2e::Cluster;
+use haystack_client::{AdminTarget, Connection, GroupStatus, KeyRing, Operation, Options, Status};
+use haystack_e2e::{Cluster, text};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::slot::slot_of;
 
-use crate::cluster::haystackd;
+use crate::cluster::program;
 use crate::hosts::{HOSTS, Hosts};
 use crate::keys::Choice;
 use crate::load::{self, Load};
 use crate::process::{memory, until};
 use crate::report::Measured;
 use crate::turns;
+use crate::variants::Variant;
 
 /// Bytes of each value.
 pub(crate) const VALUE: usize = 100;
@@ -31,10 +32,13 @@ const PATIENCE: Duration = Duration::from_secs(1800);
 /// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
 /// backoff does not inflate the measured start-up time.
 const ATTEMPT: Duration = Duration::from_millis(100);
-const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 pub(crate) struct Daemons {
     cluster: Cluster,
+    names: Vec<String>,
+    /// The flag that names the configuration file, which all daemons share.
+    config: String,
+    /// The addresses of the initial members.
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
 }
@@ -42,7 +46,7 @@ pub(crate) struct Daemons {
 impl Daemons {
     /// Bootstraps a cluster with its state directories in `parent`.
     pub(crate) fn bootstrap(parent: &Path, durable: bool, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, parent, &format!("durable = {durable}"), None, over)
+        Self::create(Hosts::Loopback, HOSTS, parent, &format!("durable = {durable}"), None, over)
     }
 
     /// Bootstraps a cluster with these lines in its configuration file, and Redis ports starting at `first`.
@@ -52,33 +56,46 @@ impl Daemons {
         first: u16,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, parent, settings, Some(("--resp", first)), over)
+        Self::create(Hosts::Loopback, HOSTS, parent, settings, Some(("--resp", first)), over)
     }
 
-    /// Bootstraps a cluster in memory mode, with these further lines in its configuration file.
-    pub(crate) fn in_memory(hosts: Hosts, settings: &str, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(hosts, &std::env::temp_dir(), settings, None, over)
+    /// Bootstraps a cluster of `nodes` daemons on loopback.
+    pub(crate) fn of(variant: Variant, nodes: u16, parent: &Path, over: &AtomicBool) -> Result<Self, String> {
+        Self::create(Hosts::Loopback, nodes, parent, &variant.settings(), None, over)
     }
 
-    /// Like [`Self::in_memory`] on loopback, with metrics ports starting at `first`.
+    /// Bootstraps a cluster with one daemon per host, and these lines in its configuration file.
+    pub(crate) fn on(hosts: Hosts, parent: &Path, settings: &str, over: &AtomicBool) -> Result<Self, String> {
+        Self::create(hosts, HOSTS, parent, settings, None, over)
+    }
+
+    /// Bootstraps a cluster with these lines in its configuration file, and metrics ports starting at `first`.
     pub(crate) fn with_metrics_ports(settings: &str, first: u16, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, &std::env::temp_dir(), settings, Some(("--metrics", first)), over)
+        Self::create(
+            Hosts::Loopback,
+            HOSTS,
+            &std::env::temp_dir(),
+            settings,
+            Some(("--metrics", first)),
+            over,
+        )
     }
 
     /// Configures and starts the cluster. `service` optionally enables a TCP listener, given as its command-line flag
     /// and the first daemon's port. The other daemons use the following ports.
     fn create(
         hosts: Hosts,
+        nodes: u16,
         parent: &Path,
         settings: &str,
         service: Option<(&'static str, u16)>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let program = haystackd()?;
-        let mut daemons = Self::configure(program, hosts, parent, settings)
+        let program = program("haystackd")?;
+        let mut daemons = Self::configure(program, hosts, nodes, parent, settings)
             .map_err(|error| format!("{}: {error}", parent.display()))?;
         if let Some((flag, first)) = service {
-            for (name, port) in NAMES.iter().zip(first..) {
+            for (name, port) in daemons.names.iter().zip(first..) {
                 daemons.cluster.add_flags(name, &[&format!("{flag}=127.0.0.1:{port}")]);
             }
         }
@@ -86,33 +103,41 @@ impl Daemons {
         Ok(daemons)
     }
 
-    fn configure(program: PathBuf, hosts: Hosts, parent: &Path, settings: &str) -> io::Result<Self> {
+    fn configure(
+        program: PathBuf,
+        hosts: Hosts,
+        nodes: u16,
+        parent: &Path,
+        settings: &str,
+    ) -> io::Result<Self> {
         // Report an unusable directory as an error, since the launcher would panic.
         tempfile::tempfile_in(parent)?;
         let mut secret = [0; 32];
         getrandom::fill(&mut secret)?;
         let key = new_cluster_key(secret);
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        let places = (0..HOSTS).map(|host| hosts.place(host)).collect();
+        let places = (0..nodes).map(|host| hosts.place(host)).collect();
         let mut cluster = Cluster::new(parent, program, places, &["--log-level=warning"], Some(key));
         let mut addresses = Vec::new();
-        for name in NAMES {
-            let config = cluster.state_dir(name).with_extension("toml");
-            std::fs::write(&config, settings)?;
-            cluster.add_flags(name, &[&format!("--config={}", config.display())]);
+        let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}")).collect();
+        let file = cluster.state_dir("haystackd").with_extension("toml");
+        std::fs::write(&file, settings)?;
+        let config = format!("--config={}", file.display());
+        for name in &names {
+            cluster.add_flags(name, &[&config]);
             addresses.push(cluster.address(name).parse().map_err(io::Error::other)?);
         }
-        Ok(Self { cluster, addresses, keys })
+        Ok(Self { cluster, names, config, addresses, keys })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
     pub(crate) fn start(&mut self, over: &AtomicBool) -> Result<(), String> {
-        NAMES.iter().for_each(|name| self.cluster.start(name));
+        self.names.iter().for_each(|name| self.cluster.start(name));
         let options = self.cluster.client().timeout(ATTEMPT);
         let mut serves = false;
         until(PATIENCE, || {
             serves = reads_all(&options);
-            serves || turns::check(over).is_err() || NAMES.iter().any(|name| self.cluster.has_exited(name))
+            serves || turns::check(over).is_err() || self.check().is_err()
         });
         turns::check(over)?;
         if serves { Ok(()) } else { Err("the cluster did not start; see its log above".to_owned()) }
@@ -123,13 +148,94 @@ impl Daemons {
         self.cluster.kill_all();
     }
 
-    /// The resident memory of the largest daemon, in MB.
-    pub(crate) fn resident(&self) -> Result<f64, String> {
-        NAMES.iter().try_fold(0.0, |largest, name| Ok(memory(self.cluster.pid(name), "VmRSS:")?.max(largest)))
+    /// Ends one daemon with SIGKILL.
+    pub(crate) fn kill_one(&mut self, name: &str) {
+        self.cluster.kill(name);
     }
 
-    pub(crate) fn state_dirs(&self) -> [PathBuf; 3] {
-        NAMES.map(|name| self.cluster.state_dir(name))
+    /// Starts a killed daemon with an empty state directory.
+    pub(crate) fn start_wiped(&mut self, name: &str) -> Result<(), String> {
+        let dir = self.cluster.state_dir(name);
+        std::fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        self.cluster.start(name);
+        Ok(())
+    }
+
+    /// Starts an additional daemon on loopback, and returns its name.
+    pub(crate) fn join(&mut self) -> String {
+        let name = format!("n{}", self.names.len() + 1);
+        self.cluster.join_with(&name, &[&self.config]);
+        self.names.push(name.clone());
+        name
+    }
+
+    /// Fails if a daemon has exited by itself.
+    pub(crate) fn check(&mut self) -> Result<(), String> {
+        let exited = self.cluster.running().into_iter().find(|name| self.cluster.has_exited(name));
+        exited.map_or(Ok(()), |name| Err(format!("{name} has exited; see its log above")))
+    }
+
+    pub(crate) fn pid(&self, name: &str) -> u32 {
+        self.cluster.pid(name)
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.names.iter().map(|name| self.pid(name)).collect()
+    }
+
+    pub(crate) fn connect(&self) -> Result<Connection, String> {
+        Connection::connect(self.cluster.client()).map_err(|error| error.to_string())
+    }
+
+    /// Runs `haystackctl` against the cluster, and returns its standard output.
+    pub(crate) fn ctl(&self, args: &[&str]) -> Result<String, String> {
+        // Report a missing program as an error, since the launcher would panic.
+        program("haystackctl")?;
+        let output = self.cluster.ctl(args);
+        if !output.status.success() {
+            return Err(format!(
+                "haystackctl {}: {}: {}",
+                args.join(" "),
+                output.status,
+                text(&output.stderr)
+            ));
+        }
+        Ok(text(&output.stdout))
+    }
+
+    /// Each partition's number of keys, and its size in bytes.
+    pub(crate) fn partition_sizes(&self) -> Result<Vec<(u64, u64)>, String> {
+        let status = self.observer()?()?.swap_remove(0);
+        let size = |group: &GroupStatus| {
+            group
+                .replicas
+                .iter()
+                .filter_map(|replica| replica.report)
+                .map(|report| (report.keys, report.bytes))
+                .max()
+        };
+        Ok(partitions(&status).filter_map(size).collect())
+    }
+
+    /// Fails unless the cluster holds at least this many records.
+    pub(crate) fn expect_records(&self, records: u64) -> Result<(), String> {
+        let found: u64 = self.partition_sizes()?.iter().map(|(keys, _)| keys).sum();
+        if found < records {
+            Err(format!("the cluster holds only {found} of {records} records"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The resident memory of the largest daemon, in MB.
+    pub(crate) fn resident(&self) -> Result<f64, String> {
+        self.names
+            .iter()
+            .try_fold(0.0, |largest, name| Ok(memory(self.cluster.pid(name), "VmRSS:")?.max(largest)))
+    }
+
+    pub(crate) fn state_dirs(&self) -> Vec<PathBuf> {
+        self.names.iter().map(|name| self.cluster.state_dir(name)).collect()
     }
 
     /// Describes a load of PUTs to random keys, with no limit on the number of operations and no warm-up.
@@ -162,11 +268,11 @@ impl Daemons {
         turns::check(over).and(Ok(measured))
     }
 
-    /// Returns a function that asks every daemon for its status.
+    /// Returns a function that asks every initial member for its status.
     pub(crate) fn observer(
         &self,
     ) -> Result<impl FnMut() -> Result<Vec<Status>, String> + Send + use<>, String> {
-        let mut connection = Connection::connect(self.cluster.client()).map_err(|error| error.to_string())?;
+        let mut connection = self.connect()?;
         let addresses = self.addresses.clone();
         Ok(move || {
             let statuses =
@@ -199,4 +305,9 @@ fn reads_all(options: &Options) -> bool {
 pub(crate) fn counter(statuses: &[Status], name: &str) -> u64 {
     let counters = statuses.iter().flat_map(|status| &status.counters);
     counters.filter(|(found, _)| found == name).map(|(_, count)| count).sum()
+}
+
+/// All groups except the directory.
+pub(crate) fn partitions(status: &Status) -> impl Iterator<Item = &GroupStatus> {
+    status.groups.iter().filter(|group| group.slots.is_some())
 }

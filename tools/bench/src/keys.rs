@@ -1,4 +1,4 @@
-//! Which key each operation of a load uses.
+//! Which key each operation of a load uses, and random values.
 
 use haystack_wire::rng::Rng;
 
@@ -50,6 +50,11 @@ impl Choice {
             }
         }
     }
+}
+
+/// Fills a value with random bytes, which no store can compress.
+pub(crate) fn randomize(value: &mut [u8], rng: &mut Rng) {
+    value.chunks_mut(8).for_each(|chunk| chunk.copy_from_slice(&rng.u64().to_le_bytes()[..chunk.len()]));
 }
 
 fn zeta(keys: u64) -> f64 {

@@ -25,7 +25,7 @@ use crate::relay;
 use crate::report::{Measured, Stopwatch};
 use crate::turns::{Run, WARM_UP};
 use source::Source;
-pub(crate) use source::{numbered, partner};
+pub(crate) use source::{KEY, KEYS_MAX, numbered, partner};
 
 /// The timeout of an operation.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -72,6 +72,10 @@ pub(crate) struct Load {
 pub(crate) enum Mix {
     /// Relative weights of GET, PUT and CAS. At least one is above 0.
     Plain(u32, u32, u32),
+    /// Puts of values that each consist of new random bytes.
+    RandomValues,
+    /// Puts in which each connection uses its own hash tag.
+    Tagged,
     Increments,
     /// Transactions that put a key and its [`partner`].
     Pairs,
@@ -86,6 +90,8 @@ struct Member {
     sent: VecDeque<(OpId, Instant, usize)>,
     /// For each pipeline slot, the key reserved for that slot's CAS operations, and the key's current value.
     owned: Vec<(Bytes, Option<Bytes>)>,
+    /// The hash tag for [`Mix::Tagged`]; empty in other loads.
+    tag: String,
     /// Whether the socket may hold unread datagrams.
     unread: bool,
 }
@@ -171,6 +177,8 @@ impl Member {
             Mix::Plain(get, put, cas) => {
                 self.client.submit(now, source.next((get, put, cas), &mut self.owned[slot]), deadline)
             }
+            Mix::RandomValues => self.client.submit(now, source.random_put(), deadline),
+            Mix::Tagged => self.client.submit(now, source.tagged_put(&self.tag), deadline),
             Mix::Increments => run(Transaction::single(source.key(), Action::Increment(1))),
             Mix::Pairs => run(source.pair()),
             Mix::Expiring(at) => run(source.expiring(at)),
@@ -278,6 +286,10 @@ impl Fleet {
                 client,
                 socket,
                 sent: VecDeque::new(),
+                tag: match load.mix {
+                    Mix::Tagged => source::hash_tag(token, load.connections),
+                    _ => String::new(),
+                },
                 unread: false,
                 owned: (0..load.outstanding).map(|slot| (own(slot), None)).collect(),
             });

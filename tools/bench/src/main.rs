@@ -4,16 +4,20 @@
 // conditions.
 #[path = "../../../wire/tests/bottleneck/mod.rs"]
 mod bottleneck;
+mod chart;
 mod cluster;
 mod compare;
 mod contention;
 mod daemons;
 mod durable;
 mod floor;
+mod growth;
 mod hosts;
 mod keys;
+mod large;
 mod links;
 mod load;
+mod memory;
 mod messages;
 mod operations;
 mod others;
@@ -24,10 +28,15 @@ mod redis_port;
 mod relay;
 mod report;
 mod restart;
+mod samples;
 mod scale;
+mod scale_out;
+mod scenario;
 mod stream;
+mod traffic;
 mod transfer;
 mod turns;
+mod variants;
 mod watch;
 
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -54,21 +63,29 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 enum Command {
     /// Run a closed-loop workload against a running cluster
     Load(LoadOptions),
-    /// Compare the installed configuration with the raw UDP baseline, and with Valkey or Redis and etcd if installed, on
+    /// Compare `auto` and 64 partitions with the raw UDP baseline, and with Valkey or Redis and etcd if installed, on
     /// two cores
-    Compare(CompareOptions),
+    Compare(compare::Options),
     /// Compare durable mode with memory mode and a bare sync, and with Redis and etcd on the same disk if installed
-    Durable(DurableOptions),
+    Durable(durable::Options),
     /// Compare counters, transactions, watches and expiry with plain writes and with etcd, which must be installed
     Operations(OperationsOptions),
     /// Compare the Redis port with Redis, using redis-benchmark; both must be installed
-    Redis(DurableOptions),
+    Redis(redis_port::Options),
     /// Measure Redis transactions and scripts that compete for a few keys
-    Contention(DurableOptions),
+    Contention(ContentionOptions),
     /// Measure what ten open status pages cost a loaded cluster
     Page(PageOptions),
-    /// Measure how long a durable cluster takes to restart, and its disk use while the data is overwritten
-    Restart(RestartOptions),
+    /// Measure how long `haystackctl load`, `restore` and a restart take, and the disk use while data is overwritten
+    Restart(restart::Options),
+    /// Compare resident memory with Valkey or Redis, which must be installed
+    Memory(memory::Options),
+    /// Grow a cluster's data and nodes under load, and report how it splits, balances and settles
+    Growth(growth::Options),
+    /// Kill and rebuild the leader of one large partition under saturating writes
+    Large(large::Options),
+    /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
+    ScaleOut(scale_out::Options),
     /// Measure the baseline: a raw UDP relay with the message pattern of a replicated write
     Floor(FloorOptions),
     /// Compare a snapshot transfer with a plain TCP transfer, and measure its effect on client latency
@@ -154,27 +171,11 @@ struct FloorOptions {
 }
 
 #[derive(StructOpt)]
-struct CompareOptions {
-    /// First of 20 UDP and TCP ports for the baseline and the other systems; Redis Cluster also uses these plus 10,000
-    #[structopt(long, default_value = "7480")]
-    port: u16,
-    /// Seconds per measurement; about sixty measurements run in interleaved slices
-    #[structopt(long, default_value = "2")]
-    duration: f64,
-    /// Run the servers in three network namespaces with an MTU of 1500, instead of on loopback
-    #[structopt(long)]
-    namespaces: bool,
-    /// Also write the throughput as an SVG bar chart to this file
-    #[structopt(long)]
-    chart: Option<PathBuf>,
-}
-
-#[derive(StructOpt)]
-struct DurableOptions {
+struct ContentionOptions {
     /// Directory on the disk to measure; needs 3 GB
     #[structopt(long, default_value = "/var/tmp")]
     dir: PathBuf,
-    /// First of 15 TCP ports on 127.0.0.1 for the servers
+    /// First of three TCP ports on 127.0.0.1 for the servers
     #[structopt(long, default_value = "7480")]
     port: u16,
     /// Seconds per measurement
@@ -206,19 +207,6 @@ struct PageOptions {
     /// Seconds with pages, and as many without
     #[structopt(long, default_value = "60")]
     duration: f64,
-}
-
-#[derive(StructOpt)]
-struct RestartOptions {
-    /// Directory on the disk to measure; needs 10 GB for 10 million records
-    #[structopt(long, default_value = "/var/tmp")]
-    dir: PathBuf,
-    /// Data set sizes, in 100-byte records (at most 100,000,000); a restart is measured for each
-    #[structopt(long, default_value = "1000000,10000000", use_delimiter = true)]
-    records: Vec<u64>,
-    /// How often to overwrite the records of the first size; 0 skips the measurement of disk use
-    #[structopt(long, default_value = "20")]
-    overwrites: u64,
 }
 
 #[derive(StructOpt)]
@@ -308,23 +296,23 @@ struct RelayOptions {
 fn main() -> ExitCode {
     let result = match Command::from_args() {
         Command::Load(options) => load(&options),
-        Command::Compare(options) => compare(&options),
-        Command::Durable(options) => {
-            durable::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
-        }
+        Command::Compare(options) => compare::run(&options),
+        Command::Durable(options) => durable::run(&options),
         Command::Operations(options) => {
             operations::run(options.dir.as_deref(), options.port, Duration::from_secs_f64(options.duration))
         }
-        Command::Redis(options) => {
-            redis_port::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
-        }
+        Command::Redis(options) => redis_port::run(&options),
         Command::Contention(options) => {
             contention::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }
         Command::Page(options) => {
             page::run(options.port, options.partitions, Duration::from_secs_f64(options.duration))
         }
-        Command::Restart(options) => restart::run(&options.dir, &options.records, options.overwrites),
+        Command::Restart(options) => restart::run(&options),
+        Command::Memory(options) => memory::run(&options),
+        Command::Growth(options) => growth::run(&options),
+        Command::Large(options) => large::run(&options),
+        Command::ScaleOut(options) => scale_out::run(&options),
         Command::Floor(options) => floor(&options),
         Command::Transfer(options) => transfer::run(&transfer::Transfer {
             bytes: options.mib << 20,
@@ -414,11 +402,6 @@ fn load(options: &LoadOptions) -> Result<(), String> {
     })?;
     println!("{}", measured.line());
     Ok(())
-}
-
-fn compare(options: &CompareOptions) -> Result<(), String> {
-    let hosts = if options.namespaces { Hosts::unshare()? } else { Hosts::Loopback };
-    compare::run(hosts, options.port, Duration::from_secs_f64(options.duration), options.chart.as_deref())
 }
 
 fn floor(options: &FloorOptions) -> Result<(), String> {

@@ -38,13 +38,23 @@ pub(crate) enum Other {
 }
 
 impl Other {
-    /// Every system, with the number of ports that it uses.
-    pub(crate) const ALL: [(Self, u16); 4] = [
-        (Self::Redis, 1),
-        (Self::RedisWait, HOSTS),
-        (Self::RedisCluster, HOSTS * HOSTS),
-        (Self::Etcd, 2 * HOSTS),
+    /// Every system, with its name on the command line.
+    pub(crate) const ALL: [(&str, Self); 4] = [
+        ("redis", Self::Redis),
+        ("redis-wait", Self::RedisWait),
+        ("redis-cluster", Self::RedisCluster),
+        ("etcd", Self::Etcd),
     ];
+
+    /// The number of ports that the system uses.
+    pub(crate) const fn ports(self) -> u16 {
+        match self {
+            Self::Redis => 1,
+            Self::RedisWait => HOSTS,
+            Self::RedisCluster => HOSTS * HOSTS,
+            Self::Etcd => 2 * HOSTS,
+        }
+    }
 
     /// Starts the system in memory, on consecutive ports from `port`. Returns `None` if it is not installed.
     ///

@@ -1,7 +1,7 @@
 //! Child processes that are stopped when a measurement ends.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -85,15 +85,29 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
 /// # Errors
 /// If the process has exited.
 pub(crate) fn processor_time(process: u32) -> Result<Duration, String> {
+    Ok(thread_times(process)?.into_iter().map(|(_, time)| time).sum())
+}
+
+/// The directory in `/proc` and the CPU time of each thread of a process.
+///
+/// # Errors
+/// If the process has exited.
+pub(crate) fn thread_times(process: u32) -> Result<Vec<(PathBuf, Duration)>, String> {
     let tasks = format!("/proc/{process}/task");
-    let mut total = Duration::ZERO;
+    let mut times = Vec::new();
     for task in std::fs::read_dir(&tasks).map_err(|error| format!("{tasks}: {error}"))?.flatten() {
         // The first field is the CPU time in nanoseconds. The thread may have exited since the listing.
         let told = std::fs::read_to_string(task.path().join("schedstat")).unwrap_or_default();
         let nanos = told.split(' ').next().and_then(|nanos| nanos.parse().ok());
-        total += Duration::from_nanos(nanos.unwrap_or_default());
+        times.push((task.path(), Duration::from_nanos(nanos.unwrap_or_default())));
     }
-    Ok(total)
+    Ok(times)
+}
+
+/// The total time for which the calling thread has been ready to run, but has waited for a core.
+pub(crate) fn run_queue_time() -> Duration {
+    let fields = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
+    Duration::from_nanos(fields.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
 }
 
 #[expect(clippy::disallowed_methods, reason = "what happens meanwhile is what is measured")]

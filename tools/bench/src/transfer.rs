@@ -12,7 +12,7 @@ use haystack_client::{Connection, Options, PartitionMap};
 
 use crate::cluster::Cluster;
 use crate::keys::Choice;
-use crate::load::{self, Load};
+use crate::load::{self, KEY, Load};
 use crate::report::Measured;
 
 /// Replicas of every partition.
@@ -25,8 +25,6 @@ const PIECE: usize = 256 << 10;
 const LOOK: Duration = Duration::from_millis(10);
 /// The timeout for a snapshot transfer.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// The length of the load generator's keys, in bytes.
-const KEY: usize = 16;
 
 /// The parameters of a transfer.
 #[derive(Clone, Copy, Debug)]

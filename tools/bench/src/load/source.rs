@@ -10,9 +10,12 @@ use haystack_wire::rng::Rng;
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::Load;
+use crate::keys::randomize;
 
 /// Bytes of a key.
-const KEY: usize = 16;
+pub(crate) const KEY: usize = 16;
+/// The number of distinct keys, which are numbered with eight digits.
+pub(crate) const KEYS_MAX: u64 = 100_000_000;
 /// The size of the allocations that keys and values share.
 const PIECE: usize = 4 << 10;
 
@@ -51,6 +54,22 @@ impl<'l> Source<'l> {
             let expect = held.replace(value.clone()).map_or(Expect::Absent, Expect::Value);
             Operation::cas(own.clone(), expect, value)
         }
+    }
+
+    pub(super) fn random_put(&mut self) -> Operation {
+        let mut value = vec![0; self.load.value];
+        randomize(&mut value, &mut self.rng);
+        Operation::put(self.key(), value)
+    }
+
+    /// A PUT to one connection's share of the keys, which all start with `tag`.
+    pub(super) fn tagged_put(&mut self, tag: &str) -> Operation {
+        let keys = self.load.keys / self.load.connections as u64;
+        let number = self.load.choice.pick(keys, self.counter, &mut self.rng);
+        self.reserve(KEY);
+        self.piece.extend_from_slice(tag.as_bytes());
+        self.piece.extend_from_slice(&numbered(number)[tag.len()..]);
+        Operation::put(self.piece.split().freeze(), self.usual.clone())
     }
 
     pub(super) fn pair(&mut self) -> Transaction {
@@ -100,6 +119,16 @@ pub(crate) fn numbered(mut number: u64) -> [u8; KEY] {
         number /= 10;
     }
     (u128::from_be_bytes(*b"bench-k-00000000") | u128::from(digits)).to_be_bytes()
+}
+
+/// Divides the slots evenly among the connections, and finds a hash tag in the range of one connection.
+pub(super) fn hash_tag(connection: usize, connections: usize) -> String {
+    let ranges = connections.min(SLOTS.into());
+    let range_of = |tag: &String| usize::from(slot_of(tag.as_bytes()).0) * ranges / usize::from(SLOTS);
+    (0..1 << 24)
+        .map(|number| format!("{{{number:06x}}}"))
+        .find(|tag| range_of(tag) == connection % ranges)
+        .unwrap_or_default()
 }
 
 /// Derives a key of the same length as `key` that hashes to the other half of the slot range, and so to another

@@ -11,7 +11,7 @@ use haystack_wire::slot::{SLOTS, slot_of};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::keys::Choice;
+use crate::keys::{Choice, randomize};
 use crate::load::numbered;
 use crate::report::{Measured, Stopwatch};
 
@@ -25,6 +25,8 @@ const PIECE: usize = 64 << 10;
 pub(crate) enum Operation {
     Get,
     Put,
+    /// Writes a value of new random bytes.
+    PutRandom,
     /// Atomically writes the key and its [partner](crate::load::partner).
     PutPair,
 }
@@ -141,7 +143,7 @@ pub(crate) fn run<D: Dialect>(
 ) -> Result<Measured, String> {
     let told = |error: io::Error| format!("{name}: {error}");
     let mut poll = Poll::new().map_err(told)?;
-    let (mut counter, value) = (0, vec![b'v'; shape.value]);
+    let (mut counter, mut value) = (0, vec![b'v'; shape.value]);
     let mut rng = Rng::from_u64(getrandom::u64().map_err(|error| format!("generating a seed: {error}"))?);
     let shards = servers.len();
     let mut ask = |all: &mut [Connection<D>], client: usize, now| {
@@ -149,6 +151,9 @@ pub(crate) fn run<D: Dialect>(
         let key = numbered(shape.choice.pick(shape.keys, counter, &mut rng));
         let is_read = shape.reads > 0 && rng.below(100) < shape.reads.into();
         let operation = if is_read { Operation::Get } else { shape.operation };
+        if operation == Operation::PutRandom {
+            randomize(&mut value, &mut rng);
+        }
         all[client * shards + shard_of(&key, shards)].ask(now, operation, &key, &value);
     };
     let mut all = Vec::with_capacity(shape.connections * shards);

@@ -99,7 +99,7 @@ impl Grpc {
         }
         let path = match operation {
             Operation::Get => "/etcdserverpb.KV/Range",
-            Operation::Put => "/etcdserverpb.KV/Put",
+            Operation::Put | Operation::PutRandom => "/etcdserverpb.KV/Put",
             Operation::PutPair => "/etcdserverpb.KV/Txn",
         };
         header_block(path)

@@ -40,7 +40,7 @@ impl Dialect for Resp {
         match operation {
             Operation::Get => command(&[b"GET", key], out),
             Operation::PutPair => unreachable!("only etcd is compared on transactions"),
-            Operation::Put => {
+            Operation::Put | Operation::PutRandom => {
                 command(&[b"SET", key, value], out);
                 self.asked += 1;
             }

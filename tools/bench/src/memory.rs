@@ -1,0 +1,81 @@
+//! Compares the resident memory of a daemon with that of an unreplicated Valkey or Redis that holds the same records.
+
+use std::num::NonZeroU32;
+use std::time::Duration;
+
+use structopt::StructOpt;
+
+use crate::daemons::Daemons;
+use crate::hosts::{HOSTS, Hosts};
+use crate::keys::Choice;
+use crate::load::{self, Load, Mix};
+use crate::others::{Operation, Other, Shape};
+use crate::report::machine;
+use crate::samples::{Samples, Unit};
+use crate::variants::Variants;
+use crate::{process, turns};
+
+/// The number of connections, and of writes in flight on each.
+const CLIENTS: (usize, usize) = (4, 64);
+/// The time that every system gets to release its buffers after the last write.
+const IDLE: Duration = Duration::from_secs(2);
+
+#[derive(StructOpt)]
+pub(crate) struct Options {
+    #[structopt(flatten)]
+    variants: Variants,
+    /// Number of records, each with a key of 16 bytes and a value of random bytes
+    #[structopt(long, default_value = "1000000")]
+    records: NonZeroU32,
+    /// Value sizes in bytes
+    #[structopt(long, default_value = "100,1000", use_delimiter = true)]
+    values: Vec<usize>,
+    /// TCP port on 127.0.0.1 for Valkey or Redis
+    #[structopt(long, default_value = "7480")]
+    port: u16,
+}
+
+/// Fills one system at a time, and prints the table.
+pub(crate) fn run(options: &Options) -> Result<(), String> {
+    let over = &*turns::catch_signals()?;
+    let keys = u64::from(options.records.get());
+    // Replies arrive out of order, so the load runs a little into a second pass over the keys.
+    let operations = keys + (CLIENTS.0 * CLIENTS.1) as u64;
+    let mut table = Samples::new(format!("Resident memory of the largest process, {keys} records"));
+    for &value in (0..options.variants.runs.get()).flat_map(|_| &options.values) {
+        let row = format!("Values of {value} B");
+        let redis =
+            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let shape = Shape {
+            connections: CLIENTS.0,
+            outstanding: CLIENTS.1,
+            operation: Operation::PutRandom,
+            reads: 0,
+            value,
+            keys,
+            choice: Choice::Permuted,
+            operations,
+            duration: Duration::MAX,
+            warm_up: Duration::ZERO,
+        };
+        eprintln!("{}", redis.load(&row, &shape, over)?.line());
+        process::pause(IDLE);
+        let baseline = redis.resident()?;
+        table.add(&row, &redis.version, Unit::Megabytes, baseline);
+        drop(redis);
+        for variant in options.variants.all() {
+            let daemons = Daemons::of(variant, HOSTS, &options.variants.dir, over)?;
+            let puts = daemons.puts(&format!("{variant}: {row}"), CLIENTS, keys);
+            let load = Load { value, operations, choice: Choice::Permuted, mix: Mix::RandomValues, ..puts };
+            eprintln!("{}", load::run_until(&load, over)?.line());
+            turns::check(over)?;
+            process::pause(IDLE);
+            let resident = daemons.resident()?;
+            daemons.expect_records(keys)?;
+            table.add(&row, variant, Unit::Megabytes, resident);
+            table.add(format!("{row}, ratio"), variant, Unit::Ratio, resident / baseline);
+        }
+    }
+    print!("{}\n{table}", machine());
+    Ok(())
+}

@@ -1,0 +1,124 @@
+//! A Markdown table whose cells summarize repeated measurements.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+
+/// How a cell is summarized and printed. A cell shows the median of its samples unless stated otherwise.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unit {
+    /// Operations per second.
+    Rate,
+    /// The range of the samples follows their median.
+    Ratio,
+    Micros,
+    Seconds,
+    Megabytes,
+    /// A fraction, which is printed as a percentage.
+    Share,
+    Number,
+    /// The samples are summed, because a median would hide a failure in a single run.
+    Total,
+}
+
+impl Unit {
+    pub(crate) fn format(self, value: f64) -> String {
+        match self {
+            Self::Rate => format!("{:.1}k/s", value / 1e3),
+            Self::Ratio => format!("{value:.2}"),
+            Self::Micros if value >= 1e4 => format!("{:.0} ms", value / 1e3),
+            Self::Micros => format!("{value:.0} us"),
+            Self::Seconds => format!("{value:.2} s"),
+            Self::Megabytes => format!("{value:.0} MB"),
+            Self::Share => format!("{:.0} %", value * 100.0),
+            Self::Number | Self::Total => ((value * 10.0).round() / 10.0).to_string(),
+        }
+    }
+
+    fn summarize(self, sorted: &[f64]) -> String {
+        match (self, sorted) {
+            (Self::Total, _) => self.format(sorted.iter().sum()),
+            (Self::Ratio, [low, .., high]) => format!("{:.2} ({low:.2} to {high:.2})", median(sorted)),
+            _ => self.format(median(sorted)),
+        }
+    }
+}
+
+fn median(sorted: &[f64]) -> f64 {
+    sorted[(sorted.len() - 1) / 2].midpoint(sorted[sorted.len() / 2])
+}
+
+/// Rows and columns appear in the order of their first samples. A table without samples prints nothing.
+#[derive(Debug)]
+pub(crate) struct Samples {
+    title: String,
+    rows: Vec<String>,
+    columns: Vec<String>,
+    /// The unit and the sorted samples of each cell, by row and column.
+    cells: BTreeMap<(String, String), (Unit, Vec<f64>)>,
+}
+
+impl Samples {
+    pub(crate) fn new(title: impl Display) -> Self {
+        Self { title: title.to_string(), rows: Vec::new(), columns: Vec::new(), cells: BTreeMap::new() }
+    }
+
+    pub(crate) fn add(&mut self, row: impl Display, column: impl Display, unit: Unit, value: f64) {
+        let (row, column) = (row.to_string(), column.to_string());
+        for (names, name) in [(&mut self.rows, &row), (&mut self.columns, &column)] {
+            if !names.contains(name) {
+                names.push(name.clone());
+            }
+        }
+        let (_, samples) = self.cells.entry((row, column)).or_insert((unit, Vec::new()));
+        samples.push(value);
+        samples.sort_by(f64::total_cmp);
+    }
+
+    /// The name and the median of every column that has samples in `row`.
+    pub(crate) fn medians(&self, row: &str) -> Vec<(String, f64)> {
+        self.columns
+            .iter()
+            .filter_map(|column| Some((column.clone(), median(&self.cell(row, column)?.1))))
+            .collect()
+    }
+
+    fn cell(&self, row: &str, column: &str) -> Option<&(Unit, Vec<f64>)> {
+        self.cells.get(&(row.to_owned(), column.to_owned()))
+    }
+}
+
+impl Display for Samples {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.rows.is_empty() {
+            return Ok(());
+        }
+        writeln!(f, "\n| {} | {} |", self.title, self.columns.join(" | "))?;
+        writeln!(f, "|---|{}", "---|".repeat(self.columns.len()))?;
+        for row in &self.rows {
+            write!(f, "| {row} |")?;
+            for column in &self.columns {
+                let text = self.cell(row, column).map(|(unit, samples)| unit.summarize(samples));
+                write!(f, " {} |", text.unwrap_or_default())?;
+            }
+            writeln!(f)?;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ratios_show_their_median_and_range_and_failures_are_summed() {
+        let mut table = Samples::new("Result");
+        for (ratio, failed) in [(3.0, 0.0), (1.0, 2.0), (1.5, 0.0)] {
+            table.add("PUT", "b", Unit::Ratio, ratio);
+            table.add("Failed", "a", Unit::Total, failed);
+        }
+        let expected =
+            "\n| Result | b | a |\n|---|---|---|\n| PUT | 1.50 (1.00 to 3.00) |  |\n| Failed |  | 2 |\n";
+        assert_eq!(table.to_string(), expected);
+    }
+}

@@ -1,0 +1,98 @@
+//! The cluster configurations that are measured side by side, and the flags that select them.
+
+use std::fmt::{self, Display};
+use std::num::NonZeroU32;
+use std::path::PathBuf;
+use std::str::FromStr;
+use std::time::Duration;
+
+use structopt::StructOpt;
+
+/// A value of the daemon's `partitions` key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Partitions {
+    Auto,
+    Count(u32),
+}
+
+impl FromStr for Partitions {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match (text, text.parse()) {
+            ("auto", _) => Ok(Self::Auto),
+            (_, Ok(count @ 1..)) => Ok(Self::Count(count)),
+            _ => Err("expected `auto` or a number above 0"),
+        }
+    }
+}
+
+impl Display for Partitions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Auto => f.write_str("auto"),
+            Self::Count(count) => count.fmt(f),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, StructOpt)]
+pub(crate) struct Variant {
+    /// Number of partitions, or `auto`
+    #[structopt(long, default_value = "auto")]
+    pub(crate) partitions: Partitions,
+    /// Use durable mode instead of memory mode
+    #[structopt(long)]
+    pub(crate) durable: bool,
+}
+
+impl Variant {
+    /// The lines of the daemons' configuration file.
+    pub(crate) fn settings(self) -> String {
+        let quote = if self.partitions == Partitions::Auto { "\"" } else { "" };
+        format!("partitions = {quote}{}{quote}\ndurable = {}\n", self.partitions, self.durable)
+    }
+}
+
+impl Display for Variant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}, {}", if self.durable { "durable" } else { "memory" }, self.partitions)
+    }
+}
+
+#[derive(StructOpt)]
+pub(crate) struct Variants {
+    /// Partition counts to measure, each a number or `auto`
+    #[structopt(long, default_value = "auto,64", use_delimiter = true)]
+    pub(crate) partitions: Vec<Partitions>,
+    /// Storage modes to measure [default: both]
+    #[structopt(long, use_delimiter = true, possible_values = &["memory", "durable"])]
+    modes: Vec<String>,
+    /// Repetitions of each measurement; the tables show medians
+    #[structopt(long, default_value = "1")]
+    pub(crate) runs: NonZeroU32,
+    /// Directory on the disk to measure; needs up to 10 GB
+    #[structopt(long, default_value = "/var/tmp")]
+    pub(crate) dir: PathBuf,
+}
+
+impl Variants {
+    /// Every selected combination of storage mode and partition count. There is at least one.
+    pub(crate) fn all(&self) -> Vec<Variant> {
+        let in_mode =
+            |durable| self.partitions.iter().map(move |&partitions| Variant { partitions, durable });
+        select(&[("memory", false), ("durable", true)], &self.modes).into_iter().flat_map(in_mode).collect()
+    }
+}
+
+/// The choices that a flag names, or all choices if the flag was not given.
+pub(crate) fn select<T: Copy>(choices: &[(&str, T)], names: &[String]) -> Vec<T> {
+    let is_selected = |choice: &str| names.is_empty() || names.iter().any(|name| name == choice);
+    choices.iter().filter(|(name, _)| is_selected(name)).map(|(_, choice)| *choice).collect()
+}
+
+/// Parses a flag that gives a duration in seconds.
+pub(crate) fn seconds(text: &str) -> Result<Duration, &'static str> {
+    let duration = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    duration.filter(|duration| !duration.is_zero()).ok_or("expected a number of seconds above 0")
+}
