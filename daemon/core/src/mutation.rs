@@ -89,6 +89,13 @@ mutations! {
         /// A learner's acknowledgement counts towards a majority.
         LearnerCounts,
     }
+    /// Mutations of replica placement.
+    PLACEMENT {
+        /// A repair gives one host a majority of a group's replicas while another host is down.
+        RepairIgnoresHost,
+        /// Rebalancing acts on every difference between nodes, however small.
+        NoHysteresis,
+    }
     /// Mutations of leases.
     LEASES {
         /// A replica promises another ballot during a lease that it granted.

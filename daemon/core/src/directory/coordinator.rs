@@ -6,6 +6,7 @@
 
 mod changes;
 mod leaders;
+mod rebalancer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,6 +26,7 @@ use crate::config::SplitLimits;
 use crate::mutation::Mutations;
 use changes::Changes;
 use leaders::LeaderBalancer;
+use rebalancer::Rebalancer;
 
 /// A command that is not applied after this long is proposed again.
 const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
@@ -55,6 +57,7 @@ pub struct Coordinator {
     /// Whether each node is silent, and when that last changed.
     since: BTreeMap<NodeId, (bool, Instant)>,
     proposed: BTreeMap<Subject, (DirectoryCommand, Instant)>,
+    rebalancer: Rebalancer,
     changes: Changes,
     leaders: LeaderBalancer,
     loads: Loads,
@@ -69,6 +72,7 @@ impl Coordinator {
             durable_hold_down: hold_down,
             since: BTreeMap::new(),
             proposed: BTreeMap::new(),
+            rebalancer: Rebalancer::default(),
             changes: Changes::default(),
             leaders: LeaderBalancer::default(),
             loads: Loads::default(),
@@ -76,10 +80,11 @@ impl Coordinator {
         }
     }
 
-    /// Sets the thresholds of automatic splits, and the rules for them that a test breaks.
+    /// Sets the thresholds of automatic splits, and the rules for splits and placement that a test breaks.
     #[must_use]
     pub fn with_split_limits(mut self, limits: SplitLimits, mutations: Mutations) -> Self {
         self.splitter = Splitter::new(limits, mutations);
+self.rebalancer.set_mutations(mutations);
         self
     }
 
@@ -93,18 +98,24 @@ impl Coordinator {
     /// Clears the state when this node stops being the coordinator.
     pub fn resign(&mut self) {
         *self = Self::new(self.hold_down)
-            .with_split_limits(self.splitter.limits, self.splitter.mutations)
-            .with_durable_hold_down(self.durable_hold_down);
+            .with_durable_hold_down(self.durable_hold_down)
+            .with_split_limits(self.splitter.limits, self.splitter.mutations);
     }
 
-    /// The leader transfers to request now, so that each node leads an equal share of the partitions.
+    /// The leader transfers to request now, so that each node carries an equal share of the leaders' work.
     pub fn poll_leaders(
         &mut self,
         now: Instant,
         directory: &DirectoryMachine,
         members: &BTreeMap<NodeId, MemberStatus>,
     ) -> Vec<(GroupId, NodeId)> {
-        directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members))
+        let is_by_load = self.balances_leaders_by_load();
+        directory.map().map_or_else(Vec::new, |map| self.leaders.poll(now, map, members, is_by_load))
+    }
+
+    /// Whether leaders are balanced by traffic instead of by count.
+    pub fn balances_leaders_by_load(&self) -> bool {
+        !self.rebalancer.balancing().weights.operations.is_empty()
     }
 
     /// Records an administrator's choice of leader for a group. Leader rebalancing keeps that choice until a node fails
@@ -167,7 +178,7 @@ impl Coordinator {
         // Without a command this previews a rebalance, which begins with the splits for new nodes.
         let split = self.splitter.preview(directory, health, &self.loads);
         let command = command.or(split.as_ref());
-        self.changes.foresee(directory, health, &self.loads, command)
+        self.changes.foresee(directory, health, &self.rebalancer.for_preview(), command)
     }
 
     /// Notes that an administrator aborted a plan, so that its group avoids the same target nodes for a while.
@@ -178,8 +189,10 @@ impl Coordinator {
         }
     }
 
-    /// Rebalances at the next review, without waiting for stable membership.
-    pub const fn hurry(&mut self) {
+    /// Rebalances at the next review, without waiting for stable membership, and ends manual leader choices.
+    pub fn hurry(&mut self) {
+        self.rebalancer.hurry();
+        self.leaders.unpin_all();
         self.changes.hurry();
         self.splitter.hurry();
     }
@@ -241,7 +254,8 @@ impl Coordinator {
         let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
         self.loads.refresh(now, map);
         wanted.extend(self.splitter.review(now, directory, &health, &self.loads));
-        wanted.extend(self.changes.judge(now, directory, health, &self.loads));
+        self.rebalancer.review(now, directory, &self.loads, self.leaders.pinned());
+        wanted.extend(self.changes.judge(now, directory, health, &mut self.rebalancer));
         wanted
     }
 

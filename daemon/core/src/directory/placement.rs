@@ -15,6 +15,13 @@ use haystack_wire::message::plan::Settings;
 use haystack_wire::slot::even_partitions;
 use xxhash_rust::xxh3::Xxh3;
 
+use super::hosts::{Host, Hosts, SEPARATED_MIN};
+
+/// Up to this many partitions per node, placement prefers existing replica sets, so that a node batches its messages to
+/// few peers. With more, it scatters the partitions, so that a repair has many sources.
+const FEW_PER_NODE: usize = 4;
+/// Added to [`nearness`] if a host holds a majority. Exceeds any sum of [`closeness`] within a group.
+const MAJORITY_PENALTY: u32 = 64;
 /// The cluster size from which the directory has five replicas, and so survives two failures.
 const LARGE_DIRECTORY_FROM: usize = 5;
 
@@ -27,16 +34,51 @@ pub const fn directory_degree(nodes: usize) -> usize {
     }
 }
 
+/// Like [`directory_degree`], but 3 if only that many replicas can be placed without a majority on one host.
+pub fn separated_directory_degree(nodes: &[&NodeInfo]) -> usize {
+    let (degree, hosts) = (directory_degree(nodes.len()), Hosts::of(nodes.iter().copied()));
+    if hosts.can_separate(SEPARATED_MIN) && !hosts.can_separate(degree) { SEPARATED_MIN } else { degree }
+}
+
+/// Whether placement prefers existing replica sets in a cluster of this size.
+pub(super) const fn keeps_sets(partitions: usize, nodes: usize) -> bool {
+    partitions <= FEW_PER_NODE * nodes
+}
+
+/// How many groups each pair of nodes shares.
+#[derive(Default)]
+pub(super) struct Partners(BTreeMap<(usize, usize), isize>);
+
+impl Partners {
+    pub(super) fn of(groups: &[Vec<usize>]) -> Self {
+        let mut partners = Self::default();
+        groups.iter().for_each(|replicas| partners.add(replicas, 1));
+        partners
+    }
+
+    /// Adds `count` groups with these replicas, or removes them if `count` is negative.
+    pub(super) fn add(&mut self, replicas: &[usize], count: isize) {
+        for a in replicas {
+            replicas.iter().filter(|b| a < *b).for_each(|b| *self.0.entry((*a, *b)).or_default() += count);
+        }
+    }
+
+    /// The sum of the groups that node `at` shares with each of `others`.
+    pub(super) fn shared<'a>(&self, at: usize, others: impl Iterator<Item = &'a usize>) -> isize {
+        others.filter_map(|other| self.0.get(&(at.min(*other), at.max(*other)))).sum()
+    }
+}
+
 /// Scores the failure domains that two nodes share. Higher is worse.
 pub(super) fn closeness(a: &NodeInfo, b: &NodeInfo) -> u32 {
-    let same = |a: &str, b: &str| !a.is_empty() && a == b;
     // A shared host outweighs a shared zone, whatever the zone labels are.
-    let host =
-        same(&a.host, &b.host) || (a.host.is_empty() && b.host.is_empty() && a.addr.ip() == b.addr.ip());
-    2 * u32::from(host) + u32::from(same(&a.zone, &b.zone))
+    2 * u32::from(Host::of(a) == Host::of(b)) + u32::from(!a.zone.is_empty() && a.zone == b.zone)
 }
 
 /// The directory's initial replicas, spread over failure domains, with the preferred coordinator first.
+///
+/// Every initial member computes this list for itself, so it must be the same in all releases. If five replicas give one
+/// host a majority, the coordinator's first plan reduces them to three.
 pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
     let count = directory_degree(list.founders.len());
     let mut picked: Vec<&NodeInfo> = Vec::with_capacity(count);
@@ -57,8 +99,8 @@ pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
 pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
     let ranges = even_partitions(list.partitions);
     let degree = (list.degree as usize).min(list.founders.len());
-    let mut groups = spread(&list.founders, ranges.len(), degree);
     let founders: Vec<&NodeInfo> = list.founders.iter().collect();
+    let mut groups = spread(&founders, ranges.len(), degree);
     Load::Replicas(&founders).level(list.founders.len(), &mut groups);
     Load::Leaders.level(list.founders.len(), &mut groups);
     let id = |at: &usize| list.founders[*at].node;
@@ -89,6 +131,14 @@ pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
     }
 }
 
+/// The first replica of each partition.
+pub fn preferred_leaders(map: &PartitionMap) -> Vec<(GroupId, NodeId)> {
+    map.partitions
+        .iter()
+        .filter_map(|partition| Some((partition.group, *partition.replicas.first()?)))
+        .collect()
+}
+
 /// Chooses a leader for each partition. Leaders are spread evenly over `nodes`, which must be sorted, and follow the
 /// map's preferences where possible.
 pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(GroupId, NodeId)> {
@@ -103,23 +153,26 @@ pub(super) fn balanced_leaders(map: &PartitionMap, nodes: &[NodeId]) -> Vec<(Gro
     leaders.filter_map(|(partition, order)| Some((partition.group, nodes[*order.first()?]))).collect()
 }
 
-/// Picks node indexes for each group, preferring separate failure domains, then low load. A hash breaks ties, so that a
-/// node shares groups with many others and a repair has many sources.
-fn spread(nodes: &[NodeInfo], groups: usize, degree: usize) -> Vec<Vec<usize>> {
+/// Picks node indexes for each group, preferring separate failure domains, then low load. Ties go to existing replica
+/// sets if [`keeps_sets`] holds, and are otherwise broken by a hash.
+fn spread(nodes: &[&NodeInfo], groups: usize, degree: usize) -> Vec<Vec<usize>> {
+    let mut partners = Partners::default();
     let mut loads = vec![0_usize; nodes.len()];
     let mut out = Vec::with_capacity(groups);
     for group in 0..groups {
         let mut replicas: Vec<usize> = Vec::with_capacity(degree);
         while replicas.len() < degree {
-            let near = |at: usize| -> u32 {
-                replicas.iter().map(|other| closeness(&nodes[at], &nodes[*other])).sum()
-            };
+            let near = |at: usize| nearness_to(nodes, replicas.iter(), degree, at);
+            let shared = |at: usize| Reverse(partners.shared(at, replicas.iter()));
             let next = (0..nodes.len())
                 .filter(|at| !replicas.contains(at))
-                .min_by_key(|at| (near(*at), loads[*at], shuffle(group, &nodes[*at])));
+                .min_by_key(|at| (near(*at), loads[*at], shared(*at), shuffle(group, nodes[*at])));
             let Some(next) = next else { break };
             loads[next] += 1;
             replicas.push(next);
+        }
+        if keeps_sets(groups, nodes.len()) {
+            partners.add(&replicas, 1);
         }
         out.push(replicas);
     }
@@ -134,10 +187,24 @@ pub(super) fn shuffle(group: usize, node: &NodeInfo) -> u64 {
     hash.digest()
 }
 
-/// The total [`closeness`] of node `at` to a group's other replicas, if it replaced `instead_of`.
+/// The total [`closeness`] of node `at` to a group's other replicas, if it replaced `instead_of`. A majority on
+/// one host outweighs everything else.
 pub(super) fn nearness(nodes: &[&NodeInfo], replicas: &[usize], instead_of: usize, at: usize) -> u32 {
-    let others = replicas.iter().filter(|other| **other != instead_of);
-    others.map(|other| closeness(nodes[at], nodes[*other])).sum()
+    nearness_to(nodes, replicas.iter().filter(|other| **other != instead_of), replicas.len(), at)
+}
+
+fn nearness_to<'a>(
+    nodes: &[&NodeInfo],
+    others: impl Iterator<Item = &'a usize>,
+    degree: usize,
+    at: usize,
+) -> u32 {
+    let (mut sum, mut on_host) = (0, 1);
+    for other in others {
+        sum += closeness(nodes[at], nodes[*other]);
+        on_host += usize::from(Host::of(nodes[at]) == Host::of(nodes[*other]));
+    }
+    if on_host > (degree / 2).max(1) { sum + MAJORITY_PENALTY } else { sum }
 }
 
 /// A move of a replica or leadership, as the indexes of the group, the source node and the target node.
@@ -153,13 +220,17 @@ pub(super) enum Load<'a> {
 }
 
 impl Load<'_> {
+    /// The replicas of a group that bear this kind of load.
+    pub(super) fn carriers(self, replicas: &[usize]) -> &[usize] {
+        match self {
+            Self::Replicas(_) => replicas,
+            Self::Leaders => replicas.get(..1).unwrap_or_default(),
+        }
+    }
+
     /// A node's load.
     fn of(self, groups: &[Vec<usize>], node: usize) -> usize {
-        let carries = |replicas: &&Vec<usize>| match self {
-            Self::Replicas(_) => replicas.contains(&node),
-            Self::Leaders => replicas.first() == Some(&node),
-        };
-        groups.iter().filter(carries).count()
+        groups.iter().filter(|replicas| self.carriers(replicas).contains(&node)).count()
     }
 
     /// Whether a group's replica or leadership may move between these nodes.
@@ -174,7 +245,7 @@ impl Load<'_> {
         }
     }
 
-    fn shift(self, replicas: &mut [usize], from: usize, to: usize) {
+    pub(super) fn shift(self, replicas: &mut [usize], from: usize, to: usize) {
         let wanted = match self {
             Self::Replicas(_) => from,
             Self::Leaders => to,

@@ -1,11 +1,13 @@
-//! Plans replica moves, as a pure function of the directory's state and node health.
+//! Plans replica moves, as a pure function of the directory's state, node health and the partitions' weights.
 //!
 //! Repairs come first: the directory, then the groups closest to losing their quorum. Drains, replacements and
 //! replication factor changes follow, and rebalancing is last. Each plan is one minimal view change of one group, and
-//! the planner's next run continues from its result. The planner therefore needs no state, and any coordinator produces
-//! the same plans.
+//! the planner's next run continues from its result. Only rebalancing carries a [`Goal`] from run to run, and a new
+//! coordinator can do without its predecessor's.
 
 mod balance;
+mod goal;
+mod layout;
 mod status;
 mod survey;
 
@@ -15,9 +17,11 @@ use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 
 use super::health::Health;
-use super::loads::Loads;
+use super::hosts::excess;
 use super::machine::{DirectoryMachine, Proposal};
-use super::placement::directory_degree;
+use super::placement::{directory_degree, separated_directory_degree};
+pub use goal::{Balancing, Goal, Search};
+use status::Blocked;
 pub(super) use status::groups;
 use survey::{Next, Survey};
 
@@ -34,8 +38,8 @@ pub struct Situation<'a> {
     pub avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
     /// How long membership has been stable.
     pub calm: Calm,
-    /// The reported sizes and loads. Any entry may be missing.
-    pub loads: &'a Loads,
+    /// The weights, and the state of rebalancing.
+    pub balancing: &'a Balancing,
 }
 
 /// How long membership has been stable.
@@ -58,6 +62,10 @@ pub struct Intent {
     pub open: Vec<Proposal>,
     /// Why needed changes are blocked, with the remedy. Empty if nothing is blocked.
     pub held_up: String,
+    /// The goal for the next run, or `None` to keep the present one.
+    pub goal: Option<Goal>,
+    /// Whether a search for a goal has found nothing to improve.
+    pub is_balanced: bool,
 }
 
 /// A group's current placement.
@@ -88,12 +96,12 @@ pub fn plan(situation: &Situation<'_>) -> Intent {
         }
     }
     survey.count(&open);
-    let mut planner = Planner { situation, survey, open, intent, short: Vec::new(), lost: Vec::new() };
+    let mut planner = Planner { situation, survey, open, intent, blocked: Blocked::default() };
     let busy = planner.plan_required(&groups);
     if !busy && situation.calm >= Calm::Short {
-        planner.level(&groups);
+        planner.rebalance(&groups);
     }
-    planner.intent.held_up = planner.survey.held_up(&planner.lost, &planner.short);
+    planner.intent.held_up = planner.survey.held_up(&planner.blocked);
     planner.intent
 }
 
@@ -102,13 +110,11 @@ fn present(survey: &Survey<'_>) -> Vec<Present> {
     let map = survey.map;
     let ids = |replicas: &[NodeId]| replicas.iter().filter_map(|node| survey.at(*node)).collect();
     let replicas: Vec<usize> = ids(&map.directory.replicas);
-    let mut directory = Present {
-        group: GroupId::DIRECTORY,
-        view: map.directory.view,
-        degree: directory_degree(survey.partners(&replicas)),
-        replicas,
-    };
-    if !survey.settled {
+    let candidates = survey.directory_candidates(&replicas);
+    let degree = separated_directory_degree(&candidates);
+    let must_shrink = degree < directory_degree(candidates.len()) && excess(&survey.infos, &replicas) > 0;
+    let mut directory = Present { group: GroupId::DIRECTORY, view: map.directory.view, degree, replicas };
+    if !survey.settled && !must_shrink {
         let kept = directory.replicas.iter().filter(|at| !survey.nodes[**at].leaves).count();
         directory.degree = directory.degree.max(kept);
     }
@@ -132,7 +138,10 @@ fn is_over(situation: &Situation<'_>, survey: &Survey<'_>, now: &Present, plan: 
         return true;
     }
     if plan.split.is_some() {
-        return false;
+        // A group has only one plan and a split never times out, so the split must yield to a repair.
+        let next = survey.next_view(now.group, &now.replicas, now.degree);
+        return survey.has_majority(&now.replicas)
+            && matches!(next, Next::Change { purpose: Purpose::Repair, .. });
     }
     let next: Vec<usize> = plan.replicas.iter().filter_map(|node| survey.at(*node)).collect();
     let learners = next.iter().filter(|at| !now.replicas.contains(at));
@@ -159,10 +168,7 @@ struct Planner<'a> {
     survey: Survey<'a>,
     open: BTreeMap<GroupId, &'a Plan>,
     intent: Intent,
-    /// Groups that need a new replica that no node can take.
-    short: Vec<GroupId>,
-    /// Groups without a reachable majority.
-    lost: Vec<GroupId>,
+    blocked: Blocked,
 }
 
 impl Planner<'_> {
@@ -182,7 +188,7 @@ impl Planner<'_> {
         let mut busy = !self.open.values().all(settled);
         for now in groups {
             if !self.survey.has_majority(&now.replicas) {
-                self.lost.push(now.group);
+                self.blocked.lost.push(now.group);
                 continue;
             }
             if self.open.contains_key(&now.group) {
@@ -190,7 +196,8 @@ impl Planner<'_> {
             }
             match self.survey.next_view(now.group, &now.replicas, now.degree) {
                 Next::Fine => {}
-                Next::NoSpare => self.short.push(now.group),
+                Next::NoSpare => self.blocked.short.push(now.group),
+                Next::NoHost => self.blocked.crowded.push(now.group),
                 Next::Change { replicas, purpose } => {
                     busy = true;
                     let waits = now.group != GroupId::DIRECTORY && self.room() == 0;
@@ -222,26 +229,13 @@ impl Planner<'_> {
         true
     }
 
-    /// Plans moves that balance the replica counts.
-    fn level(&mut self, groups: &[Present]) {
-        let room = self.room();
-        if room == 0 || !self.survey.all_fit(groups.iter().flat_map(|now| &now.replicas)) {
-            return;
-        }
-        let free = |now: &&Present| {
-            !self.open.contains_key(&now.group) && !self.situation.avoided.contains_key(&now.group)
-        };
-        let free: Vec<&Present> = groups.iter().filter(free).collect();
-        let moves = balance::moves(&self.survey, &free, room);
-        for (now, from, to) in moves {
-            let replicas = self.survey.swap(&now.replicas, from, to);
-            self.propose(now, &replicas, Purpose::Balance);
-        }
-    }
-
     fn propose(&mut self, now: &Present, replicas: &[usize], purpose: Purpose) {
         let replicas = self.survey.arrange(now.group, &now.replicas, replicas);
-        self.survey.shift(now.group, &now.replicas, &replicas);
+        self.propose_in_order(now, &replicas, purpose);
+    }
+
+    fn propose_in_order(&mut self, now: &Present, replicas: &[usize], purpose: Purpose) {
+        self.survey.shift(now.group, &now.replicas, replicas);
         self.intent.open.push(Proposal {
             group: now.group,
             view: now.view,

@@ -9,9 +9,9 @@ use haystack_wire::message::directory::{GROUPS_LIMIT, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Settings};
 use haystack_wire::message::view::{Change, Division, GroupReport, ViewMessage};
 
-use super::super::loads::Loads;
 use super::super::machine::{DirectoryCommand, DirectoryMachine, News, Proposal, Rejection};
-use super::super::planner::{self, Calm, Intent, Situation};
+use super::super::planner::{self, Balancing, Calm, Intent, Situation};
+use super::rebalancer::Rebalancer;
 use super::{Health, PROPOSED_AGAIN};
 
 /// Rebalancing starts once the node table is unchanged for this long, so that nodes joining together are handled
@@ -48,7 +48,7 @@ struct Basis {
     stuck: BTreeSet<PlanId>,
     avoided: BTreeMap<GroupId, BTreeSet<NodeId>>,
     calm: Calm,
-    loads_revision: u64,
+    balancing: Balancing,
 }
 
 /// The coordinator's unreplicated state about plans.
@@ -150,19 +150,19 @@ impl Changes {
         now: Instant,
         directory: &DirectoryMachine,
         health: BTreeMap<NodeId, Health>,
-        loads: &Loads,
+        rebalancer: &mut Rebalancer,
     ) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         let stuck = self.follow(now, directory);
         self.avoided.retain(|_, (_, since)| now.saturating_since(*since) < AVOIDED_FOR);
-        let basis = Basis {
+        let mut basis = Basis {
             epoch: map.epoch,
             plans: directory.plans().values().map(|plan| plan.id).collect(),
             health,
             stuck,
             avoided: self.avoided.iter().map(|(group, (nodes, _))| (*group, nodes.clone())).collect(),
             calm: self.calm(now, map),
-            loads_revision: loads.revision(),
+            balancing: rebalancer.balancing().clone(),
         };
         if let Some((before, intent, at)) = &self.judged
             && *before == basis
@@ -178,11 +178,18 @@ impl Changes {
             stuck: &basis.stuck,
             avoided: &basis.avoided,
             calm: basis.calm,
-            loads,
+            balancing: &basis.balancing,
         });
+        rebalancer.handle_intent(now, &intent);
+        // The planner's own result is no reason to plan again.
+        basis.balancing.clone_from(rebalancer.balancing());
         // A manually requested rebalance stays active until no plan is open, since completing one plan can lead to
         // further plans.
-        if basis.calm >= Calm::Short && intent.open.is_empty() && basis.plans.is_empty() {
+        if basis.calm >= Calm::Short
+            && !basis.balancing.is_paused
+            && intent.open.is_empty()
+            && basis.plans.is_empty()
+        {
             self.hurried = false;
         }
         let aborts = intent.abort.iter().map(|plan| DirectoryCommand::Abort { plan: *plan });
@@ -223,7 +230,7 @@ impl Changes {
         &self,
         directory: &DirectoryMachine,
         health: &BTreeMap<NodeId, Health>,
-        loads: &Loads,
+        balancing: &Balancing,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
         let mut after = directory.clone();
@@ -249,7 +256,7 @@ impl Changes {
             stuck: &nobody,
             avoided: &avoided,
             calm: Calm::Short,
-            loads,
+            balancing,
         };
         let intent = planner::plan(&situation);
         plans.extend(intent.open.into_iter().map(|Proposal { group, view, replicas, purpose, .. }| Plan {

@@ -1,17 +1,17 @@
 //! Rebalances leaders after a failure or a replica move, once the cluster is stable again.
 //!
-//! The coordinator does not know which replica leads each partition. After each disturbance (a change of node health or
+//! The planner records each intended leader as the first replica. After each disturbance (a change of node health or
 //! of a view), it requests the intended leaders in a few rounds and then stops. A stable cluster thus has no
 //! rebalancing traffic, and manual transfers are not undone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 
-use super::super::placement::balanced_leaders;
+use super::super::placement::{balanced_leaders, preferred_leaders};
 use super::{Health, MemberStatus};
 
 /// How long the cluster must be stable before the first round. Each further round waits twice as long.
@@ -25,6 +25,7 @@ const ROUNDS: u32 = 6;
 pub(super) struct LeaderBalancer {
     healthy: Vec<NodeId>,
     views: Vec<ViewId>,
+    voters: Vec<BTreeSet<NodeId>>,
     stable_since: Instant,
     rounds: u32,
     /// Leaders that an administrator chose since the last disturbance.
@@ -39,12 +40,21 @@ impl LeaderBalancer {
         (self.stable_since, self.rounds) = (now, 0);
     }
 
-    /// The leaders to request now.
+    pub(super) const fn pinned(&self) -> &BTreeMap<GroupId, NodeId> {
+        &self.pinned
+    }
+
+    pub(super) fn unpin_all(&mut self) {
+        self.pinned.clear();
+    }
+
+    /// The leaders to request now. Unless `is_by_load`, the counts are evened out without waiting for the planner.
     pub(super) fn poll(
         &mut self,
         now: Instant,
         map: &PartitionMap,
         members: &BTreeMap<NodeId, MemberStatus>,
+        is_by_load: bool,
     ) -> Vec<(GroupId, NodeId)> {
         let responds = |node: &NodeId| {
             members.get(node).is_some_and(|member| member.health == Health::Alive && member.silence.is_zero())
@@ -53,7 +63,14 @@ impl LeaderBalancer {
         let healthy: Vec<NodeId> = up.map(|record| record.info.node).filter(responds).collect();
         let views: Vec<ViewId> = map.partitions.iter().map(|partition| partition.view).collect();
         if healthy != self.healthy || views != self.views {
-            *self = Self { healthy, views, stable_since: now, ..Self::default() };
+            let voters: Vec<BTreeSet<NodeId>> =
+                map.partitions.iter().map(|partition| partition.replicas.iter().copied().collect()).collect();
+            // A view that only reorders its voters does not end an administrator's choice.
+            if healthy != self.healthy || voters != self.voters {
+                self.unpin_all();
+            }
+            (self.healthy, self.views, self.voters) = (healthy, views, voters);
+            (self.stable_since, self.rounds) = (now, 0);
         }
         let due = self.stable_since + FIRST_ROUND_AFTER * (1 << self.rounds);
         let mut replicas = map.partitions.iter().flat_map(|partition| &partition.replicas);
@@ -66,7 +83,8 @@ impl LeaderBalancer {
             return Vec::new();
         }
         self.rounds += 1;
-        let mut leaders = BTreeMap::from_iter(balanced_leaders(map, &self.healthy));
+        let intended = if is_by_load { preferred_leaders(map) } else { balanced_leaders(map, &self.healthy) };
+        let mut leaders = BTreeMap::from_iter(intended);
         leaders.extend(&self.pinned);
         leaders.into_iter().collect()
     }

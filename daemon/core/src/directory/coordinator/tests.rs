@@ -1,4 +1,5 @@
 mod splits;
+mod placement;
 
 use std::net::SocketAddr;
 

@@ -9,6 +9,17 @@ use super::survey::Survey;
 /// Maximum names listed in a message. The rest are only counted.
 const NAMES_MAX: usize = 5;
 
+/// The groups whose needed change cannot be planned.
+#[derive(Default)]
+pub(super) struct Blocked {
+    /// Groups without a reachable majority.
+    pub(super) lost: Vec<GroupId>,
+    /// Groups that need a new replica that no node can take.
+    pub(super) short: Vec<GroupId>,
+    /// Groups whose change would give one host a majority.
+    pub(super) crowded: Vec<GroupId>,
+}
+
 impl Survey<'_> {
     /// The reason to suspend planning if half of the nodes are silent but not proven dead, which suggests that the
     /// coordinator is isolated. Silent nodes that are draining or hold no replicas are ignored, since they may never be
@@ -34,7 +45,7 @@ impl Survey<'_> {
     }
 
     /// Explains why needed repairs are not planned.
-    pub(super) fn held_up(&self, lost: &[GroupId], short: &[GroupId]) -> String {
+    pub(super) fn held_up(&self, Blocked { lost, short, crowded }: &Blocked) -> String {
         let mut words = Vec::new();
         if !lost.is_empty() {
             words.push(format!(
@@ -62,6 +73,21 @@ impl Survey<'_> {
                 groups(&short),
                 self.map.degree
             ));
+        }
+        if !crowded.is_empty() {
+            let absent: Vec<usize> = (0..self.nodes.len()).filter(|at| !self.nodes[*at].fit()).collect();
+            let mut text = format!(
+                "cannot reconfigure {} without giving one host a majority of the replicas: add a node on another host",
+                groups(crowded)
+            );
+            if !absent.is_empty() {
+                text += &format!(
+                    ", or bring back {}. To continue on fewer hosts, stop these nodes and run `haystackctl remove` \
+                     for each",
+                    self.names(&absent)
+                );
+            }
+            words.push(text);
         }
         words.join("; ")
     }

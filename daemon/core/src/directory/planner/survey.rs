@@ -1,5 +1,6 @@
 //! Summarizes node health and load, and derives each group's next view from them.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use haystack_wire::ids::{GroupId, NodeId};
@@ -7,8 +8,16 @@ use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 use haystack_wire::message::plan::{Plan, Purpose};
 
 use super::super::health::Health;
-use super::super::placement::{closeness, nearness, shuffle};
-use super::{Calm, Situation};
+use super::super::hosts::{Hosts, SEPARATED_MIN, excess};
+use super::super::machine::named;
+use super::super::placement::{Partners, closeness, keeps_sets, nearness, shuffle};
+use super::{Balancing, Calm, Situation};
+use crate::mutation::mutated;
+
+/// A fill of 100 %, in the fixed-point unit of [`Survey::fill`].
+const FULL: u128 = 1 << 48;
+/// A leader does not copy a replica for a repair to a node that would exceed this fill.
+const REPAIR_FILL_MAX: u128 = FULL + FULL / 4;
 
 /// A node's availability for placement.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +72,8 @@ pub(super) enum Next {
     Fine,
     /// A new replica is needed, but no node can take it.
     NoSpare,
+    /// The needed change would give one host a majority.
+    NoHost,
     /// Move to a view with these voters.
     Change { replicas: Vec<usize>, purpose: Purpose },
 }
@@ -75,6 +86,8 @@ enum Step {
     Drop(usize),
     /// A new replica is needed, but no node can take it.
     Short,
+    /// A new replica is needed, but every free node would give its host a majority.
+    Crowded,
 }
 
 /// The health and load of all nodes, indexed like the map's node table.
@@ -86,8 +99,18 @@ pub(super) struct Survey<'a> {
     pub(super) settled: bool,
     pub(super) avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
     heirs: &'a BTreeMap<NodeId, NodeId>,
-    /// Partition replicas per node once the open plans complete.
-    pub(super) loads: Vec<usize>,
+    pub(super) balancing: &'a Balancing,
+    /// The hosts that decide whether separation is enforced.
+    hosts: Hosts<'a>,
+    /// Whether existing replica sets are preferred.
+    pub(super) keeps_sets: bool,
+    partners: Partners,
+    /// Each node's memory limit, if replicas are weighed by bytes.
+    pub(super) limits: Vec<Option<u64>>,
+    /// The weight of each node's replicas once the open plans complete.
+    pub(super) used: Vec<u128>,
+    /// The weight of the replicas that each node still holds until the open plans complete.
+    departing: Vec<u128>,
     /// Preferred leaderships per node.
     leads: Vec<usize>,
 }
@@ -97,14 +120,28 @@ impl<'a> Survey<'a> {
         let health = |node| situation.health.get(node).copied().unwrap_or(Health::Silent);
         let paused = map.settings.pause_repairs;
         let standing = map.nodes.iter().map(|row| Standing::new(row.state, health(&row.info.node), paused));
+        let settled = situation.calm == Calm::Long;
+        let counted = map.nodes.iter().filter(|row| match row.state {
+            // In memory mode a node is gone as soon as it stops, although its host may only be rebooting.
+            NodeState::Gone => !settled && !row.info.node.is_durable(),
+            NodeState::Draining => named(map).any(|node| node == row.info.node),
+            _ => true,
+        });
+        let limits = &situation.balancing.weights.limits;
         Self {
             map,
             infos: map.nodes.iter().map(|row| &row.info).collect(),
             nodes: standing.collect(),
-            settled: situation.calm == Calm::Long,
+            settled,
             avoided: situation.avoided,
             heirs: situation.directory.heirs(),
-            loads: vec![0; map.nodes.len()],
+            balancing: situation.balancing,
+            hosts: Hosts::of(counted.map(|row| &row.info)),
+            keeps_sets: keeps_sets(map.partitions.len(), map.nodes.len()),
+            partners: Partners::default(),
+            limits: map.nodes.iter().map(|row| limits.get(&row.info.node).copied()).collect(),
+            used: vec![0; map.nodes.len()],
+            departing: vec![0; map.nodes.len()],
             leads: vec![0; map.nodes.len()],
         }
     }
@@ -112,12 +149,10 @@ impl<'a> Survey<'a> {
     /// Computes each node's load as if the open plans were complete.
     pub(super) fn count(&mut self, open: &BTreeMap<GroupId, &Plan>) {
         for partition in &self.map.partitions {
-            let plan = open.get(&partition.group);
-            let replicas = plan.map_or(&partition.replicas, |plan| &plan.replicas);
-            let places: Vec<usize> = replicas.iter().filter_map(|node| self.at(*node)).collect();
-            places.iter().for_each(|at| self.loads[*at] += 1);
-            if let Some(first) = places.first() {
-                self.leads[*first] += 1;
+            let present = self.places(&partition.replicas);
+            self.shift(partition.group, &[], &present);
+            if let Some(plan) = open.get(&partition.group) {
+                self.shift(partition.group, &present, &self.places(&plan.replicas));
             }
         }
     }
@@ -127,21 +162,53 @@ impl<'a> Survey<'a> {
         if group == GroupId::DIRECTORY {
             return;
         }
-        before.iter().for_each(|at| self.loads[*at] -= 1);
-        after.iter().for_each(|at| self.loads[*at] += 1);
-        if let (Some(old), Some(new)) = (before.first(), after.first()) {
-            self.leads[*old] -= 1;
-            self.leads[*new] += 1;
+        let weight = self.weight(group);
+        before.iter().for_each(|at| self.used[*at] -= weight);
+        after.iter().for_each(|at| self.used[*at] += weight);
+        before.iter().filter(|at| !after.contains(at)).for_each(|at| self.departing[*at] += weight);
+        before.iter().take(1).for_each(|at| self.leads[*at] -= 1);
+        after.iter().take(1).for_each(|at| self.leads[*at] += 1);
+        if self.keeps_sets {
+            self.partners.add(before, -1);
+            self.partners.add(after, 1);
         }
     }
 
     /// Reverts the load changes of an aborted plan.
     pub(super) fn take_back(&mut self, plan: &Plan) {
-        let places =
-            |nodes: &[NodeId]| -> Vec<usize> { nodes.iter().filter_map(|node| self.at(*node)).collect() };
         let present = self.map.replicas_of(plan.group).unwrap_or_default();
-        let (planned, present) = (places(&plan.replicas), places(present));
-        self.shift(plan.group, &planned, &present);
+        self.shift(plan.group, &self.places(&plan.replicas), &self.places(present));
+    }
+
+    /// Whether replicas are weighed by bytes instead of counted.
+    pub(super) fn is_by_bytes(&self) -> bool {
+        !self.balancing.weights.bytes.is_empty()
+    }
+
+    /// The weight of one replica of a group: its bytes, or 1.
+    pub(super) fn weight(&self, group: GroupId) -> u128 {
+        self.balancing.weights.bytes.get(&group).copied().unwrap_or(1).into()
+    }
+
+    /// A node's weight plus `added`, relative to its memory limit.
+    pub(super) fn fill(&self, at: usize, added: u128) -> u128 {
+        (self.used[at] + added) * FULL / u128::from(self.limits[at].unwrap_or(1))
+    }
+
+    /// Whether a replica of `group` fits on a node before any replica has left that node.
+    pub(super) fn has_room(&self, group: GroupId, at: usize) -> bool {
+        group == GroupId::DIRECTORY
+            || !self.is_by_bytes()
+            || self.fill(at, self.departing[at] + self.weight(group)) <= FULL
+    }
+
+    /// The nodes that may receive new replicas.
+    pub(super) fn fit(&self) -> Vec<usize> {
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].fit()).collect()
+    }
+
+    fn places(&self, nodes: &[NodeId]) -> Vec<usize> {
+        nodes.iter().filter_map(|node| self.at(*node)).collect()
     }
 
     /// A node's index in the node table.
@@ -149,14 +216,14 @@ impl<'a> Survey<'a> {
         self.infos.binary_search_by_key(&node, |info| info.node).ok()
     }
 
-    /// The number of nodes that can hold a directory replica now or soon. While repairs are paused, a down node counts
+    /// The nodes that can hold a directory replica now or soon. While repairs are paused, a down node counts
     /// only if it already holds such a replica.
-    pub(super) fn partners(&self, directory: &[usize]) -> usize {
+    pub(super) fn directory_candidates(&self, directory: &[usize]) -> Vec<&'a NodeInfo> {
         let counts = |at: &usize| {
             let node = &self.nodes[*at];
             node.stays() && (node.state != NodeState::Down || directory.contains(at))
         };
-        (0..self.nodes.len()).filter(counts).count()
+        (0..self.nodes.len()).filter(counts).map(|at| self.infos[at]).collect()
     }
 
     pub(super) fn all_fit<'b>(&self, mut replicas: impl Iterator<Item = &'b usize>) -> bool {
@@ -188,14 +255,30 @@ impl<'a> Survey<'a> {
         2 * known > next.len()
     }
 
+    /// Whether host separation is enforced for a group that is to have `degree` replicas.
+    fn separates(&self, group: GroupId, degree: usize) -> bool {
+        // The directory shrinks to three replicas if five cannot be separated.
+        let degree = if group == GroupId::DIRECTORY { degree.min(SEPARATED_MIN) } else { degree };
+        self.hosts.can_separate(degree) && !mutated!(self.balancing, RepairIgnoresHost)
+    }
+
+    /// Whether a change gives a host a majority, or enlarges one. A majority that already exists blocks no repair.
+    fn crowds(&self, current: &[usize], next: &[usize]) -> bool {
+        excess(&self.infos, next) > excess(&self.infos, current)
+    }
+
     /// The next view of a group that is to have `degree` replicas.
     pub(super) fn next_view(&self, group: GroupId, current: &[usize], degree: usize) -> Next {
         let mut next = current.to_vec();
-        let mut short = false;
+        let mut unchanged = Next::Fine;
         while let Some(step) = self.step(group, &next, degree) {
             let trial = match step {
                 Step::Short => {
-                    short = true;
+                    unchanged = Next::NoSpare;
+                    break;
+                }
+                Step::Crowded => {
+                    unchanged = Next::NoHost;
                     break;
                 }
                 Step::Swap(old, new) => put(&next, Some(old), Some(new)),
@@ -219,9 +302,12 @@ impl<'a> Survey<'a> {
         if next != current {
             // A new view must not include removed nodes.
             next.retain(|at| self.nodes[*at].state != NodeState::Gone);
+            if self.separates(group, degree) && self.crowds(current, &next) {
+                return Next::NoHost;
+            }
             return Next::Change { purpose: self.purpose(current), replicas: next };
         }
-        if short { Next::NoSpare } else { Next::Fine }
+        unchanged
     }
 
     fn purpose(&self, current: &[usize]) -> Purpose {
@@ -243,14 +329,20 @@ impl<'a> Survey<'a> {
         let staying = next.iter().filter(|at| self.nodes[**at].stays()).count();
         if staying < degree {
             let out = lost.or(leaver);
-            return Some(match (self.pick_target(group, next, out), out) {
-                (Some(new), Some(out)) if lost.is_some() || next.len() >= degree => Step::Swap(out, new),
-                (Some(new), _) => Step::Add(new),
-                (None, _) => match lost.filter(|at| self.is_better_without(next, *at)) {
-                    Some(lost) => Step::Drop(lost),
-                    None => Step::Short,
-                },
-            });
+            let replaced = |out: Option<usize>| out.filter(|_| lost.is_some() || next.len() >= degree);
+            let separates = self.separates(group, degree);
+            // If no host can take over the first lost replica, one may still be able to take over another.
+            let other_lost = next.iter().copied().filter(|at| self.nodes[*at].lost).skip(1);
+            for out in core::iter::once(out).chain(other_lost.map(Some)) {
+                let is_allowed = |new| !separates || !self.crowds(next, &put(next, replaced(out), Some(new)));
+                if let Some(new) = self.pick_target(group, next, out, is_allowed) {
+                    return Some(replaced(out).map_or(Step::Add(new), |out| Step::Swap(out, new)));
+                }
+            }
+            if self.pick_target(group, next, out, |_| true).is_some() {
+                return Some(Step::Crowded);
+            }
+            return Some(lost.filter(|at| self.is_better_without(next, *at)).map_or(Step::Short, Step::Drop));
         }
         if next.len() > degree {
             let out = lost.or(leaver).or_else(|| self.surplus(group, next))?;
@@ -272,12 +364,19 @@ impl<'a> Survey<'a> {
     }
 
     /// The node that replaces `out`. This is the administrator's choice, if any. Otherwise it is the node that shares
-    /// the fewest failure domains with the other replicas, with ties going to the least loaded.
-    fn pick_target(&self, group: GroupId, next: &[usize], out: Option<usize>) -> Option<usize> {
+    /// the fewest failure domains with the other replicas, with ties going to the node that ends up least full. Nodes
+    /// without room for the copy come last.
+    fn pick_target(
+        &self,
+        group: GroupId,
+        next: &[usize],
+        out: Option<usize>,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
         let avoided = self.avoided.get(&group);
         let may = |at: &usize| {
             let shunned = avoided.is_some_and(|nodes| nodes.contains(&self.infos[*at].node));
-            !shunned && !next.contains(at)
+            !shunned && !next.contains(at) && is_allowed(*at)
         };
         let chosen = out.and_then(|out| self.heirs.get(&self.infos[out].node));
         if let Some(chosen) = chosen.and_then(|chosen| self.at(*chosen)).filter(may) {
@@ -292,20 +391,25 @@ impl<'a> Survey<'a> {
         let others = || next.iter().filter(|at| self.nodes[**at].stays());
         let near =
             |at: usize| others().map(|other| closeness(self.infos[at], self.infos[*other])).sum::<u32>();
-        let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.loads[at] };
-        (0..self.nodes.len())
-            .filter(|at| self.nodes[*at].fit() && may(at))
-            .min_by_key(|at| (near(*at), load(*at), shuffle(group.0 as usize, self.infos[*at])))
+        let weight = self.weight(group);
+        (0..self.nodes.len()).filter(|at| self.nodes[*at].fit() && may(at)).min_by_key(|at| {
+            let fill = if group == GroupId::DIRECTORY { 0 } else { self.fill(*at, weight) };
+            let overflows = self.is_by_bytes() && fill > REPAIR_FILL_MAX;
+            let shared = Reverse(self.partners.shared(*at, others()));
+            (overflows, near(*at), fill, shared, shuffle(group.0 as usize, self.infos[*at]))
+        })
     }
 
     /// The replica to drop from an oversized group. Prefers an unreachable replica, then the replica that shares the
-    /// most failure domains with the others, then the most loaded node.
+    /// most failure domains with the others, then one that rebalancing is moving away, then the fullest node.
     fn surplus(&self, group: GroupId, next: &[usize]) -> Option<usize> {
         let near = |at: usize| nearness(&self.infos, next, at, at);
-        let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.loads[at] };
+        let load = |at: usize| if group == GroupId::DIRECTORY { 0 } else { self.fill(at, 0) };
+        let wanted = self.balancing.goal.get(&group);
+        let departs = |at: usize| wanted.is_some_and(|wanted| !wanted.contains(&self.infos[at].node));
         let places = next.iter().copied().enumerate();
         places
-            .max_by_key(|(place, at)| (!self.nodes[*at].answers, near(*at), load(*at), *place))
+            .max_by_key(|(place, at)| (!self.nodes[*at].answers, near(*at), departs(*at), load(*at), *place))
             .map(|(_, at)| at)
     }
 

@@ -18,9 +18,10 @@ struct Model {
     stuck: BTreeSet<PlanId>,
     avoided: BTreeMap<GroupId, BTreeSet<NodeId>>,
     calm: Calm,
+    balancing: Balancing,
     made: u8,
     zones: u8,
-    /// Plans opened so far.
+    /// The number of plans so far that changed a set of voters.
     opened: usize,
 }
 
@@ -37,6 +38,7 @@ impl Model {
             stuck: BTreeSet::new(),
             avoided: BTreeMap::new(),
             calm: Calm::Long,
+            balancing: Balancing::default(),
             made: 0,
             zones,
             opened: 0,
@@ -98,7 +100,7 @@ impl Model {
             stuck: &self.stuck,
             avoided: &self.avoided,
             calm: self.calm,
-            loads: &Loads::default(),
+            balancing: &self.balancing,
         })
     }
 
@@ -117,11 +119,16 @@ impl Model {
         }
         for proposal in &intent.open {
             self.check(proposal);
+            let current = self.map().replicas_of(proposal.group).unwrap();
+            self.opened +=
+                usize::from(BTreeSet::from_iter(current) != BTreeSet::from_iter(&proposal.replicas));
             assert!(self.run(DirectoryCommand::Open(proposal.clone())), "rejected: {proposal:?}");
         }
         let busy = self.directory.plans().keys().filter(|group| **group != GroupId::DIRECTORY).count();
         assert!(busy <= self.map().settings.max_concurrent_repairs as usize);
-        self.opened += intent.open.len();
+        if let Some(goal) = intent.goal {
+            self.balancing.goal = goal;
+        }
         !intent.open.is_empty() || !intent.abort.is_empty()
     }
 

@@ -21,6 +21,7 @@ use crate::directory::coordinator::{Coordinator, removed_members};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
 use crate::directory::mode::{mode_with_setting, next_mode};
+use crate::directory::placement::preferred_leaders;
 use crate::mutation::mutated;
 
 /// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.
@@ -193,7 +194,10 @@ impl CoordinatorRole {
                 }
                 return Some(Decision::Propose { command, done });
             }
-            Ok(Action::Lead { leaders, done }) => {
+            Ok(Action::Lead { mut leaders, done }) => {
+                if *order == Order::Rebalance && self.coordinator.balances_leaders_by_load() {
+                    leaders = preferred_leaders(directory.map()?);
+                }
                 match order {
                     Order::Lead { group, node } => self.coordinator.pin_leader(cx.now, *group, *node),
                     _ => self.coordinator.hurry(),

@@ -13,7 +13,7 @@ use haystack_wire::message::directory::{NodeState, Standing};
 
 use super::Context;
 use super::cluster::Cluster;
-use crate::directory::placement::directory_degree;
+use crate::directory::placement::separated_directory_degree;
 use crate::group::Group;
 use crate::node::types::Unready;
 
@@ -123,7 +123,8 @@ impl Readiness {
             return if is_current { Ok(()) } else { Err(Unready::CatchingUp) };
         }
         let is_usable = |state| matches!(state, NodeState::Joining | NodeState::Up);
-        let nodes = map.nodes.iter().filter(|record| is_usable(record.state)).count();
+        let nodes: Vec<_> =
+            map.nodes.iter().filter(|record| is_usable(record.state)).map(|record| &record.info).collect();
         let is_replicated = |id: GroupId, voters: &[NodeId], target: usize| {
             let live = live(voters);
             let is_complete = live == voters.len() && live >= target;
@@ -138,9 +139,10 @@ impl Readiness {
                     own.leader().is_some() && own.broadcast().can_lead() && own.broadcast().is_backed()
                 })
         };
-        let degree = nodes.min(map.degree as usize);
-        let replicated = is_replicated(GroupId::DIRECTORY, &map.directory.replicas, directory_degree(nodes))
-            && map.partitions.iter().all(|part| is_replicated(part.group, &part.replicas, degree));
+        let degree = nodes.len().min(map.degree as usize);
+        let replicated =
+            is_replicated(GroupId::DIRECTORY, &map.directory.replicas, separated_directory_degree(&nodes))
+                && map.partitions.iter().all(|part| is_replicated(part.group, &part.replicas, degree));
         if replicated { Ok(()) } else { Err(Unready::UnderReplicated) }
     }
 }

@@ -1,0 +1,59 @@
+//! Host separation: no host may hold a majority of a group's replicas, provided that the cluster has enough hosts.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::directory::NodeInfo;
+
+/// The fewest hosts, and the fewest replicas, with which a group can survive the loss of any one host.
+pub(super) const SEPARATED_MIN: usize = 3;
+
+/// The machine that a node runs on.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Host<'a> {
+    Label(&'a str),
+    /// Nodes without a `host` label share a host if they share an IP address.
+    Address(IpAddr),
+    /// The node has not been seen since a forced recovery of the directory.
+    Unknown(NodeId),
+}
+
+impl<'a> Host<'a> {
+    pub(super) fn of(info: &'a NodeInfo) -> Self {
+        if !info.host.is_empty() {
+            Self::Label(&info.host)
+        } else if info.is_located() {
+            Self::Address(info.addr.ip())
+        } else {
+            Self::Unknown(info.node)
+        }
+    }
+}
+
+/// The number of nodes on each known host.
+pub(super) struct Hosts<'a>(BTreeMap<Host<'a>, usize>);
+
+impl<'a> Hosts<'a> {
+    pub(super) fn of(nodes: impl IntoIterator<Item = &'a NodeInfo>) -> Self {
+        let mut counts = BTreeMap::new();
+        for host in nodes.into_iter().map(Host::of).filter(|host| !matches!(host, Host::Unknown(_))) {
+            *counts.entry(host).or_default() += 1;
+        }
+        Self(counts)
+    }
+
+    /// Whether these hosts can hold `degree` replicas without a majority on one host. Always false for fewer than
+    /// [`SEPARATED_MIN`] hosts or replicas.
+    pub(super) fn can_separate(&self, degree: usize) -> bool {
+        self.0.len().min(degree) >= SEPARATED_MIN
+            && self.0.values().map(|nodes| (*nodes).min(degree / 2)).sum::<usize>() >= degree
+    }
+}
+
+/// How many of `replicas`, which are indexes into `nodes`, must move so that no host holds a majority of them.
+pub(super) fn excess(nodes: &[&NodeInfo], replicas: &[usize]) -> usize {
+    let hosts = || replicas.iter().map(|at| Host::of(nodes[*at]));
+    let most = hosts().map(|host| hosts().filter(|other| *other == host).count()).max().unwrap_or(0);
+    most.saturating_sub((replicas.len() / 2).max(1))
+}
