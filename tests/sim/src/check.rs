@@ -1,6 +1,7 @@
 //! The checked properties and their checkers.
 
 pub(crate) mod cycles;
+mod hosts;
 pub(crate) mod linear;
 pub(crate) mod maps;
 pub(crate) mod medium;
@@ -38,6 +39,8 @@ pub enum Property {
     Configuration,
     /// No live node is removed, and after healing all nodes agree on the members.
     Membership,
+    /// No plan gives one host a majority of a group, given enough hosts.
+    Host,
     /// A durable node syncs its votes before it sends them, and power cuts alone corrupt nothing.
     Durable,
     /// No key expires early or reappears after expiry, and expired keys are freed.
@@ -87,6 +90,7 @@ impl fmt::Display for Property {
             Self::Founding => "FOUNDING",
             Self::Configuration => "CFG",
             Self::Membership => "MEMBER",
+            Self::Host => "HOST",
             Self::Durable => "DISK",
             Self::Expiry => "TTL",
             Self::Counter => "COUNT",

@@ -12,7 +12,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
 use crate::lab::redis::{batching, progress};
-use crate::lab::{copies, durable, splits};
+use crate::lab::{copies, durable, placement, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -54,6 +54,8 @@ impl Schedule {
         LeaseWithoutDrift => once(leases::a_lease_by_a_slow_clock),
         LeaseGivenBackKept => once(leases::a_lease_given_back),
         LeaseCheckedEarly => once(leases::a_read_after_standing_still),
+        RepairIgnoresHost => over_seeds(placement::a_host_that_fails_whole),
+        NoHysteresis => with_seed_0(placement::sizes_that_fluctuate),
         WitnessIgnored => over_seeds(durable::a_disk_that_is_rolled_back),
         CopyUnvetted => over_seeds(copies::a_restore_drill),
         DamageCutAsTorn => over_seeds(durable::a_flip_at_the_end_of_the_log),

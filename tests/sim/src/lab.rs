@@ -4,6 +4,7 @@ pub(crate) mod copies;
 pub(crate) mod durable;
 pub(crate) mod failover;
 pub(crate) mod operations;
+pub(crate) mod placement;
 pub(crate) mod redis;
 pub(crate) mod splits;
 pub(crate) mod wipe;

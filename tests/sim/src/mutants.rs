@@ -106,6 +106,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             run(&name, &args)
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }),
+        None if Mutation::PLACEMENT.contains(&mutation) => None,
         // Few seeds stall a gateway during its turn, so the search would be slow.
         None if mutation == Mutation::TurnReplacesValidation => None,
         None if Mutation::GATEWAY.contains(&mutation) => {

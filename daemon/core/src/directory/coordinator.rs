@@ -84,7 +84,7 @@ impl Coordinator {
     #[must_use]
     pub fn with_split_limits(mut self, limits: SplitLimits, mutations: Mutations) -> Self {
         self.splitter = Splitter::new(limits, mutations);
-self.rebalancer.set_mutations(mutations);
+        self.rebalancer.set_mutations(mutations);
         self
     }
 

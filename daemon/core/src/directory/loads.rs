@@ -13,8 +13,6 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 
 /// How long a report stays in the table. A node repeats an unchanged report well within this time.
 pub const FRESH_FOR: Duration = Duration::from_secs(150);
-/// The minimum time between two revisions, so that the planner does not run for every report of a large cluster.
-const REVISION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's capacity and use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,10 +43,6 @@ pub struct PartitionLoad {
 pub struct Loads {
     nodes: BTreeMap<NodeId, (NodeLoad, Instant)>,
     partitions: BTreeMap<GroupId, (PartitionLoad, Instant)>,
-    revision: u64,
-    revised_at: Instant,
-    /// Whether a figure has changed since `revised_at`.
-    has_changed: bool,
 }
 
 impl Loads {
@@ -68,32 +62,22 @@ impl Loads {
         up.any(|record| self.node(record.info.node).is_some_and(|load| load.has_backup))
     }
 
-    /// A number that grows after figures have changed, at most once per second.
-    pub const fn revision(&self) -> u64 {
-        self.revision
-    }
-
     /// Records a node's figures.
     pub fn set_node(&mut self, now: Instant, node: NodeId, load: NodeLoad) {
-        self.has_changed |= self.nodes.insert(node, (load, now)).is_none_or(|(old, _)| old != load);
+        self.nodes.insert(node, (load, now));
     }
 
     /// Records a partition's figures.
     pub fn set_partition(&mut self, now: Instant, group: GroupId, load: PartitionLoad) {
-        self.has_changed |= self.partitions.insert(group, (load, now)).is_none_or(|(old, _)| old != load);
+        self.partitions.insert(group, (load, now));
     }
 
-    /// Drops the figures that are too old or do not match `map`, and advances the revision. Call it before planning.
+    /// Drops the figures that are too old or do not match `map`. Call it before planning.
     pub fn refresh(&mut self, now: Instant, map: &PartitionMap) {
         let is_fresh = |at: Instant| now.saturating_since(at) < FRESH_FOR;
-        let count_before = self.nodes.len() + self.partitions.len();
         let slots: BTreeMap<GroupId, SlotRange> =
             map.partitions.iter().map(|partition| (partition.group, partition.slots())).collect();
         self.nodes.retain(|node, (_, at)| is_fresh(*at) && map.record(*node).is_some());
         self.partitions.retain(|group, (load, at)| is_fresh(*at) && slots.get(group) == Some(&load.slots));
-        self.has_changed |= self.nodes.len() + self.partitions.len() < count_before;
-        if self.has_changed && now.saturating_since(self.revised_at) >= REVISION_INTERVAL {
-            (self.revision, self.revised_at, self.has_changed) = (self.revision + 1, now, false);
-        }
     }
 }

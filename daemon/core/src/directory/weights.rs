@@ -22,6 +22,9 @@ const BUSY_FROM: u64 = 1_000;
 const SAMPLE_PERIOD: Duration = Duration::from_secs(5);
 /// Leaders are weighed by traffic after this many consecutive samples of a busy cluster.
 const SAMPLES: usize = 12;
+/// The relative changes of a node's fill and of its leaders' load that count as noise.
+const FILL_DRIFT: f64 = 0.02;
+const LOAD_DRIFT: f64 = 0.1;
 
 /// The weights of partitions and the capacities of nodes. The default value balances counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,6 +35,38 @@ pub struct Weights {
     pub(super) limits: BTreeMap<NodeId, u64>,
     /// Each partition's operations per second. Empty while leaders are balanced by count.
     pub(super) operations: BTreeMap<GroupId, u64>,
+}
+
+/// Each node's fill, and its share of the leaders' load.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Usage(BTreeMap<NodeId, (f64, f64)>);
+
+impl Usage {
+    pub(super) fn new(map: &PartitionMap, weights: &Weights) -> Self {
+        let or_one = |figure: Option<&u64>| figure.copied().unwrap_or(1) as f64;
+        let traffic: f64 =
+            map.partitions.iter().map(|part| or_one(weights.operations.get(&part.group))).sum();
+        let mut usage = Self::default();
+        for partition in &map.partitions {
+            for (place, node) in partition.replicas.iter().enumerate() {
+                let (fill, share) = usage.0.entry(*node).or_default();
+                *fill += or_one(weights.bytes.get(&partition.group)) / or_one(weights.limits.get(node));
+                if place == 0 {
+                    *share += or_one(weights.operations.get(&partition.group)) / traffic;
+                }
+            }
+        }
+        usage
+    }
+
+    /// Whether any node has changed by more than noise since `before`.
+    pub(super) fn has_drifted(&self, before: &Self) -> bool {
+        self.0.iter().any(|(node, (fill, share))| {
+            let (old_fill, old_share) = before.0.get(node).copied().unwrap_or_default();
+            (fill - old_fill).abs() > FILL_DRIFT * old_fill
+                || (share - old_share).abs() > LOAD_DRIFT * old_share
+        })
+    }
 }
 
 /// The coordinator's memory of past reports.

@@ -90,3 +90,26 @@ fn a_limit_beyond_the_hosts_memory_is_logged() {
     let cluster = Cluster::found(1, &["--memory-limit", "1000TiB", "--partitions", "1"]);
     await_log(&cluster, "n1", "memory_limit does not fit");
 }
+
+#[test]
+fn nodes_of_unequal_memory_fill_evenly() {
+    let mut cluster = Cluster::unstarted(5, &["--partitions", "32"]);
+    for (number, limit) in (1..).zip(["16MiB", "16MiB", "32MiB", "32MiB", "32MiB"]) {
+        cluster.add_flags(&format!("n{number}"), &["--memory-limit", limit]);
+    }
+    cluster.start_all();
+    let lines: String = (0..8_000).map(|key| format!("{key}\t{key:01000}\n")).collect();
+    let loaded = feed(&mut cluster.ctl_command(&["load", "-", "--timeout", "60"]), lines.as_bytes());
+    assert!(loaded.status.success(), "{loaded:?}");
+    cluster.poll_json(&["status"], |status| {
+        // The request only saves the wait for the next periodic check.
+        cluster.ctl(&["rebalance"]);
+        let fill = |node: &serde_json::Value| {
+            Some(1_000 * node["memory"]["used_bytes"].as_u64()? / node["memory"]["limit_bytes"].as_u64()?)
+        };
+        let mut fills: Vec<u64> = status["nodes"].as_array().unwrap().iter().filter_map(fill).collect();
+        fills.sort_unstable();
+        matches!(fills[..], [least, _, _, _, most] if 10 * most < 12 * least)
+    });
+    cluster.order(&["rebalance", "--wait"]);
+}

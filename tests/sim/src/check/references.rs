@@ -17,7 +17,7 @@ use haystack_wire::slot::slot_of;
 use super::model::Commit;
 use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
-use super::{Check, ensure};
+use super::{Check, ensure, hosts};
 
 /// The reference logs of all groups.
 #[derive(Debug, Default)]
@@ -93,6 +93,11 @@ impl ReferenceLogs {
             _ => None,
         });
         self.degrees.extend(opened);
+        for news in &effect.news {
+            if let (PlanNews::Opened(plan), Some(map)) = (news, self.directory.map()) {
+                hosts::check_plan(map, plan)?;
+            }
+        }
         let Some(map) = self.directory.map().filter(|_| effect.map) else {
             self.news.plans.extend(effect.news);
             return Ok(());

@@ -54,6 +54,8 @@ pub(crate) struct Shape {
     pub(crate) degree: u32,
     /// The number of failure zones; 0 if zones are not configured.
     pub(crate) zones: usize,
+    /// The number of `host` labels that the daemons share; 0 if they have none.
+    pub(crate) hosts: usize,
     /// How long a node may be unreachable before it is marked down.
     pub(crate) repair_after: Duration,
 }
@@ -73,7 +75,7 @@ impl Shape {
             joiners = (0..count).map(|_| joiner(dice, founders)).collect();
         }
         let repair_after = Duration::from_secs(dice.pick(&[1, 3, 10]).unwrap_or(3));
-        Self { founders, joiners, partitions, degree, zones, repair_after }
+        Self { founders, joiners, partitions, degree, zones, hosts: 0, repair_after }
     }
 
     /// The number of daemons, including joiners.

@@ -57,6 +57,9 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     if shape.zones > 0 {
         config.zone = format!("z{}", host % shape.zones);
     }
+    if shape.hosts > 0 {
+        config.host = format!("h{}", host % shape.hosts);
+    }
     config.repair_after = shape.repair_after;
     config.repair_after_durable = shape.repair_after;
     config.storage = world.scenario.storage().limits;

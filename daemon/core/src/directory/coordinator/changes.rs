@@ -180,7 +180,7 @@ impl Changes {
             calm: basis.calm,
             balancing: &basis.balancing,
         });
-        rebalancer.handle_intent(now, &intent);
+        rebalancer.handle_intent(now, &intent, basis.avoided.is_empty() && basis.plans.is_empty());
         // The planner's own result is no reason to plan again.
         basis.balancing.clone_from(rebalancer.balancing());
         // A manually requested rebalance stays active until no plan is open, since completing one plan can lead to

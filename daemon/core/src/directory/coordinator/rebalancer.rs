@@ -6,16 +6,18 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::NodeState;
-use haystack_wire::message::maintenance::LEVEL_LIMITS;
+use haystack_wire::message::splitting::LEVEL_SPLITTING;
 
 use super::super::loads::Loads;
 use super::super::machine::DirectoryMachine;
 use super::super::planner::{Balancing, Intent, Search};
-use super::super::weights::Estimator;
-use crate::mutation::Mutations;
+use super::super::weights::{Estimator, Usage};
+use crate::mutation::{Mutations, mutated};
 
+/// How often the weights are renewed. Each change makes the planner run, so they do not follow every report.
+const WEIGHING_PERIOD: Duration = Duration::from_secs(1);
 /// How often a stable cluster is checked for imbalance.
-const SEARCH_PERIOD: Duration = Duration::from_secs(30);
+const SEARCH_PERIOD: Duration = Duration::from_secs(10);
 /// How long rebalancing waits for missing reports after the cluster has changed.
 const REPORT_WAIT: Duration = Duration::from_secs(20);
 /// How long rebalancing waits after a split. Splits come in series, and a move would delay its partition's next split.
@@ -38,7 +40,11 @@ pub(super) struct Rebalancer {
     shape: Option<Shape>,
     awaits_reports_until: Instant,
     awaits_splits_until: Instant,
+    next_weighing: Instant,
     next_search: Instant,
+    usage: Usage,
+    /// The usage when a search last found nothing to improve.
+    accepted: Option<Usage>,
 }
 
 impl Rebalancer {
@@ -52,8 +58,19 @@ impl Rebalancer {
 
     /// The instructions for a dry run, which also lists the moves that are only waiting.
     pub(super) fn for_preview(&self) -> Balancing {
-        let search = self.balancing.search.max(Search::Routine);
-        Balancing { search, is_paused: false, ..self.balancing.clone() }
+        Balancing { search: self.wanted_search(), is_paused: false, ..self.balancing.clone() }
+    }
+
+    /// The search to run when one is due. An accepted placement is not searched again until its usage drifts, because
+    /// noise would eventually carry some marginal move over the threshold.
+    fn wanted_search(&self) -> Search {
+        let is_accepted = self.accepted.as_ref().is_some_and(|accepted| !self.usage.has_drifted(accepted));
+        let least = if is_accepted && !mutated!(self.balancing, NoHysteresis) {
+            Search::Skip
+        } else {
+            Search::Routine
+        };
+        self.balancing.search.max(least)
     }
 
     /// Checks the balance at the next review.
@@ -84,29 +101,37 @@ impl Rebalancer {
                     self.awaits_splits_until = now + SPLIT_WAIT;
                 }
             }
-            if shape.level >= LEVEL_LIMITS {
+            if shape.level >= LEVEL_SPLITTING {
                 self.awaits_reports_until = now + REPORT_WAIT;
             }
             self.balancing.goal.clear();
-            self.shape = Some(shape);
+            (self.shape, self.next_weighing) = (Some(shape), now);
+        }
+        if now >= self.next_weighing || now < self.awaits_reports_until {
+            self.next_weighing = now + WEIGHING_PERIOD;
+            self.balancing.weights = self.estimator.update(now, map, loads);
+        }
+        self.usage = Usage::new(map, &self.balancing.weights);
+        if self.balancing.pinned != *pinned {
+            (self.balancing.pinned, self.accepted) = (pinned.clone(), None);
         }
         if now >= self.next_search {
-            self.balancing.search = self.balancing.search.max(Search::Routine);
+            self.balancing.search = self.wanted_search();
         }
-        self.balancing.weights = self.estimator.update(now, map, loads);
-        self.balancing.pinned.clone_from(pinned);
-        self.balancing.is_paused = now < self.awaits_splits_until
+        self.balancing.is_paused = loads.has_backup(map)
+            || now < self.awaits_splits_until
             || (now < self.awaits_reports_until && self.estimator.lacks_reports(map));
     }
 
-    /// Records the planner's result.
-    pub(super) fn handle_intent(&mut self, now: Instant, intent: &Intent) {
+    /// Records the planner's result. `were_all_free` says whether every group was free to move.
+    pub(super) fn handle_intent(&mut self, now: Instant, intent: &Intent, were_all_free: bool) {
         if let Some(goal) = &intent.goal {
             self.balancing.goal.clone_from(goal);
         }
         if !intent.open.is_empty() {
             self.balancing.search = Search::Thorough;
         } else if intent.is_balanced {
+            self.accepted = were_all_free.then(|| self.usage.clone());
             (self.balancing.search, self.next_search) = (Search::Skip, now + SEARCH_PERIOD);
         }
     }

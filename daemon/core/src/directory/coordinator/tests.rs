@@ -1,5 +1,5 @@
-mod splits;
 mod placement;
+mod splits;
 
 use std::net::SocketAddr;
 

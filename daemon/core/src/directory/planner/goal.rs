@@ -14,9 +14,9 @@ use super::layout::{Layout, Tolerance};
 use super::survey::Survey;
 use crate::mutation::{Mutations, mutated};
 
-const REPLICA_TOLERANCE: Tolerance = Tolerance { gap: 0.16, gain: 0.04, pair_gap: 0.04, step: 0.1 };
+const REPLICA_TOLERANCE: Tolerance = Tolerance { gap: 0.16, gain: 0.04, pair_gap: 0.04, step: 0.15 };
 /// Traffic varies more than size does, so leaders get a wider tolerance.
-const LEADER_TOLERANCE: Tolerance = Tolerance { gap: 0.3, gain: 0.15, pair_gap: 0.08, step: 0.2 };
+const LEADER_TOLERANCE: Tolerance = Tolerance { gap: 0.3, gain: 0.15, pair_gap: 0.08, step: 0.3 };
 
 /// The intended replicas of the groups that are to change, with the preferred leader first.
 pub type Goal = BTreeMap<GroupId, Vec<NodeId>>;
@@ -55,7 +55,12 @@ impl Balancing {
     fn tolerance(&self, routine: Tolerance) -> Tolerance {
         match self.search {
             _ if mutated!(self, NoHysteresis) => Tolerance::default(),
-            Search::Thorough => Tolerance { gap: routine.gap / 2.0, gain: routine.gain / 2.0, ..routine },
+            Search::Thorough => Tolerance {
+                gap: routine.gap / 2.0,
+                gain: routine.gain / 2.0,
+                step: routine.step / 2.0,
+                ..routine
+            },
             Search::Routine | Search::Skip => routine,
         }
     }
@@ -82,8 +87,12 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
         return Goal::new();
     }
     let mut better = present.clone();
+    let is_finished = better.improve(tolerance);
+    if is_finished && survey.is_by_bytes() {
+        better.perturb(tolerance);
+    }
     // A search that ran out of work has found only part of the gain, so its result is not held to the tolerance.
-    if better.improve(tolerance) && !better.beats(&present, tolerance) {
+    if is_finished && !better.beats(&present, tolerance) {
         return Goal::new();
     }
     differences(survey, &fit, free, &better.groups)

@@ -3,6 +3,8 @@
 //! A node's *fill* is its weight divided by its capacity. Every step lowers the sum of weight times fill over all
 //! nodes, which is smallest when all fills are equal, so the search cannot cycle.
 
+use haystack_wire::rng::Rng;
+
 use super::super::placement::{Load, Partners};
 
 /// The work limit of one search, in comparisons. A later search continues from the result.
@@ -11,6 +13,12 @@ const WORK_MAX: usize = 2_000_000;
 const CHECK_COST: usize = 20;
 /// A move that achieves this share of the best move's gain is chosen if it keeps more replica sets together.
 const NEARLY_BEST: f64 = 0.9;
+
+/// A local optimum whose gap exceeds this is perturbed. Perturbing breaks up replica sets, so smaller gaps are kept.
+const PERTURB_ABOVE: f64 = 0.12;
+/// The maximum number of perturbations, and the random moves tried in each.
+const PERTURBATIONS: usize = 64;
+const RANDOM_MOVES: usize = 8;
 
 /// The differences that are too small to act on. All are ratios.
 #[derive(Clone, Copy, Debug, Default)]
@@ -42,6 +50,41 @@ pub(super) struct Layout<'a> {
 impl Layout<'_> {
     /// Improves the layout until no step is left or the work limit is reached. Returns false in the latter case.
     pub(super) fn improve(&mut self, tolerance: Tolerance) -> bool {
+        self.descend(tolerance, 0) < WORK_MAX
+    }
+
+    /// Tries to leave an uneven local optimum, which a few large partitions can cause, by searching again after some
+    /// random moves. The seed is fixed, so equal inputs give equal results.
+    pub(super) fn perturb(&mut self, tolerance: Tolerance) {
+        let (mut best, mut rng, mut work) = (self.clone(), Rng::from_u64(0), 0);
+        let mut pick = |count: usize| rng.below(count as u64) as usize;
+        for _ in 0..PERTURBATIONS {
+            if self.groups.is_empty()
+                || work >= WORK_MAX
+                || best.is_even(Tolerance { gap: PERTURB_ABOVE, ..tolerance })
+            {
+                break;
+            }
+            let mut trial = best.clone();
+            for _ in 0..RANDOM_MOVES {
+                let replicas = &mut trial.groups[pick(self.groups.len())];
+                let (from, to) = (replicas[pick(replicas.len())], pick(self.capacities.len()));
+                if self.kind.may_move(replicas, from, to) {
+                    self.kind.shift(replicas, from, to);
+                }
+            }
+            work = trial.descend(tolerance, work + self.groups.len() * CHECK_COST);
+            if trial.cost() < best.cost() && trial.sorted_fills().last() <= self.sorted_fills().last() {
+                best = trial;
+            }
+        }
+        if best.beats(self, tolerance) {
+            *self = best;
+        }
+    }
+
+    /// Takes steps while `work` is below the limit, and returns its new value.
+    fn descend(&mut self, tolerance: Tolerance, work: usize) -> usize {
         let nodes = self.capacities.len();
         let mut carried = vec![Vec::new(); nodes];
         for (group, replicas) in self.groups.iter().enumerate() {
@@ -54,11 +97,11 @@ impl Layout<'_> {
             layout: self,
             carried,
             tolerance,
-            work: 0,
+            work,
         };
         // A swap copies twice as much as a move, so swaps are the last resort.
         while search.step(Tried::Moves) || search.step(Tried::Swaps) {}
-        search.work < WORK_MAX
+        search.work
     }
 
     fn fills(&self) -> Vec<f64> {

@@ -111,6 +111,8 @@ fn leaders_of_many_partitions_together_stay_within_one_followers_memory_limit() 
     let mut limits = [u64::MAX; 7];
     limits[6] = MIB;
     let mut cluster = Fixture::new(&limits, 21);
+    // Flood between two checks of the balance, because the next check moves the replicas off the small node.
+    cluster.sim.pass(Duration::from_secs(2));
     cluster.flood("k");
     cluster.assert_filled(6);
     assert!(cluster.usage(0).used > 2 * MIB, "partitions without a replica there keep growing");

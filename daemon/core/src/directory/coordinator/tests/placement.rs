@@ -28,6 +28,7 @@ struct Model {
     /// The largest error of a reported size, in percent. Reported traffic varies five times as much.
     noise: u64,
     sends_reports: bool,
+    has_backup: bool,
     completes_plans: bool,
     /// Whether every plan is checked for a majority on one host.
     checks_hosts: bool,
@@ -69,6 +70,7 @@ impl Model {
             operations: Vec::new(),
             noise: 0,
             sends_reports: true,
+            has_backup: false,
             completes_plans: true,
             checks_hosts: true,
             copies: 0,
@@ -117,7 +119,11 @@ impl Model {
 
     fn report(&mut self) {
         for node in self.members.keys() {
-            let load = NodeLoad { memory_limit: Some(self.limit(*node)), ..NodeLoad::default() };
+            let load = NodeLoad {
+                memory_limit: Some(self.limit(*node)),
+                has_backup: self.has_backup,
+                ..NodeLoad::default()
+            };
             self.coordinator.loads.set_node(self.now, *node, load);
         }
         for (at, partition) in self.directory.map().unwrap().partitions.iter().enumerate() {
@@ -313,6 +319,22 @@ fn repair_needs_no_reports_but_uses_them_to_avoid_a_small_node() {
         assert_eq!(repairs().count(), 4);
         assert_eq!(repairs().any(|plan| plan.replicas.contains(&id(4))), !sends_reports);
     }
+}
+
+#[test]
+fn backup_delays_rebalancing_but_not_repairs() {
+    let mut model = Model::new("abc", 8, 3);
+    model.has_backup = true;
+    model.join("d");
+    assert_eq!(model.pass(60), 0);
+    model.set_health('c', Health::Ended);
+    model.pass(20);
+    model.join("e");
+    model.pass(60);
+    assert_eq!(model.counts(), [8, 8, 0, 8, 0]);
+    model.has_backup = false;
+    model.pass(60);
+    assert_eq!(model.counts(), [6, 6, 0, 6, 6]);
 }
 
 #[test]
