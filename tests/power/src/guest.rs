@@ -73,11 +73,12 @@ fn shell(script: &str) {
 }
 
 /// Starts a daemon with the configuration from `haystackctl init`. Flags override only what must differ between daemons
-/// on one host.
+/// on one host, and set many partitions, so that power cuts hit transactions across partitions.
 fn start(settings: &Settings, name: &'static str, address: &str) {
     let mut daemon = Place::at(address.to_owned())
         .command(&settings.haystackd, name, format!("/run/{name}/haystack").as_ref())
         .args(["--metrics", &format!("{address}:9742")])
+        .args(["--partitions", "64"])
         .arg("--config")
         .arg(settings.config_dir.join("haystackd.toml"))
         .envs(settings.preload.iter().map(|library| ("LD_PRELOAD", library)))

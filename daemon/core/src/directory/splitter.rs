@@ -136,7 +136,8 @@ impl Splitter {
                 self.busy_since.remove(node);
             }
         }
-        self.is_hurried &= up.len() > map.partitions.len().max(map.degree as usize);
+        let joining = in_state(NodeState::Joining).count();
+        self.is_hurried &= up.len() + joining > map.partitions.len().max(map.degree as usize);
         let is_draining = in_state(NodeState::Draining).any(|node| named(map).any(|holder| holder == node));
         if is_draining || up != self.members.0 {
             self.members = (up, now);

@@ -80,6 +80,7 @@ fn a_cluster_restarts_at_new_addresses_without_intervention() {
 #[test]
 fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_times() {
     let mut cluster = Cluster::durable(5, &["--partitions", "16"]);
+    cluster.order(&["config", "set", "auto_split", "yes"]);
     let (records, names) = (load(&cluster, "a", 500), cluster.running());
     // Snapshot and restart the nodes one by one. Later snapshots record the earlier nodes' restarts, so all nodes but
     // the last are detected as rolled back.
@@ -106,6 +107,7 @@ fn recover_uses_quarantined_data_after_rollback_to_snapshots_taken_at_different_
     assert!(cluster.order(&["recover"]).contains("(quarantine)"));
     cluster.order(&["recover", "--apply", "--accept-data-loss"]);
     cluster.order(&["wait", "--ready", "--timeout", "60"]);
+    assert_eq!(cluster.ask(&["config", "get"])["auto_split"], true);
     assert_holds(&cluster, &records);
 }
 
