@@ -119,7 +119,7 @@ fn split(bench: &mut Bench) {
     let (mut calls, mut longest, start) = (0, Duration::ZERO, Instant::now());
     loop {
         let call = Instant::now();
-        let ready = bench.store.prepare_split(half, GroupId(2));
+        let ready = bench.store.prepare_split(half, GroupId(2), 4096);
         (calls, longest) = (calls + 1, longest.max(call.elapsed()));
         if ready {
             break;

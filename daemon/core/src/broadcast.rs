@@ -54,6 +54,7 @@ mod snapshot;
 mod staged;
 mod stored;
 mod sync;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod types;
@@ -79,6 +80,8 @@ use staged::Staged;
 pub use counters::Counters;
 pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
+pub(crate) use tail::Lag;
+pub use tail::Tails;
 pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
 
 /// The most that a link backlog can extend a leader's progress timeout: the time to send 4 MiB at 4 Mbit/s.
@@ -98,6 +101,9 @@ pub struct Broadcast {
     /// How many of the peers vote.
     voters: usize,
     limits: Limits,
+    tails: Tails,
+    /// The first entry that the leader has asked this replica to keep, and when that request expires.
+    retained: Option<(LogIndex, Instant)>,
     mutations: Mutations,
     promised: Ballot,
     accepted_round: Ballot,
@@ -151,6 +157,8 @@ impl Broadcast {
             voters: peers.len(),
             peers,
             limits,
+            tails: Tails::unscaled(&limits),
+            retained: None,
             mutations,
             promised: Ballot::default(),
             accepted_round: Ballot::default(),

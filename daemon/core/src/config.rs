@@ -162,6 +162,8 @@ pub struct Config {
     pub read_lease: Duration,
     /// Bounds of each group's broadcast. Tests use small ones, so that rare paths are common.
     pub limits: Limits,
+    /// The records that a replica scans per millisecond to prepare a split. Each KiB that moves counts as another record.
+    pub split_step: usize,
     /// Idle time after which a client session may be expired.
     pub session_ttl: Duration,
     /// Bounds of the links.
@@ -237,6 +239,7 @@ impl Config {
             round: Duration::from_millis(100),
             read_lease: Duration::ZERO,
             limits: Limits::default(),
+            split_step: 1024,
             session_ttl: Duration::from_secs(15 * 60),
             links: haystack_wire::link::Limits::default(),
             observe: false,

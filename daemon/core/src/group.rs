@@ -10,9 +10,11 @@ mod clock;
 mod context;
 mod image;
 mod inputs;
+mod lagging;
 mod machine;
 mod merged;
 mod outputs;
+mod pacer;
 mod prefetch;
 mod proposals;
 mod reads;
@@ -21,8 +23,10 @@ pub mod recover;
 mod replica;
 mod requests;
 mod resolver;
+mod retention;
 mod rights;
 mod serve;
+mod splitter;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -54,10 +58,13 @@ use crate::store::{Limits, Lookup, Remains, Store};
 use audit::Audit;
 use backups::Backups;
 use clock::Clock;
+use pacer::Pacer;
 use reconfiguration::Reconfiguration;
 use replica::Replica;
 use requests::Requests;
 use resolver::Resolver;
+use retention::Retention;
+use splitter::Splitter;
 use transfer::Transfer;
 
 pub use image::Image;
@@ -80,7 +87,16 @@ pub struct Group {
     requests: Requests,
     resolver: Resolver,
     reconfiguration: Reconfiguration,
+    splitter: Splitter,
+    /// An announced view and its designated leader. The replica enters the view once it can do so in one short step.
+    deferred_view: Option<Box<(ViewStart, Option<NodeId>)>>,
     transfer: Transfer,
+    retention: Retention,
+    pacer: Pacer,
+    /// See [`Self::write_rate`].
+    write_rate: Option<u64>,
+    /// The cumulative weight of the log at which the peers' lags are next reviewed.
+    next_lag_review: u64,
     audit: Audit,
     /// `None` unless a backup has used this replica recently.
     backups: Option<Box<Backups>>,
@@ -140,7 +156,13 @@ impl Group {
             requests: Requests::new(now, config.session_ttl),
             resolver: Resolver::default(),
             reconfiguration: Reconfiguration::new(now),
+            splitter: Splitter::new(config.split_step),
+            deferred_view: None,
             transfer: Transfer::default(),
+            retention: Retention::default(),
+            pacer: Pacer::default(),
+            write_rate: None,
+            next_lag_review: 0,
             audit: Audit::default(),
             backups: None,
             children: VecDeque::new(),
@@ -347,7 +369,7 @@ impl Group {
     /// included, since they may have been acknowledged to clients.
     pub(crate) fn take_state(&mut self, now: Instant) -> Machine {
         self.replica.broadcast.decide_all(now);
-        self.pump(now, &mut Sink::new());
+        self.pump_without_pause(now, &mut Sink::new());
         std::mem::replace(&mut self.replica.machine, self.shape.machine())
     }
 

@@ -223,6 +223,15 @@ mutations! {
         /// A partition that has lost its frozen state freezes a newer one and continues.
         OnePartitionRetried,
     }
+    /// Mutations of the measures that keep large partitions available.
+    LARGE {
+        /// A leader accepts writes at any rate while a peer copies its state.
+        CopyUnpaced,
+        /// A large partition keeps no more log than a small partition.
+        TailUnscaled,
+        /// A replica splits its store in one step, however large the store is.
+        SplitAtOnce,
+    }
     /// Mutations of the Redis gateway, which only the simulator can enable.
     GATEWAY {
         /// Independent writes share a commit although one of their keys is watched.

@@ -157,7 +157,7 @@ impl Default for Limits {
             value: 1024 * 1024,
             sessions: 100_000,
             pinned: PINNED_LIMIT,
-            overlay: 128 * 1024 * 1024,
+            overlay: 256 * 1024 * 1024,
             mutations: Mutations::none(),
         }
     }
@@ -378,10 +378,16 @@ impl Store {
     }
 
     /// Discards the store, returning its records so that they can be freed incrementally.
-    pub fn into_remains(self) -> Remains {
+    pub fn into_remains(mut self) -> Remains {
         let live = [self.records].into_iter().chain(*self.tables).flat_map(Records::into_trees);
-        let saved = self.overlays.backups.into_iter().flat_map(backup::Backup::into_trees);
-        Remains(tree::Remains::of(live.chain(saved)))
+        self.overlays.discard_all();
+        Remains::of(live.chain(self.overlays.discarded))
+    }
+
+    /// Takes the old records of frozen states that have ended, for the caller to free incrementally.
+    #[inline]
+    pub fn take_discarded(&mut self) -> Option<Remains> {
+        (!self.overlays.discarded.is_empty()).then(|| Remains::of(self.overlays.discarded.drain(..)))
     }
 
     /// Sessions after `after` in the order of ids, for [`Activity`].
@@ -392,11 +398,26 @@ impl Store {
 
 /// The records of a discarded store. Freeing a gigabyte at once would stall the event loop for tens of milliseconds.
 #[derive(Debug)]
-pub struct Remains(tree::Remains);
+pub struct Remains {
+    nodes: tree::Remains,
+    /// The mean size of a record in bytes.
+    record_size: u64,
+}
 
 impl Remains {
-    /// Frees about `budget` records or nodes. True while more is left.
+    /// Returning this many bytes to the kernel takes about as long as freeing one short record.
+    const BYTES_PER_RECORD: u64 = 4096;
+
+    fn of(trees: impl IntoIterator<Item = tree::Tree>) -> Self {
+        let (mut bytes, mut len) = (0, 0);
+        let nodes = tree::Remains::of(
+            trees.into_iter().inspect(|tree| (bytes, len) = (bytes + tree.bytes(), len + tree.len())),
+        );
+        Self { nodes, record_size: bytes / len.max(1) }
+    }
+
+    /// Frees about `budget` records or nodes, or fewer if the records are large. True while more is left.
     pub fn free(&mut self, budget: usize) -> bool {
-        self.0.free(budget)
+        self.nodes.free(budget.div_ceil(1 + (self.record_size / Self::BYTES_PER_RECORD) as usize))
     }
 }

@@ -67,6 +67,12 @@ pub enum Property {
     Progress,
     /// Under a steady load, splits and moves come to an end, and no split is made in vain.
     Settle,
+    /// A replica is rebuilt under saturating writes, and no write fails meanwhile.
+    Copy,
+    /// A slightly lagging replica needs no snapshot, and an idle group frees its log.
+    Tail,
+    /// A split moves a bounded number of records per loop iteration.
+    Step,
     /// An unvalidated address never receives more bytes than it sent.
     Amplification,
     /// Memory limits are respected.
@@ -104,6 +110,9 @@ impl fmt::Display for Property {
             Self::Live => "LIVE",
             Self::Progress => "PROGRESS",
             Self::Settle => "SETTLE",
+            Self::Copy => "COPY",
+            Self::Tail => "TAIL",
+            Self::Step => "STEP",
             Self::Amplification => "AMP",
             Self::Memory => "MEM",
             Self::Assertion => "ASSERT",

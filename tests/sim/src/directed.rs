@@ -12,7 +12,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
 use crate::lab::redis::{batching, progress};
-use crate::lab::{copies, durable, placement, splits};
+use crate::lab::{copies, durable, large, placement, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +66,9 @@ impl Schedule {
         OwnCopyUnsynced => over_seeds(durable::a_view_that_waits_for_its_leader),
         NoLeaseWait => over_seeds(durable::a_lease_across_a_restart),
         LevelRaisedEarly => over_seeds(durable::a_level_that_waits_for_all),
+        CopyUnpaced => in_both_modes(large::a_repair_under_saturating_writes),
+        TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
+        SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
         ClockFromUptime => over_seeds(operations::an_expiry_under_changing_leaders),
         ReadIgnoresLock => with_seed_0(operations::a_read_between_commit_and_finish),
         ExpiredWithoutTick => over_seeds(operations::an_expiry_before_a_blackout),
@@ -110,6 +113,11 @@ fn once(play: fn(Mutations) -> Check, mutations: Mutations) -> Check {
 
 fn with_seed_0(play: fn(u64, Mutations) -> Check, mutations: Mutations) -> Check {
     play(0, mutations)
+}
+
+/// Runs a schedule whose seed selects memory mode or durable mode.
+fn in_both_modes(play: fn(u64, Mutations) -> Check, mutations: Mutations) -> Check {
+    (0..2).try_for_each(|seed| play(seed, mutations))
 }
 
 /// Runs a whole-cluster schedule with eight seeds, each of which gives a different timing.

@@ -114,7 +114,7 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
                 .map(|found| Report { subject: format!("redis {}", found.subject), ..found })
         }
         None if Mutation::SPLITS.contains(&mutation) => None,
-        None if Mutation::BACKUPS.contains(&mutation) => None,
+        None if Mutation::BACKUPS.contains(&mutation) || Mutation::LARGE.contains(&mutation) => None,
         None if Mutation::DURABILITY.contains(&mutation) && by_schedule.is_some() => None,
         None if Mutation::DURABILITY.contains(&mutation) => {
             let search = |kind: &[&str]| {

@@ -325,7 +325,13 @@ fn limits(dice: &mut Dice) -> Limits {
     let product = Limits::default();
     match dice.below(4) {
         0 => product,
-        1 => Limits { tail_min: 8 << 10, tail_lagging: 64 << 10, tail_transfer: 4 << 20, ..product },
+        1 => Limits {
+            tail_min: 8 << 10,
+            tail_lagging: 64 << 10,
+            tail_scale: 2,
+            tail_transfer: 4 << 20,
+            ..product
+        },
         _ => {
             let inflight = dice.magnitude(16 << 10, 1 << 20);
             let tail_transfer = dice.magnitude(64 << 10, 2 << 20);
@@ -336,6 +342,7 @@ fn limits(dice: &mut Dice) -> Limits {
                 inflight,
                 tail_min: dice.magnitude(128, 8 << 10),
                 tail_lagging: dice.magnitude(256, 32 << 10),
+                tail_scale: 4,
                 tail_transfer,
                 // Leave room for one oversized entry, which may exceed the in-flight limit.
                 stage: (tail_transfer + inflight) * 2 + (4 << 20),

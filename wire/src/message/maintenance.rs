@@ -18,6 +18,8 @@ pub const LEVEL_DATA: u32 = 3;
 pub const LEVEL_BACKUP: u32 = 4;
 /// The level that raises the limits on a transaction's operations and on a time to live.
 pub const LEVEL_LIMITS: u32 = 4;
+/// The level that adds the view messages `Prepared`, `Retain` and `Saving`.
+pub const LEVEL_PROGRESS: u32 = 4;
 /// The highest feature level that this release supports.
 pub const LEVEL_MAX: u32 = 4;
 

@@ -143,6 +143,27 @@ pub enum ViewMessage {
         /// The replica that should become leader.
         node: NodeId,
     },
+    /// A follower tells its leader that it can perform a split without delay.
+    Prepared {
+        /// The replication group.
+        group: GroupId,
+        /// The split.
+        division: Division,
+    },
+    /// A leader asks its followers to keep the entries that a lagging voter lacks.
+    Retain {
+        /// The replication group.
+        group: GroupId,
+        /// The first entry to keep, or `None` once no voter lags.
+        from: Option<LogIndex>,
+    },
+    /// A durable replica tells its leader that it is writing a fetched snapshot to disk.
+    Saving {
+        /// The replication group.
+        group: GroupId,
+        /// The bytes written so far, or 0 while another replica's checkpoint is being written first.
+        bytes: u64,
+    },
 }
 
 record!(ViewStart {
@@ -175,4 +196,7 @@ tagged!(ViewMessage {
     5 => Report { report: Plain, relayed: Flag },
     6 => Lead { group: Plain, node: Plain },
     7 => Needless { group: Plain, view: Plain, ballot: Plain },
+    8 => Prepared { group: Plain, division: Plain },
+    9 => Retain { group: Plain, from: Maybe(Plain) },
+    10 => Saving { group: Plain, bytes: Amount },
 });

@@ -78,8 +78,8 @@ pub(super) struct Peer {
     pub(super) decided_sent: LogIndex,
     /// The entry weight that the follower can still buffer.
     pub(super) credit: u64,
-    /// When the follower last requested a snapshot chunk.
-    copies: Option<Instant>,
+    /// When the follower last requested a snapshot chunk. Cleared once the follower has nearly caught up.
+    pub(super) copies: Option<Instant>,
 }
 
 impl Leader {

@@ -126,6 +126,10 @@ impl Log {
         last.map_or(self.end_weight, |record| record.end_weight)
     }
 
+    pub(super) const fn end_weight(&self) -> u64 {
+        self.end_weight
+    }
+
     /// Weight of the entries from `index` on.
     pub(super) fn weight_from(&self, index: LogIndex) -> u64 {
         self.end_weight - self.weight_below(index)

@@ -1,4 +1,4 @@
-//! Log compaction, and snapshots for replicas that need compacted entries.
+//! Snapshots for replicas that need compacted entries.
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
@@ -71,7 +71,7 @@ impl Snapshots {
     }
 
     /// The first log index that snapshot transfers still need.
-    fn hold(&self) -> Option<LogIndex> {
+    pub(super) fn hold(&self) -> Option<LogIndex> {
         let frozen = self.frozen.map(|frozen| frozen.id.index);
         self.freezing.into_iter().chain(frozen).chain(self.shared).min()
     }
@@ -91,49 +91,21 @@ impl Broadcast {
     pub fn applied_to(&mut self, index: LogIndex) {
         assert!(index <= self.decided, "only what is decided is applied");
         self.applied = self.applied.max(index);
-        self.compact();
+        self.compact(self.tails.busy);
         self.settle(self.clock);
     }
 
-    fn compact(&mut self) {
-        // Compact in batches, since reading the oldest entry is a cache miss.
-        if self.log_bytes() < self.limits.tail_min.saturating_add(self.limits.tail_min / 16) {
-            return;
+    /// As leader, releases a snapshot that no peer is fetching, once many entries follow it. Another receiver would
+    /// start with much of the transfer budget already spent.
+    pub(crate) fn release_old_snapshot(&mut self) {
+        let is_old =
+            |frozen: Frozen| self.log.weight_between(frozen.id.index, self.applied) > self.tails.transfer / 8;
+        if matches!(self.part, Part::Leader(_))
+            && self.snapshots.frozen.is_some_and(is_old)
+            && !self.frozen_in_use()
+        {
+            self.thaw();
         }
-        let now = self.clock;
-        let mut hold = self.snapshots.hold();
-        let mut most = if hold.is_some() { self.limits.tail_transfer } else { self.limits.tail_min };
-        if let Part::Leader(leader) = &self.part {
-            for follower in &leader.peers {
-                let Flow::Open(stream) = &follower.flow else { continue };
-                if now.saturating_since(follower.heard) > self.limits.patience {
-                    continue;
-                }
-                hold = Some(hold.map_or(stream.confirmed, |hold| hold.min(stream.confirmed)));
-                let allowed =
-                    if stream.on_snapshot() { self.limits.tail_transfer } else { self.limits.tail_lagging };
-                most = most.max(allowed);
-            }
-        }
-        if let (Part::Leader(leader), Some(durability)) = (&self.part, &self.durability) {
-            // A durable voter restarts with its log intact. Retain the entries that it has not acknowledged, so that it
-            // needs no snapshot.
-            let voters =
-                self.peers.iter().zip(&leader.peers).take(self.voters).filter(|(node, _)| node.is_durable());
-            hold = voters.map(|(_, voter)| voter.acked.unwrap_or_default()).chain(hold).min();
-            most = most.max(durability.retention);
-        }
-        let hold = hold.unwrap_or(self.applied);
-        let most = most.max(self.limits.tail_min);
-        let end = self.log.weight_below(self.applied);
-        // Keep the stop-sign, so that a snapshot's receiver learns that the view has ended.
-        let unlogged = self.durability.as_ref().map_or(self.applied, |durability| durability.unlogged);
-        let most_index = self.freezable().min(unlogged);
-        let (start, least) = (self.log.start(), self.limits.tail_min);
-        self.log.compact_while(|index, weights| {
-            index < most_index && (index < hold && end - weights.end >= least || end - weights.start > most)
-        });
-        self.counters.compacted += self.log.start() - start;
     }
 
     /// Returns the frozen snapshot if it is usable and its index is above `from`. Otherwise requests a new snapshot and

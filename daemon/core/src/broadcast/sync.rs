@@ -208,6 +208,7 @@ impl Broadcast {
                 return;
             }
         }
+        follower.copies.take_if(|_| self.log.weight_between(acked, self.decided) <= self.tails.lagging / 2);
         stream.held = false;
         stream.confirmed = stream.confirmed.max(acked);
         stream.next = stream.next.max(acked);

@@ -32,10 +32,13 @@ pub struct Limits {
     pub tail_min: u64,
     /// Weight of applied entries that a leader keeps for a lagging but responsive follower.
     pub tail_lagging: u64,
+    /// The largest factor by which a node multiplies `tail_min` and `tail_lagging` for a large partition.
+    pub tail_scale: u64,
     /// Weight of applied entries kept during a snapshot transfer. If more is written meanwhile, the transfer restarts
     /// (counted as `outrun`), so a slow follower never blocks the group.
     pub tail_transfer: u64,
-    /// Maximum weight staged for one Sync or adoption. Must exceed `tail_transfer` + `inflight`.
+    /// Maximum weight staged for one Sync or adoption. Must exceed `inflight` plus twice `tail_transfer`, which is
+    /// the longest tail of a large partition.
     pub stage: u64,
     /// Initial retransmission interval. Doubles up to `retry_max`.
     pub retry_min: Duration,
@@ -64,8 +67,9 @@ impl Default for Limits {
             inflight: 16 << 20,
             tail_min: 128 << 10,
             tail_lagging: 16 << 20,
+            tail_scale: 64,
             tail_transfer: 256 << 20,
-            stage: 320 << 20,
+            stage: 576 << 20,
             retry_min: Duration::from_millis(100),
             retry_max: Duration::from_secs(1),
             stall: Duration::from_millis(500),

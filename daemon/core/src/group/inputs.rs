@@ -276,11 +276,21 @@ impl Group {
     /// Sends the pending proposals and starts a read round. Called once per loop iteration, so that all proposals share
     /// one Accept and all reads share one round.
     pub fn flush(&mut self, now: Instant, sink: &mut Sink) {
-        if self.reconfiguration.change_view(now, &mut self.replica, &self.transfer, sink)
+        if self.reconfiguration.change_view(
+            now,
+            &mut self.replica,
+            &self.splitter,
+            (&self.transfer, &self.pacer),
+            sink,
+        ) && self.prepare_to_leave_view(now)
             && let Some((next, successor)) = close(&self.replica, sink)
         {
             let votes = next.replicas.contains(&self.replica.me);
             self.begin(now, next, successor, votes, sink);
+        }
+        if self.replica.broadcast.appended_bytes() > self.next_lag_review {
+            self.replica.broadcast.release_old_snapshot();
+            self.review_lags(now, sink);
         }
         self.replica.flush(now);
         self.pump(now, sink);
@@ -294,6 +304,9 @@ impl Group {
             self.with_requests(now, sink, Requests::unblock);
         }
         self.with_requests(now, sink, Requests::wake_watchers);
+        if let Machine::Data(store) = &mut self.replica.machine {
+            self.transfer.free_later(store.take_discarded());
+        }
     }
 
     /// Runs the timers that are due.
@@ -317,6 +330,7 @@ impl Group {
             self.election().and_then(Election::poll_timeout),
             self.replica.broadcast.poll_timeout(),
             self.transfer.poll_timeout(),
+            self.splitter.poll_timeout(),
             self.leads().then_some(self.requests.next_session_expiry()),
             self.reconfiguration.poll_timeout(&self.replica),
             self.requests.next_turn_timeout(),

@@ -128,7 +128,7 @@ impl Machine {
     }
 
     /// See [`Store::checkpoint_piece`].
-    pub(crate) fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
+    pub(crate) fn checkpoint_piece(&mut self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
         match self {
             Self::Directory { machine, .. } => Some((machine.snapshot(), None)),
             Self::Data(store) => store.checkpoint_piece(part, limit),

@@ -11,12 +11,46 @@ use haystack_wire::message::{PeerMessage, SnapshotId};
 use super::clock::Clock;
 use super::context::Context;
 use super::prefetch::prefetch_entries;
+use super::replica::Applying;
 use super::resolver::Resolver;
 use super::{Group, Machine, Out, Sink, Trouble};
 use crate::broadcast;
 use crate::directory::machine::{DirectoryCommand, Rejection};
 
+/// A follower applies at most this many entries at once. Only a long Sync decides more.
+const APPLIED_MAX: u64 = 32 * 1024;
+
 impl Group {
+    /// Like [`Self::pump`], but applies every decided entry, however long that takes.
+    pub(super) fn pump_without_pause(&mut self, now: Instant, sink: &mut Sink) {
+        let was_paused = std::mem::replace(&mut self.replica.applying, Applying::Forced) == Applying::Paused;
+        self.pump(now, sink);
+        if was_paused {
+            self.apply(now, self.replica.broadcast.decided(), sink);
+        }
+        self.replica.applying = Applying::Current;
+    }
+
+    /// Continues to apply decided entries after a pause. No snapshot may be waiting for its installation.
+    pub(super) fn resume_applying(&mut self, now: Instant, sink: &mut Sink) {
+        if self.replica.applying == Applying::Paused {
+            self.replica.applying = Applying::Current;
+            self.apply(now, self.replica.broadcast.decided(), sink);
+        }
+    }
+
+    /// Pauses applying if that is allowed, and returns whether it is. A leader serves from its state, so it never pauses.
+    #[cold]
+    fn pause_applying(&mut self, now: Instant) -> bool {
+        let may_pause = self.replica.applying != Applying::Forced
+            && matches!(self.replica.broadcast.role(), broadcast::Role::Follower { .. });
+        if may_pause {
+            self.replica.applying = Applying::Paused;
+            self.splitter.wake(now);
+        }
+        may_pause
+    }
+
     /// Processes election and replication outputs until none is left.
     pub(super) fn pump(&mut self, now: Instant, sink: &mut Sink) {
         loop {
@@ -39,6 +73,7 @@ impl Group {
                 let message = PeerMessage::Broadcast { group: self.id(), view: self.view(), message };
                 sink.push_back(Out::Broadcast { to, message });
             }
+            broadcast::Output::Decided { .. } if self.replica.applying == Applying::Paused => {}
             broadcast::Output::Decided { upto } => self.apply(now, upto, sink),
             broadcast::Output::Contradicted => {
                 let index = self.replica.broadcast.decided();
@@ -61,7 +96,10 @@ impl Group {
                     sink.push_back(Out::Map);
                 }
             }
-            broadcast::Output::Role(_) => {
+            broadcast::Output::Role(role) => {
+                if matches!(role, broadcast::Role::Leader { .. }) {
+                    self.resume_applying(now, sink);
+                }
                 self.requests.handle_role_change(&self.replica, sink);
                 self.initial_map_proposed = false;
                 self.clock.handle_role_change();
@@ -80,7 +118,16 @@ impl Group {
     pub(super) fn apply(&mut self, now: Instant, upto: LogIndex, sink: &mut Sink) {
         let mut index = self.replica.broadcast.applied();
         let mut prefetched = index;
+        let pause_at = index + APPLIED_MAX;
         while index < upto && !self.is_halted() {
+            let awaits_split = index < self.replica.broadcast.view_start()
+                && self
+                    .replica
+                    .split_at(index)
+                    .is_some_and(|split| !self.splitter.is_prepared(&self.replica, split));
+            if (awaits_split || index == pause_at) && self.pause_applying(now) {
+                break;
+            }
             if index == prefetched {
                 prefetched = prefetch_entries(&self.replica, index, upto);
             }

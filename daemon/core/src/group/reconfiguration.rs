@@ -10,14 +10,14 @@ use haystack_wire::ids::{HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::plan::PlanId;
-use haystack_wire::message::view::{
-    Change, Division, GroupReport, Progress, StopSign, ViewMessage, ViewStart,
-};
+use haystack_wire::message::view::{Change, GroupReport, Progress, StopSign, ViewMessage, ViewStart};
 use haystack_wire::time::earliest;
 
+use super::pacer::Pacer;
 use super::replica::Replica;
+use super::splitter::Splitter;
 use super::transfer::Transfer;
-use super::{Machine, Out, Sink};
+use super::{Out, Sink};
 use crate::broadcast::Broadcast;
 use crate::mutation::mutated;
 use crate::store::Store;
@@ -42,6 +42,9 @@ const LAG_MAX: Duration = Duration::from_millis(100);
 /// acknowledgement.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
 
+/// The components that know how far the learners' copies have come.
+type Copies<'a> = (&'a Transfer, &'a Pacer);
+
 /// A group's view and slots, as the map records them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Placement {
@@ -54,8 +57,6 @@ pub(super) struct Placement {
 pub(super) struct Reconfiguration {
     /// The view change that the coordinator has proposed. Set only on the leader.
     proposed: Option<Proposed>,
-    /// The split that this replica is preparing.
-    split: Option<Division>,
     mapped: Option<Placement>,
     /// What this replica, as leader, last reported to the coordinator.
     reported: Option<Placement>,
@@ -103,12 +104,11 @@ impl Reconfiguration {
         earliest([
             (replica.leads() && self.is_reconfiguring(replica)).then_some(self.next_resend),
             self.learner_deadline(replica),
-            self.split.map(|_| replica.last_heard()),
         ])
     }
 
     pub(super) fn handle_new_view(&mut self) {
-        (self.proposed, self.split) = (None, None);
+        self.proposed = None;
     }
 
     /// The voters of the proposed view.
@@ -116,12 +116,14 @@ impl Reconfiguration {
         self.proposed.as_ref().map(|proposed| proposed.change.replicas.as_slice())
     }
 
-    /// Does a bounded part of the work that precedes a split.
-    fn prepare_split(&mut self, machine: &mut Machine) {
-        self.split.take_if(|Division { at, new }| match machine {
-            Machine::Data(store) => store.prepare_split(*at, *new),
-            Machine::Directory { .. } => true,
-        });
+    /// Passes the proposed change on to the followers `to`, which the coordinator may be unable to reach.
+    pub(super) fn relay_change(&self, to: Vec<NodeId>, sink: &mut Sink) {
+        if let Some(Proposed { change, .. }) = self.proposed.as_ref().filter(|_| !to.is_empty()) {
+            sink.push_back(Out::View {
+                to,
+                message: ViewMessage::Change { change: change.clone(), relayed: true },
+            });
+        }
     }
 
     /// The stop-sign to append, once all learners and a majority of the next view are close to the end of the log.
@@ -135,6 +137,7 @@ impl Reconfiguration {
         current: Placement,
         voters: &[NodeId],
         log: &Broadcast,
+        may_split: impl FnOnce() -> bool,
     ) -> Option<StopSign> {
         let Proposed { change, pace, .. } = self.proposed.as_mut()?;
         let old = pace.old(now, log.decided());
@@ -143,7 +146,7 @@ impl Reconfiguration {
             lag.is_some_and(|bytes| bytes <= LAG_BYTES_MAX || log.accepted_by(*node) >= Some(old))
         };
         let is_ready = self.mapped?.slots == current.slots
-            && self.split.is_none()
+            && (change.division.is_none() || may_split())
             && 2 * change.replicas.iter().filter(|node| is_close(node)).count() > change.replicas.len()
             && change.replicas.iter().filter(|node| !voters.contains(node)).all(is_close);
         is_ready.then(|| StopSign {
@@ -183,8 +186,6 @@ impl Reconfiguration {
         if change.view != replica.view() {
             return;
         }
-        self.split = change.division;
-        self.prepare_split(&mut replica.machine);
         let differs = change.replicas != replica.replicas() || change.division.is_some();
         let distinct = change.replicas.iter().collect::<BTreeSet<_>>().len() == change.replicas.len();
         let is_valid = differs && distinct && !change.replicas.is_empty();
@@ -222,10 +223,10 @@ impl Reconfiguration {
         &mut self,
         now: Instant,
         replica: &mut Replica,
-        transfer: &Transfer,
+        splitter: &Splitter,
+        copies: Copies<'_>,
         sink: &mut Sink,
     ) -> bool {
-        self.prepare_split(&mut replica.machine);
         if !replica.leads() {
             return false;
         }
@@ -233,12 +234,14 @@ impl Reconfiguration {
         // Report a new placement at once, because after a split, clients cannot reach the moved slots until the map is
         // updated.
         if self.reported != Some(current) && is_held(replica) {
-            self.report(now, replica, transfer, sink);
+            self.report(now, replica, copies, sink);
         }
         if replica.broadcast.stopped() {
             return true;
         }
-        if let Some(sign) = self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast) {
+        if let Some(sign) = self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast, || {
+            splitter.may_stop(now, replica)
+        }) {
             // This cannot fail: a leader can always append its first stop-sign, even to a full log.
             let _ = replica.broadcast.propose(Entry { kind: EntryKind::StopSign, body: encode_whole(&sign) });
         }
@@ -264,14 +267,20 @@ impl Reconfiguration {
         }
     }
 
-    pub(super) fn report(&mut self, now: Instant, replica: &Replica, transfer: &Transfer, sink: &mut Sink) {
+    pub(super) fn report(
+        &mut self,
+        now: Instant,
+        replica: &Replica,
+        (transfer, pacer): Copies<'_>,
+        sink: &mut Sink,
+    ) {
         let Some(Placement { history, view, slots }) = self.poll_report(placement(replica), is_held(replica))
         else {
             return;
         };
         let sent = |node: &NodeId| {
             let needs_snapshot = replica.broadcast.lacks(now, *node, LEARNER_TIMEOUT).is_none();
-            needs_snapshot.then(|| transfer.served(*node))
+            (needs_snapshot && !pacer.is_saving(now, *node)).then(|| transfer.served(*node))
         };
         let sent: Vec<_> = replica.broadcast.learners().iter().map(sent).collect();
         let progress = self.progress(replica.store().map_or(0, Store::bytes), &sent);

@@ -8,10 +8,10 @@ use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, ViewId};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
-use haystack_wire::message::view::{StopSign, ViewMessage, ViewStart};
+use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
 use super::{Handled, Heard, Machine, Out, ReplyTo, Sink, Trouble};
@@ -25,12 +25,26 @@ use crate::store::Store;
 /// round trips.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Whether a follower spreads the application of decided entries over several loop iterations.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Applying {
+    /// Every decided entry is applied, but the follower may pause.
+    Current,
+    /// The follower has paused in a long backlog or before an unprepared split. It does not campaign meanwhile.
+    Paused,
+    /// The caller needs every decided entry applied now.
+    Forced,
+}
+
 #[derive(Debug)]
 pub(super) struct Replica {
     pub(super) me: NodeId,
     pub(super) broadcast: Broadcast,
     pub(super) machine: Machine,
     pub(super) mutations: Mutations,
+    pub(super) applying: Applying,
+    /// Whether the cluster's feature level allows the messages `Prepared` and `Retain`.
+    pub(super) shares_progress: bool,
     /// The current view.
     began: ViewStart,
     /// The epoch of the latest map.
@@ -87,6 +101,8 @@ impl Replica {
             broadcast,
             machine,
             mutations: config.mutations,
+            applying: Applying::Current,
+            shares_progress: false,
             began,
             epoch: Epoch(0),
             writers: 1,
@@ -159,7 +175,10 @@ impl Replica {
             decided: self.broadcast.decided(),
             leading,
             progressing: self.broadcast.progressing(now),
-            may_lead: self.may_lead && self.broadcast.can_lead() && !self.broadcast.shortage().is_blocked,
+            may_lead: self.may_lead
+                && self.applying != Applying::Paused
+                && self.broadcast.can_lead()
+                && !self.broadcast.shortage().is_blocked,
             lent: self.broadcast.leased_until(now, self.me),
         }
     }
@@ -219,6 +238,17 @@ impl Replica {
         let stop = self.broadcast.stop_index()?;
         let entry = self.broadcast.entry(stop)?.copied();
         Some((stop, decode_whole(&entry.body, "stop-sign").ok()?))
+    }
+
+    /// The split that the entry at `index` orders, if any.
+    pub(super) fn split_at(&self, index: LogIndex) -> Option<Division> {
+        let entry = self.broadcast.entry(index).filter(|entry| entry.kind == EntryKind::StopSign)?;
+        decode_whole::<StopSign>(&entry.copied().body, "stop-sign").ok()?.division
+    }
+
+    /// The split that this replica is about to perform: in the next entry to apply, or at the end of the view.
+    pub(super) fn logged_split(&self) -> Option<Division> {
+        self.split_at(self.broadcast.applied()).or_else(|| self.split_at(self.broadcast.stop_index()?))
     }
 
     /// Whether this replica leads, and has applied every entry of earlier leaders. Only then does it know the

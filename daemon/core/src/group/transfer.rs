@@ -173,6 +173,11 @@ impl Transfer {
         !self.remains.is_empty() || self.fetch.as_deref().is_some_and(Fetch::has_arrived)
     }
 
+    /// Whether pieces arrive faster than they are restored.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.fetch.as_deref().is_some_and(Fetch::is_backlogged)
+    }
+
     /// Frees part of a discarded state, and restores the next received piece.
     pub(super) fn restore_piece(&mut self, now: Instant, broadcast: &mut Broadcast, sink: &mut Sink) {
         self.remains.pop_if(|remains| !remains.free(FREED_AT_ONCE));

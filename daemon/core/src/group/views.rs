@@ -24,6 +24,7 @@ use haystack_wire::message::view::{Change, Division, StopSign, ViewMessage, View
 
 use super::audit::Audit;
 use super::reconfiguration::Placement;
+use super::replica::Applying;
 use super::{Group, Machine, Out, Sink};
 use crate::broadcast::Role;
 use crate::store::Store;
@@ -32,6 +33,9 @@ impl Group {
     /// Handles the coordinator's proposed view change. Every replica prepares for a split, but only the leader drives
     /// the change.
     pub fn on_change(&mut self, now: Instant, change: Change, sink: &mut Sink) {
+        if change.view == self.view() {
+            self.splitter.request(now, change.division);
+        }
         self.reconfiguration.on_change(now, &mut self.replica, change, sink);
     }
 
@@ -73,8 +77,27 @@ impl Group {
     pub fn on_begun(&mut self, now: Instant, start: ViewStart, successor: Option<NodeId>, sink: &mut Sink) {
         if (start.history, start.view) > (self.history(), self.view()) {
             let votes = start.replicas.contains(&self.replica.me);
+            if votes && start.history == self.history() && !self.prepare_to_leave_view(now) {
+                // Deferring is safe, since the announcement could equally have been delayed by the network.
+                self.deferred_view.take_if(|deferred| deferred.0.view < start.view);
+                self.deferred_view.get_or_insert_with(|| Box::new((start, successor)));
+                return;
+            }
             self.begin(now, start, successor, votes, sink);
         }
+    }
+
+    /// Returns whether entering the next view takes only a short step. If not, schedules the work that must come first.
+    pub(super) fn prepare_to_leave_view(&mut self, now: Instant) -> bool {
+        let is_ready = self.replica.applying != Applying::Paused
+            && self
+                .replica
+                .logged_split()
+                .is_none_or(|split| self.splitter.is_prepared(&self.replica, split));
+        if !is_ready {
+            self.splitter.wake(now);
+        }
+        is_ready
     }
 
     /// Handles a leader's request that this replica become a learner in the view `start`.
@@ -115,13 +138,14 @@ impl Group {
         let passed = self.replica.stop_sign().filter(|(stop, _)| self.replica.broadcast.applied() > *stop);
         self.replica.enter(now, start);
         self.reconfiguration.handle_new_view();
+        self.splitter.request(now, None);
         self.audit = Audit::default();
         if let Some((stop, sign)) = passed {
             self.split(stop, &sign, sink);
         }
         // Apply the remaining decided entries and reply to their clients, before refusing the requests that are still
-        // waiting.
-        self.pump(now, sink);
+        // waiting. A split must reach the disk together with the view, or a restart would lose the new group's state.
+        self.pump_without_pause(now, sink);
         self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, successor, sink);
@@ -135,7 +159,6 @@ impl Group {
             return;
         };
         let Some(chain) = self.replica.broadcast.chain(stop + 1) else { return };
-        self.transfer.free_later(store.end_backups_for_split(at, new));
         let Some(child) = store.divide(stop, at, new) else { return };
         let start = ViewStart {
             group: new,
@@ -194,6 +217,13 @@ impl Group {
 
     /// Runs the timers of view changes.
     pub(super) fn view_timeout(&mut self, now: Instant, sink: &mut Sink) {
+        if self.splitter.poll_timeout().is_some_and(|at| at <= now) {
+            self.splitter.step(now, &mut self.replica, sink);
+            self.resume_applying(now, sink);
+            if let Some((start, successor)) = self.deferred_view.take().map(|deferred| *deferred) {
+                self.on_begun(now, start, successor, sink);
+            }
+        }
         self.replica.expire_successor(now, sink);
         if !self.votes() {
             if self.reconfiguration.learner_timeout(now, &self.replica, sink) {
@@ -206,7 +236,8 @@ impl Group {
                 self.requests.refuse_waiting(&self.replica, &Refusal::NotReady, sink);
             }
             self.reconfiguration.sync_learners(now, &mut self.replica, sink);
-            self.reconfiguration.report(now, &self.replica, &self.transfer, sink);
+            self.reconfiguration.report(now, &self.replica, (&self.transfer, &self.pacer), sink);
+            self.reconfiguration.relay_change(self.splitter.unprepared(now, &self.replica), sink);
         }
     }
 
@@ -228,13 +259,12 @@ impl Group {
     pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
         self.pump(now, sink);
         self.replica.broadcast.decide_all(now);
-        self.pump(now, sink);
+        self.pump_without_pause(now, sink);
         // A stop-sign in the log now counts as decided, like every other entry.
         let sign = self.replica.stop_sign().and_then(|(_, sign)| sign.division);
         let end = self.replica.broadcast.len();
         for Division { at, new } in given.iter().copied().chain(sign) {
             let Machine::Data(store) = &mut self.replica.machine else { break };
-            self.transfer.free_later(store.end_backups_for_split(at, new));
             let Some(child) = store.divide(end, at, new) else { continue };
             let replicas = self.replicas().to_vec();
             let slots = Some(child.slots());

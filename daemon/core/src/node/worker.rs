@@ -4,6 +4,7 @@
 //! split and retired as their outputs pass through it.
 
 mod backups;
+mod budgets;
 mod dirty;
 mod durability;
 mod histories;
@@ -17,6 +18,7 @@ mod reconfiguration;
 mod recovery;
 mod restore;
 mod snapshots;
+mod throttle;
 mod timers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,6 +62,7 @@ use memory::MemoryLimiter;
 use quarantine::Quarantine;
 use reclaimer::Reclaimer;
 use snapshots::SnapshotScheduler;
+use throttle::Throttle;
 use timers::GroupTimers;
 
 /// Whether a node responds.
@@ -75,6 +78,7 @@ pub(super) struct Worker {
     dirty: Dirty,
     timers: GroupTimers,
     reclaimer: Reclaimer,
+    throttle: Throttle,
     outputs: Sink,
     /// The latest partition map, set by the control component.
     map: Option<Arc<PartitionMap>>,
@@ -115,6 +119,7 @@ impl Worker {
             dirty: Dirty::default(),
             timers: GroupTimers::default(),
             reclaimer: Reclaimer::default(),
+            throttle: Throttle::default(),
             outputs: Sink::new(),
             map: None,
             may_host: false,
@@ -133,14 +138,8 @@ impl Worker {
         }
     }
 
-    /// Submits a request to the local replica. If the result is `NotLeader`, the caller must forward the request.
-    pub(super) fn handle_request(
-        &mut self,
-        now: Instant,
-        to: ReplyTo,
-        rights: Rights,
-        request: &Request,
-    ) -> Handled {
+    /// Submits a request to the local replica, bypassing the throttle.
+    fn submit(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request) -> Handled {
         self.snapshots.note_client_traffic(now);
         if let Some(group) = self.groups.get(&request.group) {
             self.dirty.visit(request.group, group);
@@ -184,7 +183,7 @@ impl Worker {
 
     /// Submits the request of an [`Out::Retry`] again.
     pub(super) fn retry(&mut self, now: Instant, to: ReplyTo, request: &Request) {
-        if self.handle_request(now, to, Rights::ALL, request) != Handled::Taken {
+        if self.submit(now, to, Rights::ALL, request) != Handled::Taken {
             self.refuse(to, request, Refusal::NotLeader);
         }
     }
@@ -302,6 +301,10 @@ impl Worker {
         if self.reclaimer.poll_timeout().is_some_and(|at| at <= now) {
             self.dirty.extend(self.reclaimer.step(now, &mut self.groups));
         }
+        if self.throttle.poll_timeout().is_some_and(|at| at <= now) {
+            self.release_writes(now);
+            return true;
+        }
         let Some(id) = self.timers.pop_due(now) else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             let [rtt, backlog] = delays(group.replicas());
@@ -352,6 +355,7 @@ impl Worker {
             self.limiter.handle_flushed(group.take_size_change());
             self.timers.set(id, group.poll_timeout());
             self.reclaimer.watch(group);
+            self.throttle.watch(group);
             self.snapshots.watch(now, group);
             if let growth @ 1.. = group.take_backup_growth() {
                 self.handle_backup_growth(growth);
@@ -390,7 +394,7 @@ impl Worker {
     }
 
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
-        earliest([self.timers.next(), self.reclaimer.poll_timeout()])
+        earliest([self.timers.next(), self.reclaimer.poll_timeout(), self.throttle.poll_timeout()])
     }
 
     pub(super) const fn poll_snapshot_timeout(&self) -> Option<Instant> {
@@ -405,6 +409,7 @@ impl Worker {
     pub(super) fn handle_tick(&mut self, now: Instant, responds: Responds<'_>) {
         self.schedule_memory_review();
         self.check_integrity(now);
+        self.review_lags(now);
         self.check_storage(now, responds);
         self.expire_quarantine(now);
     }

@@ -5,10 +5,12 @@
 //! | `recorder` | the open transaction, and what was logged of each replica |
 //! | `Wal` | segments and the manifest |
 //! | `checkpointer` | the checkpoint in progress, and the choice of the next |
+//! | `priority` | the pauses of the log that let a late checkpoint catch up |
 //! | `space` | the budgets for the log and the disk |
 
 mod checkpointer;
 mod identity;
+mod priority;
 mod recorder;
 mod space;
 
@@ -21,6 +23,7 @@ use haystack_wire::ids::{Boot, ClusterId, GroupId};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::{DiskState, SyncMark};
 use haystack_wire::storage::{PeerFacts, Record, Retired, Revocation};
+use haystack_wire::time::earliest;
 use slog::{Logger, info, warn};
 
 use super::catalog::Metadata;
@@ -36,6 +39,7 @@ use crate::mutation::{Mutations, mutated};
 use crate::stats::{Durations, counters};
 use crate::store::{Remains, Store};
 use checkpointer::Checkpointer;
+use priority::Priority;
 use recorder::{Effects, LoggedVote, Recorder};
 use space::Space;
 
@@ -121,6 +125,9 @@ pub(crate) struct Journal {
     wal: Wal,
     checkpointer: Checkpointer,
     space: Space,
+    priority: Priority,
+    /// The bytes written to all checkpoints at the last [`Self::poll_saving`].
+    reported_bytes: u64,
     /// The effects to apply once the current transaction is synced.
     syncing: Effects,
     synced: SyncMark,
@@ -172,6 +179,8 @@ impl Journal {
         let journal = Self {
             checkpointer: Checkpointer::new(config, overruled, &mut recorder),
             space: Space::new(config.storage, wal.manifest().segment_bytes),
+            priority: Priority::default(),
+            reported_bytes: 0,
             syncing: Effects::default(),
             synced: SyncMark { boot, batches: wal.next_batch() },
             write_began: now,
@@ -310,10 +319,11 @@ impl Journal {
     /// The next disk job. This may end the open transaction, so all changed replicas must be [recorded](Self::record)
     /// first.
     pub(crate) fn poll_job(&mut self, now: Instant, groups: &mut Groups) -> Option<Job> {
+        self.priority.expire(now, self.checkpointer.is_running());
         let work = self
-            .poll_log(now)
+            .poll_log(now, groups)
             .or_else(|| self.poll_background(now, groups))
-            .or_else(|| self.poll_log(now))?;
+            .or_else(|| self.poll_log(now, groups))?;
         Some(Job { work, mutations: self.mutations })
     }
 
@@ -341,7 +351,23 @@ impl Journal {
 
     /// When to call [`Self::poll_job`] again if no input arrives.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed)
+        let piece = self.checkpointer.poll_timeout().filter(|_| self.background.is_none() && !self.is_closed);
+        earliest([piece, self.priority.poll_timeout()])
+    }
+
+    /// When the log began its current pause for a late checkpoint, if it is paused.
+    pub(crate) const fn paused_since(&self) -> Option<Instant> {
+        self.priority.paused_since()
+    }
+
+    /// The replicas that cannot vote until their state is on disk, each with the bytes written so far. Empty if no
+    /// checkpoint has advanced since the previous call.
+    pub(crate) fn poll_saving(&mut self) -> Vec<(GroupId, u64)> {
+        let written = self.stats.checkpoint_written_bytes;
+        if std::mem::replace(&mut self.reported_bytes, written) == written {
+            return Vec::new();
+        }
+        self.recorder.detached().map(|group| (group, self.checkpointer.written_bytes(group))).collect()
     }
 
     /// Takes the states that were exported to quarantine, for the caller to free incrementally.
@@ -367,7 +393,10 @@ impl Journal {
     /// Whether the next job would seal the open transaction and start writing it. Until then, further changes can join
     /// the transaction.
     pub(crate) const fn can_seal(&self) -> bool {
-        self.wal.is_idle() && self.recorder.bytes() > 0 && !self.is_closed
+        self.wal.is_idle()
+            && self.recorder.bytes() > 0
+            && !self.is_closed
+            && (self.paused_since().is_none() || self.recorder.has_ballots())
     }
 
     /// Whether the disk is so far behind that new log entries must wait.
@@ -442,10 +471,13 @@ impl Journal {
         self.may_have_work = true;
     }
 
-    fn poll_log(&mut self, now: Instant) -> Option<Work> {
+    fn poll_log(&mut self, now: Instant, groups: &Groups) -> Option<Work> {
         if self.can_seal() {
             let (transaction, effects) = self.recorder.seal(self.checkpointer.pin());
             self.stats.wal_written_bytes += transaction.len() as u64;
+            if self.checkpointer.is_behind(groups, &self.space) {
+                self.priority.handle_sealed(now, transaction.len() as u64);
+            }
             self.syncing = effects;
             self.wal.submit(transaction);
         }
@@ -527,6 +559,7 @@ impl Journal {
             }
             let (work, bytes) = self.checkpointer.poll_work(now, groups, &mut self.recorder, &self.space)?;
             self.stats.checkpoint_written_bytes += bytes;
+            self.priority.handle_piece(bytes);
             (Background::Checkpoint, work)
         };
         self.background = Some(background);

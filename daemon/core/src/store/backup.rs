@@ -7,18 +7,18 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::backup::{FrozenPage, KeyLock, LockedKey};
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 
 use super::calls::{decisions_of, updates_of};
-use super::frozen::next_frozen;
+use super::frozen::{drop_saved, next_frozen};
 use super::locks::holder;
 use super::read::{BYTES_PER_SKIP, PAIR_OVERHEAD, remaining_ms};
 use super::records::Records;
 use super::sessions::Session;
 use super::tables::{Table, leading_number};
-use super::tree::{self, Change, Contents, Record, Shape, Tree};
+use super::tree::{Contents, Record, Shape, Tree};
 use super::{PAGE_LIMIT, RECORD_OVERHEAD, REPLY_OVERHEAD, Remains, Store};
 use crate::mutation::mutated;
 
@@ -106,10 +106,7 @@ impl Backup {
     /// Drops the saved values that the client has acknowledged, usually one page.
     fn acknowledge(&mut self, received: Received) {
         for saved in [&mut self.records, &mut self.deadlines, &mut self.locks] {
-            while let Some(row) = saved.iter(None).next().filter(|row| received.covers(row.key)) {
-                let key = row.key.to_vec();
-                saved.update(&key, |_| (Change::Remove, ()));
-            }
+            drop_saved(saved, |key| received.covers(key));
         }
         self.received = received;
     }
@@ -249,14 +246,7 @@ impl Store {
     /// Ends a backup, and returns its old values, which may be too many to free at once.
     pub fn end_backup(&mut self, id: u64) -> Option<Remains> {
         let trees = self.overlays.backups.remove(self.find_backup(id)?).into_trees();
-        trees.iter().any(|tree| tree.len() > 0).then(|| Remains(tree::Remains::of(trees)))
-    }
-
-    /// Ends all backups before a valid split, and returns their saved values for incremental freeing. The split would
-    /// free them all at once.
-    pub fn end_backups_for_split(&mut self, at: Slot, new: GroupId) -> Option<Remains> {
-        (self.can_split(at, new) && !self.overlays.backups.is_empty())
-            .then(|| Remains(tree::Remains::of(self.overlays.backups.drain(..).flat_map(Backup::into_trees))))
+        trees.iter().any(|tree| tree.len() > 0).then(|| Remains::of(trees))
     }
 
     fn find_backup(&self, id: u64) -> Option<usize> {

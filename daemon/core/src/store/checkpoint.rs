@@ -14,10 +14,11 @@ impl Store {
     }
 
     /// Returns about `limit` bytes from the start of `part`, and the part to read next. Start with [`Part::Contents`].
-    /// Returns `None` if a split has ended the checkpoint.
-    pub fn checkpoint_piece(&self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
+    /// Returns `None` if a split has ended the checkpoint. A piece can be read only once, because reading frees the old
+    /// records that it covers.
+    pub fn checkpoint_piece(&mut self, part: &Part, limit: usize) -> Option<(Bytes, Option<Part>)> {
         let frozen = self.overlays.checkpoint.as_deref()?;
-        Some(match part {
+        let (bytes, next) = match part {
             // The header lists no dividing keys, so all records form a single part.
             Part::Contents => (frozen.header.clone().into(), Some(Part::Sessions { after: None, skip: 0 })),
             Part::Sessions { .. } => {
@@ -30,16 +31,25 @@ impl Store {
                 let next = frozen.has_table(table).then(|| Part::Table { table, from: Bytes::new() });
                 (bytes, rest.or(next))
             }
-        })
+        };
+        if let (Some(frozen), Some(next)) = (&mut self.overlays.checkpoint, &next) {
+            frozen.advance_to(next);
+        }
+        Some((bytes, next))
     }
 
     /// Releases the frozen state.
     pub fn end_checkpoint(&mut self) {
-        self.overlays.checkpoint = None;
+        self.overlays.discard_checkpoint();
     }
 
     /// Whether so much has changed during the checkpoint that writes must wait for it.
     pub fn is_checkpoint_overrun(&self) -> bool {
-        self.overlays.checkpoint.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay)
+        self.checkpoint_overlay_bytes() > self.limits.overlay
+    }
+
+    /// Bytes of old data retained for the checkpoint.
+    pub fn checkpoint_overlay_bytes(&self) -> u64 {
+        self.overlays.checkpoint.as_ref().map_or(0, |frozen| frozen.bytes())
     }
 }

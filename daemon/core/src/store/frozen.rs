@@ -35,7 +35,7 @@ use haystack_wire::message::snapshot::Part;
 use super::records::{Records, Walk};
 use super::sessions::{Answer, Session, Sessions};
 use super::tables::Table;
-use super::tree::{Contents, Iter, Record, Shape, Tree};
+use super::tree::{Change, Contents, Iter, Record, Shape, Tree};
 use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 
 /// First byte of the encoding.
@@ -50,6 +50,9 @@ const WALK_LIMIT: usize = 32 * 1024;
 const PARTS_LIMIT: usize = 16 * 1024;
 /// Maximum length of a key used as a part boundary, which keeps the table of contents to a few MiB.
 const DIVIDER_LIMIT: usize = 128;
+
+/// The typical bytes of an encoded record apart from its key and value.
+const ENCODED_OVERHEAD: u64 = 7;
 
 /// Identifies a frozen state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,6 +88,9 @@ pub(super) struct Frozen {
     tables: Vec<Tree>,
     sessions: BTreeMap<SessionId, Session>,
     session_bytes: u64,
+    /// How far a checkpoint has been read: the number of a tree (0 for the records, then the tables) and a key in that
+    /// tree. The sessions and all earlier records are no longer needed. Always `None` in a snapshot.
+    cursor: Option<(usize, Bytes)>,
 }
 
 impl Frozen {
@@ -94,13 +100,33 @@ impl Frozen {
         trees.map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>() + self.session_bytes
     }
 
+    /// The trees that hold saved records.
+    pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
+        self.tables.into_iter().chain([self.records]).filter(|tree| tree.len() > 0)
+    }
+
+    /// Frees everything that precedes `next` in a checkpoint, and stops saving it.
+    pub(super) fn advance_to(&mut self, next: &Part) {
+        let (tree, from) = match next {
+            Part::Contents | Part::Sessions { .. } => return,
+            Part::Records { from, .. } => (0, from),
+            Part::Table { table, from } => (*table as usize + 1, from),
+        };
+        (self.sessions, self.session_bytes) = (BTreeMap::new(), 0);
+        for (number, saved) in [&mut self.records].into_iter().chain(&mut self.tables).enumerate() {
+            drop_saved(saved, |key| (number, key) < (tree, &**from));
+        }
+        self.cursor = Some((tree, from.clone()));
+    }
+
     pub(super) const fn has_table(&self, table: u32) -> bool {
         (table as usize) < self.tables.len()
     }
 
     /// Saves a record or table row before its first change since the freeze.
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
-        if self.current(old) {
+        let position = (table.map_or(0, |table| table as usize + 1), old.key);
+        if self.current(old) && self.cursor.as_ref().is_none_or(|(tree, key)| position >= (*tree, &**key)) {
             let saved = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
             saved.put(old.key, old.version, Contents::of(old));
         }
@@ -108,7 +134,7 @@ impl Frozen {
 
     /// Saves a session before its first change since the freeze.
     pub(super) fn save_touched(&mut self, id: SessionId, session: &Session) {
-        if self.unsaved(session) {
+        if self.unsaved(session) && self.cursor.is_none() {
             let replies = session.replies.len() as u64 * REPLY_OVERHEAD;
             self.session_bytes += SESSION_OVERHEAD + replies + session.pinned;
             self.sessions.insert(id, session.clone());
@@ -188,6 +214,14 @@ impl Frozen {
             }
         }
         None
+    }
+}
+
+/// Removes records from the start of `saved` while `is_read` holds for their keys.
+pub(super) fn drop_saved(saved: &mut Tree, is_read: impl Fn(&[u8]) -> bool) {
+    while let Some(row) = saved.iter(None).next().filter(|row| is_read(row.key)) {
+        let key = row.key.to_vec();
+        saved.update(&key, |_| (Change::Remove, ()));
     }
 }
 
@@ -332,6 +366,7 @@ impl Store {
             tables,
             sessions: BTreeMap::new(),
             session_bytes: 0,
+            cursor: None,
         })
     }
 
@@ -340,15 +375,25 @@ impl Store {
         self.overlays.snapshot.as_ref().map(|frozen| frozen.id)
     }
 
+    /// The approximate size of the current state's encoding.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.bytes() - self.rows() * (RECORD_OVERHEAD - ENCODED_OVERHEAD)
+    }
+
+    /// Bytes of old data retained for the frozen snapshot.
+    pub fn snapshot_overlay_bytes(&self) -> u64 {
+        self.overlays.snapshot.as_ref().map_or(0, |frozen| frozen.bytes())
+    }
+
     /// Releases the frozen snapshot, if any.
     pub fn thaw(&mut self) {
-        self.overlays.snapshot = None;
+        self.overlays.discard_snapshot();
     }
 
     /// Drops the snapshot if its overlay exceeds the limit.
     pub(super) fn end_overrun(&mut self) {
         if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay) {
-            self.overlays.snapshot = None;
+            self.overlays.discard_snapshot();
             self.stats.overrun += 1;
         }
     }

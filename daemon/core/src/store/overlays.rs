@@ -6,7 +6,7 @@ use super::backup::Backup;
 use super::frozen::Frozen;
 use super::sessions::Session;
 use super::tables::Table;
-use super::tree::Record;
+use super::tree::{Record, Tree};
 
 #[derive(Debug, Default)]
 pub(super) struct Overlays {
@@ -16,9 +16,25 @@ pub(super) struct Overlays {
     pub(super) checkpoint: Option<Box<Frozen>>,
     /// The backups being read by clients.
     pub(super) backups: Vec<Backup>,
+    /// The saved records of frozen states that have ended. They may be too many to free at once.
+    pub(super) discarded: Vec<Tree>,
 }
 
 impl Overlays {
+    pub(super) fn discard_snapshot(&mut self) {
+        self.discarded.extend(self.snapshot.take().into_iter().flat_map(|frozen| frozen.into_trees()));
+    }
+
+    pub(super) fn discard_checkpoint(&mut self) {
+        self.discarded.extend(self.checkpoint.take().into_iter().flat_map(|frozen| frozen.into_trees()));
+    }
+
+    pub(super) fn discard_all(&mut self) {
+        self.discard_snapshot();
+        self.discard_checkpoint();
+        self.discarded.extend(self.backups.drain(..).flat_map(Backup::into_trees));
+    }
+
     /// Saves a record or table row for the frozen states, before it changes.
     #[inline]
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {

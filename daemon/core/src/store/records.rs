@@ -24,6 +24,8 @@ pub(super) struct Records {
     outgoing: Option<Box<Outgoing>>,
     /// Bytes at the start of a key that its slot does not depend on.
     prefix: usize,
+    /// The units of budget spent so far on moving records between the two trees.
+    split_work: u64,
 }
 
 /// The records that have been moved so far for a prepared split.
@@ -36,7 +38,7 @@ struct Outgoing {
     tree: Tree,
     /// The digest of the records in `tree`.
     digest: Digest,
-    /// Records up to and including this key were moved back, because a different split was requested.
+    /// Records up to and including this key were moved back, because the split was abandoned.
     from: Option<Box<[u8]>>,
     upto: Upto,
 }
@@ -75,7 +77,7 @@ impl Records {
     }
 
     pub(super) const fn of(tree: Tree) -> Self {
-        Self { tree, outgoing: None, prefix: 0 }
+        Self { tree, outgoing: None, prefix: 0, split_work: 0 }
     }
 
     pub(super) fn trees(&self) -> impl Iterator<Item = &Tree> {
@@ -185,19 +187,46 @@ impl Records {
                     0
                 }
             };
+            self.split_work += spent as u64;
             left = left.saturating_sub(spent);
         }
         false
+    }
+
+    /// Moves gathered records back, within `budget`. Returns whether all are back.
+    pub(super) fn scatter(&mut self, budget: usize) -> bool {
+        let mut spent = 0;
+        while spent < budget && self.outgoing.is_some() {
+            spent += self.put_back((budget - spent).min(BATCH));
+        }
+        self.split_work += spent as u64;
+        self.outgoing.is_none()
+    }
+
+    pub(super) fn is_gathered(&self, at: Slot) -> bool {
+        self.outgoing.as_ref().is_some_and(|outgoing| {
+            outgoing.at == at && outgoing.from.is_none() && matches!(outgoing.upto, Upto::End)
+        })
+    }
+
+    pub(super) fn split_cost(&self) -> u64 {
+        self.len() + self.bytes() / COST as u64
+    }
+
+    pub(super) const fn split_work(&self) -> u64 {
+        self.split_work
     }
 
     /// Moves one batch to the outgoing tree and returns its cost.
     fn gather_some(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
         let Upto::Key(upto) = &outgoing.upto else { return 0 };
-        let (mut moved, mut last, mut seen, mut cost) = (Keys::default(), None, 0, 0);
+        let (mut moved, mut last, mut cost) = (Keys::default(), None, 0);
         let after = upto.clone();
-        for record in self.tree.iter(Some(&after)).take(batch) {
-            seen += 1;
+        for record in self.tree.iter(Some(&after)) {
+            if cost >= batch {
+                break;
+            }
             cost += 1;
             last = Some(record.key);
             if outgoing.goes(record.key) {
@@ -207,7 +236,7 @@ impl Records {
             }
         }
         outgoing.upto = match last {
-            Some(last) if seen == batch => Upto::Key(last.into()),
+            Some(last) if cost >= batch => Upto::Key(last.into()),
             _ => Upto::End,
         };
         moved.iter().for_each(|key| self.tree.update(key, |_| (Change::Remove, ())));
@@ -218,7 +247,10 @@ impl Records {
     fn put_back(&mut self, batch: usize) -> usize {
         let Some(outgoing) = &mut self.outgoing else { return 0 };
         let (mut moved, mut cost) = (Keys::default(), 0);
-        for record in outgoing.tree.iter(None).take(batch) {
+        for record in outgoing.tree.iter(None) {
+            if cost >= batch {
+                break;
+            }
             self.tree.put(record.key, record.version, Contents::of(&record));
             outgoing.digest.remove_record(KeyHash::new(record.key), record.value, record.version);
             moved.push(record.key);

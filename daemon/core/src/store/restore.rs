@@ -146,7 +146,8 @@ impl Restore {
     /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
         let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
-        Remains(tree::Remains::of_runs(self.runs.into_values()).and(tables))
+        let record_size = self.received / self.runs.values().map(Run::len).sum::<u64>().max(1);
+        Remains { nodes: tree::Remains::of_runs(self.runs.into_values()).and(tables), record_size }
     }
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {

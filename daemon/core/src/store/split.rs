@@ -24,18 +24,46 @@ use super::tree::Shape;
 use super::{Store, StoreStats};
 use crate::mutation::mutated;
 
-/// Maximum records scanned per call of [`Store::prepare_split`]; fewer if they are large.
-const PREPARE_LIMIT: usize = 4 * 1024;
-
 impl Store {
-    /// Does 1 to 2 ms of preparation for a split at `at` into group `new`, and returns whether it is complete. A
-    /// million records need a few hundred calls. An unprepared split is equally correct, but does all the work at once.
+    /// Prepares a split at `at` into group `new`, and returns whether the preparation is complete. Each scanned record
+    /// and each moved KiB uses one unit of `budget`. An unprepared split is equally correct, but does all the work at once.
     ///
-    /// Preparation is local and does not affect the replicated state, so it is harmless if the split never happens.
-    pub fn prepare_split(&mut self, at: Slot, new: GroupId) -> bool {
-        !self.can_split(at, new)
-            || self.records.gather(at, new, PREPARE_LIMIT)
-                && self.tables.iter_mut().all(|rows| rows.len() == 0 || rows.gather(at, new, PREPARE_LIMIT))
+    /// Preparation is local and does not affect the replicated state.
+    pub fn prepare_split(&mut self, at: Slot, new: GroupId, budget: usize) -> bool {
+        !self.can_split(at, new) || self.all_records_mut().all(|rows| rows.gather(at, new, budget))
+    }
+
+    /// Undoes about `budget` units of [`Self::prepare_split`], and returns whether nothing is left to undo.
+    pub fn abandon_split(&mut self, budget: usize) -> bool {
+        self.all_records_mut().all(|rows| rows.scatter(budget))
+    }
+
+    /// Whether [`Self::divide`] would have no records left to move.
+    pub fn is_split_prepared(&self, at: Slot, new: GroupId) -> bool {
+        !self.can_split(at, new) || self.all_records().all(|rows| rows.is_gathered(at))
+    }
+
+    /// The most units of work that preparing a split can take.
+    pub fn split_cost(&self) -> u64 {
+        self.all_records().map(Records::split_cost).sum()
+    }
+
+    /// The units of work that this store has spent on splits so far.
+    pub fn split_work(&self) -> u64 {
+        self.all_records().map(Records::split_work).sum()
+    }
+
+    /// The number of records and table rows.
+    pub(super) fn rows(&self) -> u64 {
+        self.all_records().map(Records::len).sum()
+    }
+
+    fn all_records(&self) -> impl Iterator<Item = &Records> {
+        [&self.records].into_iter().chain(&*self.tables)
+    }
+
+    fn all_records_mut(&mut self) -> impl Iterator<Item = &mut Records> {
+        [&mut self.records].into_iter().chain(&mut *self.tables)
     }
 
     pub(super) fn can_split(&self, at: Slot, new: GroupId) -> bool {
@@ -50,7 +78,7 @@ impl Store {
             return None;
         }
         self.stats.splits += 1;
-        self.overlays = Overlays::default();
+        self.overlays.discard_all();
         let (old, last) = ((self.first, self.last), Slot(at.0 - 1));
         let (records, mut moved) = self.records.split(at, new);
         let mut tables = Box::new(self.tables.each_mut().map(|rows| {

@@ -169,6 +169,7 @@ pub(crate) fn a_child_that_outlives_its_parent(seed: u64, mutations: Mutations) 
 pub(crate) fn a_move_that_loses_power(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(3, 3);
     (scenario.shape.degree, scenario.limits.tail_min, scenario.limits.tail_lagging) = (1, 256, 256);
+    scenario.limits.tail_scale = 1;
     let mut sim = lab::start(seed, scenario, mutations)?;
     for at in 0..3 {
         let Some(node) = sim.world.id_at(at) else { continue };

@@ -92,6 +92,7 @@ fn limits(dice: &mut Dice, scenario: &mut Scenario) {
     } else {
         (4 << 10, if single { 16 << 10 } else { 64 << 10 })
     };
+    limits.tail_scale = 1;
     limits.tail_transfer = 1 << 20;
     limits.stage = 8 << 20;
     limits.stall = Duration::from_millis(dice.range(150, 500));

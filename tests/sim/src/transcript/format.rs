@@ -316,6 +316,9 @@ fn view(message: &ViewMessage, names: &Names) -> (GroupId, String) {
             let replicas = all(&report.replicas, names);
             (report.group, format!("Report {}.{}: {replicas}", report.group, report.view))
         }
+        ViewMessage::Prepared { group, division } => (*group, format!("Prepared {group} at {}", division.at)),
+        ViewMessage::Retain { group, from } => (*group, format!("Retain {group} from {from:?}")),
+        ViewMessage::Saving { group, bytes } => (*group, format!("Saving {group}, {bytes} bytes")),
         ViewMessage::Needless { group, view, ballot: leads } => {
             (*group, format!("Needless {group}.{view} by {}", ballot(leads, names)))
         }

@@ -71,6 +71,8 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     }
     config.replicas = shape.degree;
     config.limits = world.scenario.limits;
+    // Scenarios with short log tails also split in short steps. The default tail gives the default step.
+    config.split_step = (config.limits.tail_min as usize / 128).max(1);
     config.links = world.scenario.links;
     config.read_lease = world.scenario.lease;
     config.session_ttl = world.scenario.session_ttl;

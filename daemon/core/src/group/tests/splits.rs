@@ -231,3 +231,22 @@ fn leader_accepts_writes_after_forced_recovery_during_a_snapshot_transfer() {
     let session = alone.open();
     assert!(matches!(alone.put(session, 1), Outcome::Applied { .. }));
 }
+
+#[test]
+fn preparation_is_undone_when_a_split_is_no_longer_requested() {
+    // The group is in no map, so it prepares the split but never performs it.
+    let mut alone = Alone::new(0, 16_383);
+    let session = alone.open();
+    alone.put(session, 1);
+    let (at, new) = (Slot(100), GroupId(2));
+    let division = Some(Division { at, new });
+    let change =
+        Change { plan: PlanId(1), group: GroupId(1), view: ViewId(0), replicas: vec![id(0)], division };
+    alone.group.on_change(alone.now, change, &mut alone.sink);
+    alone.pass(Duration::from_secs(1));
+    assert!(alone.group.store().unwrap().is_split_prepared(at, new));
+    alone.pass(Duration::from_secs(6));
+    let store = alone.group.store().unwrap();
+    assert!(!store.is_split_prepared(at, new) && store.view(b"foo").is_some());
+    assert_eq!(alone.group.splitter.poll_timeout(), None);
+}

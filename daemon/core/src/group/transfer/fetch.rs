@@ -19,10 +19,16 @@ use super::frozen_id;
 use crate::store::Remains;
 
 /// Maximum number of parts that are requested, or received but not yet restored. Together they take up to 8 MiB, the
-/// size of a socket's receive buffer.
+/// size of a socket's receive buffer, or 32 MiB in an urgent transfer.
 pub(super) const IN_FLIGHT_MAX: usize = 64;
 /// Maximum outstanding requests per source.
 const WINDOW_MAX: usize = 32;
+/// After this many bytes, a source that answers within [`LATE`] keeps a window of at least [`LONG_WINDOW_MIN`]. A busy
+/// source answers slowly whatever its window is, and a long transfer must not be outrun by writes.
+const LONG_TRANSFER: u64 = 32 << 20;
+const LONG_WINDOW_MIN: usize = 4;
+/// The receiver restores without pauses while at least this many pieces wait.
+const BACKLOG_MIN: usize = 4;
 /// Every other source gets this many times as many requests as the source that offered the snapshot, which is usually
 /// the busy leader.
 const LEADER_WEIGHT: usize = 4;
@@ -90,6 +96,8 @@ pub(super) struct Fetch {
     heard: Instant,
     /// When to check for overdue requests.
     look: Instant,
+    /// When the offering source last got a request, from which it learns the progress of the fetch.
+    reported: Instant,
 }
 
 impl Fetch {
@@ -113,6 +121,7 @@ impl Fetch {
             arrived: VecDeque::new(),
             heard: now,
             look: now + LATE,
+            reported: now,
         };
         fetch.set_source(source);
         fetch
@@ -162,7 +171,12 @@ impl Fetch {
         let free =
             self.sources.iter().filter(|peer| peer.rests <= now && (begun || peer.node == self.source));
         let owing = free.map(|peer| (self.outstanding(peer.node), peer));
-        let weight = |peer: &Source| if peer.node == self.source { LEADER_WEIGHT } else { 1 };
+        let weight = |peer: &Source| match peer.node == self.source {
+            // The leader paces writes by the progress that requests report, so it must get some of them.
+            true if now >= self.reported + LATE => 0,
+            true => LEADER_WEIGHT,
+            false => 1,
+        };
         owing
             .filter(|(outstanding, peer)| *outstanding < peer.room)
             .min_by_key(|(outstanding, peer)| (outstanding + 1) * weight(peer))
@@ -208,6 +222,9 @@ impl Fetch {
         let Some(asked) = self.asked.get_mut(&mark) else { return };
         asked.of.retain(|(of, _)| *of != node);
         asked.of.push((node, now));
+        if node == self.source {
+            self.reported = now;
+        }
         let (group, snapshot, part) = (self.group, self.snapshot, asked.part.clone());
         let have = self.collected.received();
         sink.push_back(Out::Bulk {
@@ -229,6 +246,9 @@ impl Fetch {
         let since = asked.of.iter().find(|(of, _)| *of == from).map(|(_, at)| *at);
         if let (Some(since), Some(peer)) = (since, self.sources.iter_mut().find(|peer| peer.node == from)) {
             peer.answered(now.saturating_since(since));
+            if self.collected.received() > LONG_TRANSFER && now < since + LATE {
+                peer.room = peer.room.max(LONG_WINDOW_MIN);
+            }
         }
         // A source that was asked much earlier and still has not replied is slow or dead.
         for (slow, at) in asked.of.iter().filter(|(of, _)| *of != from) {
@@ -265,6 +285,10 @@ impl Fetch {
 
     pub(super) fn has_arrived(&self) -> bool {
         !self.arrived.is_empty()
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.arrived.len() >= BACKLOG_MIN
     }
 
     /// Restores one received piece.

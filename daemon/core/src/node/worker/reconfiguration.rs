@@ -98,6 +98,9 @@ impl Worker {
             ViewMessage::Begun { start, .. } | ViewMessage::Learn(start) => start.group,
             ViewMessage::Ask { group }
             | ViewMessage::Lead { group, .. }
+            | ViewMessage::Prepared { group, .. }
+            | ViewMessage::Retain { group, .. }
+            | ViewMessage::Saving { group, .. }
             | ViewMessage::Needless { group, .. } => *group,
             ViewMessage::Change { change, .. } => change.group,
             ViewMessage::Report { report, .. } => report.group,
@@ -126,6 +129,14 @@ impl Worker {
             }
             (ViewMessage::Lead { node, .. }, Some(group)) if group.is_caught_up(now, node) => {
                 group.hand_over_to(now, node, &mut self.outputs);
+            }
+            (
+                message @ (ViewMessage::Prepared { .. }
+                | ViewMessage::Retain { .. }
+                | ViewMessage::Saving { .. }),
+                group,
+            ) => {
+                group.into_iter().for_each(|group| group.on_progress(now, from, &message));
             }
             (ViewMessage::Needless { .. } | ViewMessage::Lead { .. } | ViewMessage::Report { .. }, _) => {}
         }
@@ -193,6 +204,7 @@ impl Worker {
             // A replica that joined the parent group after the split replays the split too, but is not a member of the
             // new group.
             if is_known || !start.replicas.contains(&self.me) || self.is_stale(&start) {
+                self.snapshots.discard(now, vec![state.into_remains()]);
                 continue;
             }
             let leader = self.group(parent).and_then(Group::successor);
@@ -203,6 +215,7 @@ impl Worker {
             child.succeed(now, leader, &mut self.outputs);
             self.insert(child, Some(parent));
         }
+        self.assign_budgets();
     }
 
     /// Removes a replica. `next` is the view that superseded it, if that is known.

@@ -13,6 +13,11 @@ use crate::store::Remains;
 /// Target size of a snapshot piece. One piece takes 0.1 ms of processor time to encode and send, and occupies the
 /// network for 1 ms at 1 Gbit/s or 1 s at 1 Mbit/s.
 const PIECE_BYTES: u64 = 128 << 10;
+/// Target size of a piece in an urgent transfer. A busy loop runs few steps, and large values leave few parts to fetch
+/// in parallel.
+const URGENT_PIECE_BYTES: u64 = 512 << 10;
+/// The pause that only defers the next step to the next loop iteration.
+const NO_PAUSE: Duration = Duration::from_nanos(1);
 /// The minimum size of a snapshot piece, used when the rate limit is very low.
 const PIECE_BYTES_MIN: u64 = 4 << 10;
 /// Pieces installed per step. One piece is sent per step.
@@ -77,23 +82,26 @@ impl SnapshotScheduler {
             group.take_piece(now, outputs);
             self.last = group.id();
             touched.push(group.id());
-            self.schedule(next);
+            self.schedule(if group.is_transfer_urgent() { now + NO_PAUSE } else { next });
         }
-        let piece = if rate == 0 { PIECE_BYTES } else { (rate / 8).clamp(PIECE_BYTES_MIN, PIECE_BYTES) };
         for group in self.round_robin(groups) {
             let Some(learner) = group.next_puller() else { continue };
             if rate > 0 && self.limiter.paid_until > now {
                 self.schedule(self.limiter.paid_until);
                 break;
             }
-            if capacity(learner).is_some_and(|room| (room as u64) < 2 * PIECE_BYTES) {
+            let room = capacity(learner).map_or(u64::MAX, |room| room as u64);
+            if room < 2 * PIECE_BYTES {
                 self.schedule(now + FULL_PAUSE);
                 continue;
             }
+            let most =
+                if group.is_transfer_urgent() { URGENT_PIECE_BYTES.min(room / 2) } else { PIECE_BYTES };
+            let piece = if rate == 0 { most } else { (rate / 8).clamp(PIECE_BYTES_MIN, most) };
             self.limiter.spend(now, group.serve_piece(now, piece as usize, outputs), rate);
             self.last = group.id();
             touched.push(group.id());
-            self.schedule(next);
+            self.schedule(if group.is_transfer_urgent() { now + NO_PAUSE } else { next });
             break;
         }
         touched
@@ -111,7 +119,7 @@ impl SnapshotScheduler {
 
     fn next_step(&self, now: Instant) -> Instant {
         let is_busy = self.last_client_traffic.is_some_and(|last| now.saturating_since(last) < BUSY_FOR);
-        now + if is_busy { BUSY_PAUSE } else { Duration::from_nanos(1) }
+        now + if is_busy { BUSY_PAUSE } else { NO_PAUSE }
     }
 
     fn schedule(&mut self, at: Instant) {

@@ -131,8 +131,8 @@ impl Checkpointer {
         let limit = self.piece * if self.is_urgent(groups, recorder, space) { URGENT_FACTOR } else { 1 };
         let running = self.running.as_mut().filter(|running| running.resume_at <= now)?;
         let machine = match running.source {
-            Source::Replica { group, .. } => groups[&group].machine(),
-            Source::Export => &self.exports[0].machine,
+            Source::Replica { group, .. } => groups.get_mut(&group)?.machine_mut(),
+            Source::Export => &mut self.exports[0].machine,
         };
         let mut frames: Vec<CheckpointFrame> = running.header.take().into_iter().collect();
         while let Some(part) = running.next.take() {
@@ -237,6 +237,23 @@ impl Checkpointer {
 
     pub(super) fn take_remains(&mut self) -> Vec<Remains> {
         std::mem::take(&mut self.remains)
+    }
+
+    /// The bytes of `id`'s checkpoint that have been handed to the disk, or 0 if that checkpoint is not in progress.
+    pub(super) fn written_bytes(&self, id: GroupId) -> u64 {
+        match &self.running {
+            Some(Running { source: Source::Replica { group, .. }, offset, .. }) if *group == id => *offset,
+            _ => 0,
+        }
+    }
+
+    /// Whether the log or the overlay may reach its limit before the checkpoint in progress is complete.
+    pub(super) fn is_behind(&self, groups: &Groups, space: &Space) -> bool {
+        let Some(Running { source: Source::Replica { group, .. }, .. }) = &self.running else { return false };
+        space.is_log_nearly_full()
+            || groups[group]
+                .store()
+                .is_some_and(|store| store.checkpoint_overlay_bytes() > store.limits().overlay / 2)
     }
 
     fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {

@@ -63,6 +63,7 @@ pub(super) struct Recorder {
     files: BTreeSet<u64>,
     base_pin: u64,
     bases_changed: bool,
+    has_ballots: bool,
     /// Only for [`crate::mutation::Mutation::SyncNotAtomic`]: where to cut the transaction.
     cut: Option<usize>,
     mutations: Mutations,
@@ -97,6 +98,7 @@ impl Recorder {
             metadata_pin: 0,
             base_pin: 0,
             bases_changed: true,
+            has_ballots: false,
             cut: None,
             mutations,
         }
@@ -223,6 +225,7 @@ impl Recorder {
             record,
             Record::Begin { .. } | Record::Commit { .. } | Record::Drop { .. } | Record::Exported { .. }
         );
+        self.has_ballots |= matches!(record, Record::Ballots { .. });
         self.catalog.apply(self.batch, record);
     }
 
@@ -231,6 +234,7 @@ impl Recorder {
         if let Some(cut) = self.cut.take() {
             return (self.transaction.drain(..cut).collect(), Effects::default());
         }
+        self.has_ballots = false;
         let mut obsolete = Vec::new();
         if std::mem::take(&mut self.bases_changed) {
             assert!(self.catalog.prune(), "every live stream has a base");
@@ -256,6 +260,18 @@ impl Recorder {
 
     pub(super) const fn bytes(&self) -> u64 {
         self.transaction.len() as u64
+    }
+
+    /// Whether the open transaction contains ballots, for which an election may be waiting.
+    pub(super) const fn has_ballots(&self) -> bool {
+        self.has_ballots
+    }
+
+    pub(super) fn detached(&self) -> impl Iterator<Item = GroupId> {
+        self.baseless
+            .iter()
+            .copied()
+            .filter(|group| self.replicas.get(group).is_some_and(|replica| replica.is_detached))
     }
 
     pub(super) const fn catalog(&self) -> &Catalog {

@@ -136,6 +136,11 @@ impl Space {
         self.log_bytes > self.log_target() / 2 * 3
     }
 
+    /// Whether the log has used half of the room between the start of checkpoints and its limit.
+    pub(super) fn is_log_nearly_full(&self) -> bool {
+        self.log_bytes > self.log_min.max(self.state_bytes / 2) / 2 + self.log_min.max(self.state_bytes)
+    }
+
     pub(super) fn fits_checkpoint(&self, bytes: u64) -> bool {
         !self.backs_off && !self.is_blocked && self.free.is_none_or(|free| free >= bytes)
     }

@@ -307,14 +307,15 @@ fn churn(log: &mut Log, keys: &[Bytes], rng: &mut Rng) {
     }
 }
 
-fn read_checkpoint(store: &Store, id: FrozenId) -> Store {
+fn read_checkpoint(log: &mut Log, id: FrozenId, mut between_pieces: impl FnMut(&mut Log)) -> Store {
     let (mut pieces, mut next) = (Vec::new(), Some(Part::Contents));
     while let Some(part) = next {
-        let (bytes, rest) = store.checkpoint_piece(&part, 300).unwrap();
+        let (bytes, rest) = log.store.checkpoint_piece(&part, 300).unwrap();
+        between_pieces(log);
         pieces.push((part, bytes, rest.is_some()));
         next = rest;
     }
-    restore(store, id, &pieces).unwrap()
+    restore(&log.store, id, &pieces).unwrap()
 }
 
 #[test]
@@ -328,11 +329,11 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
         let id = log.store.freeze(at);
         log.store.begin_checkpoint(at);
         if rng.chance(0.5) {
-            log.store.prepare_split(Slot(8000), GroupId(4));
+            log.store.prepare_split(Slot(8000), GroupId(4), 4096);
         }
         churn(&mut log, &keys, &mut rng);
         assert_eq!(restore(&log.store, id, &pull(&log.store, id, &mut rng)).unwrap().list(ALL), before);
-        assert_eq!(read_checkpoint(&log.store, id).list(ALL), before);
+        assert_eq!(read_checkpoint(&mut log, id, |log| churn(log, &keys[..40], &mut rng)).list(ALL), before);
 
         let counts = |store: &Store| [store.expiring(), store.locks(), store.history_bytes()];
         let whole = counts(&log.store);

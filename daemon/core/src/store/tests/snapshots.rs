@@ -237,3 +237,20 @@ fn malformed_snapshot_is_rejected_despite_a_matching_digest() {
         assert!(matches!(of_records(&wrong), Err(RestoreError::Malformed(_))), "{wrong:?}");
     }
 }
+
+#[test]
+fn checkpoint_keeps_old_values_only_for_keys_that_it_has_yet_to_write() {
+    let (mut log, mut seq) = (log(), 1);
+    fill(&mut log, 100, &"x".repeat(100), &mut seq);
+    log.store.begin_checkpoint(LogIndex(log.next));
+    fill(&mut log, 50, "y", &mut seq);
+    let mut part = Part::Contents;
+    for _ in 0..3 {
+        part = log.store.checkpoint_piece(&part, 10_000).unwrap().1.unwrap();
+    }
+    fill(&mut log, 100, "z", &mut seq);
+    let kept = log.store.checkpoint_overlay_bytes();
+    assert!((1..4_000).contains(&kept), "{kept}");
+    log.store.end_checkpoint();
+    assert!(log.store.take_discarded().is_some(), "the rest is freed incrementally");
+}

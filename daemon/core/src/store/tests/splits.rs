@@ -185,7 +185,7 @@ fn changing_the_split_point_during_preparation_preserves_the_state() {
         log.store.records.gather(at, NEW, budget);
         assert_eq!((log.store.digest(), pairs(&log.store, 1000)), (digest, held.clone()));
     }
-    assert!(log.store.prepare_split(MIDDLE, NEW));
+    assert!(log.store.prepare_split(MIDDLE, NEW, 1));
     let mut new = divide(&mut log);
     let (stays, moves): (Vec<Pair>, Vec<Pair>) =
         held.into_iter().partition(|pair| slot_of(&pair.key) < MIDDLE);

@@ -174,6 +174,7 @@ fn a_node_that_was_removed_before_a_forced_recovery_joins_again() {
 fn a_restarted_node_catches_up_without_a_snapshot() {
     let mut scenario = scenario(3, 1);
     (scenario.limits.tail_min, scenario.limits.tail_lagging) = (256, 256);
+    scenario.limits.tail_scale = 1;
     let mut sim = start(1, scenario);
     let at = (sim.world.leading_host() + 1) % 3;
     sim.world.kill(at);

@@ -44,6 +44,9 @@ pub(super) fn view_message() -> BoxedStrategy<ViewMessage> {
     prop_oneof![
         (start(), option::of(node())).prop_map(|(start, leader)| Begun { start, leader }),
         start().prop_map(Learn),
+        (group(), division()).prop_map(|(group, division)| Prepared { group, division }),
+        (group(), option::of(index())).prop_map(|(group, from)| Retain { group, from }),
+        (group(), 0..1_u64 << 40).prop_map(|(group, bytes)| Saving { group, bytes }),
         group().prop_map(|group| Ask { group }),
         (id(), group(), view(), replicas(), option::of(division()), any::<bool>()).prop_map(
             |(plan, group, view, replicas, division, relayed)| {

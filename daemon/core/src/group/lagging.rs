@@ -1,0 +1,64 @@
+//! Connects a group to the components that help lagging replicas: log retention and write pacing.
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::view::ViewMessage;
+
+use super::{Group, Machine, Sink};
+use crate::broadcast::Tails;
+use crate::store::Limits;
+
+impl Group {
+    /// Sets the memory budgets for lagging peers, and whether the feature level allows progress messages.
+    pub(crate) fn set_budgets(&mut self, tails: Tails, shares_progress: bool) {
+        if let Machine::Data(store) = &mut self.replica.machine {
+            store.set_limits(Limits { overlay: tails.transfer, ..*store.limits() });
+            self.replica.broadcast.set_tails(tails);
+            self.replica.shares_progress = shares_progress;
+        }
+    }
+
+    /// Does the periodic work for lagging peers. The node calls this a few times a second.
+    pub(crate) fn handle_tick(&mut self, now: Instant, sink: &mut Sink) {
+        self.review_lags(now, sink);
+        self.replica.broadcast.share(self.transfer.serving().helps().map(|snapshot| snapshot.index));
+        self.retention.handle_tick(now, &mut self.replica);
+    }
+
+    /// Updates the write rate, and the followers' knowledge of what they must retain.
+    pub(super) fn review_lags(&mut self, now: Instant, sink: &mut Sink) {
+        let log = &self.replica.broadcast;
+        self.next_lag_review = log.appended_bytes() + log.tails().busy / 4;
+        self.write_rate = self.pacer.review(now, &self.replica, &self.transfer);
+        if self.leads() {
+            self.retention.request(now, &self.replica, sink);
+        }
+    }
+
+    /// Handles a peer's `Prepared`, `Retain` or `Saving`. They affect only timing, so a late message is harmless.
+    pub(crate) fn on_progress(&mut self, now: Instant, peer: NodeId, message: &ViewMessage) {
+        match *message {
+            _ if !self.replica.takes_part(peer) => {}
+            ViewMessage::Prepared { division, .. } => self.splitter.on_prepared(now, peer, division),
+            ViewMessage::Retain { from, .. } => self.replica.broadcast.retain(now, from),
+            ViewMessage::Saving { bytes, .. } => self.pacer.on_saving(now, peer, bytes),
+            _ => {}
+        }
+    }
+
+    /// The bytes of log per second that this leader may append, if a lagging peer imposes a limit.
+    pub const fn write_rate(&self) -> Option<u64> {
+        self.write_rate
+    }
+
+    /// Whether this replica's snapshot work should run without pauses: writes are using up the budget of a snapshot that
+    /// it serves, or received pieces are piling up.
+    pub(crate) fn is_transfer_urgent(&self) -> bool {
+        let log = &self.replica.broadcast;
+        let served = self.store().filter(|store| store.frozen().is_some());
+        self.transfer.is_backlogged()
+            || served.is_some_and(|store| {
+                store.snapshot_overlay_bytes().max(log.log_bytes()) > log.tails().transfer / 16
+            })
+    }
+}

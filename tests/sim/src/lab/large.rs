@@ -1,0 +1,173 @@
+//! Directed schedules for a partition that is large compared with its limits. Odd seeds run in durable mode.
+
+use std::time::Duration;
+
+use haystack_core::group::Group;
+use haystack_core::mutation::Mutations;
+use haystack_core::store::Store;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::plan::{Order, Settings};
+
+use super::{finish, set_paused, submit_order};
+use crate::check::{Check, Violation, ensure};
+use crate::cluster::Cluster;
+use crate::history::Status;
+use crate::lab;
+use crate::scenario::{MILLIS, SECONDS};
+use crate::verdict::{self, SearchCounts};
+use crate::world::World;
+
+const GROUP: GroupId = GroupId(1);
+const KEYS: usize = 600;
+/// This tail makes a split scan 2 records per step, or 8 in an urgent step.
+const TAIL_MIN: u64 = 256;
+/// The most records that a replica may scan within half a millisecond.
+const SCANNED_MAX: u64 = 16;
+
+/// Starts a cluster with one partition of three replicas, whose clients overwrite all keys about once a second.
+fn start(seed: u64, nodes: usize, value: u64, mutations: Mutations) -> Result<Cluster, Violation> {
+    let mut scenario = lab::scenario(nodes, 1);
+    scenario.storage.take_if(|_| seed & 1 == 0);
+    if let Some(storage) = &mut scenario.storage {
+        (storage.limits.segment, storage.limits.batch, storage.limits.piece) = (256 << 10, 64 << 10, 4 << 10);
+        storage.replays = 10;
+    }
+    (scenario.shape.degree, scenario.shape.repair_after) = (3, Duration::from_secs(3));
+    let limits = &mut scenario.limits;
+    (limits.tail_min, limits.tail_lagging, limits.tail_transfer) = (TAIL_MIN, 8 << 10, 256 << 10);
+    limits.announce_batch = TAIL_MIN;
+    let load = &mut scenario.load;
+    (load.keys, load.depth, load.think, load.mix) = (KEYS, (4, 4), 10 * MILLIS, [0, 1, 0, 0, 0, 0]);
+    (load.small, load.patience) = ((value, value), (SECONDS, SECONDS));
+    let mut sim = lab::start(seed, scenario, mutations)?;
+    sim.await_state("most keys exist", |world| {
+        world.stores().all(|store| store.len() > KEYS as u64 * 3 / 4)
+    })?;
+    Ok(sim)
+}
+
+fn replicas(world: &World) -> impl Iterator<Item = (usize, &Group)> {
+    world.daemons().filter_map(|at| Some((at, world.replica(at, GROUP)?)))
+}
+
+/// The host of a follower that is not the coordinator.
+fn follower(world: &World) -> usize {
+    let coordinator = world.leader_of(GroupId::DIRECTORY);
+    replicas(world).find(|(at, own)| !own.leads() && *at != coordinator).expect("there are two followers").0
+}
+
+fn snapshots(world: &World) -> u64 {
+    world.stores().map(|store| store.stats().frozen).sum()
+}
+
+/// Loses a replica, and runs until a copy has begun that unpaced writes would outrun.
+fn start_repair(seed: u64, mutations: Mutations) -> Result<Cluster, Violation> {
+    let mut sim = start(seed, 4, 2000, mutations)?;
+    submit_order(&mut sim, &Order::Set(Settings { snapshot_rate: 256 << 10, ..Settings::default() }))?;
+    let lost = follower(&sim.world);
+    sim.world.roster.retired.insert(lost);
+    sim.world.kill(lost);
+    sim.await_state("a learner exists", |world| replicas(world).any(|(_, own)| !own.votes()))?;
+    Ok(sim)
+}
+
+/// A replica is rebuilt while clients write faster than the snapshot travels. No write may take over a second.
+pub(crate) fn a_repair_under_saturating_writes(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = start_repair(seed, mutations)?;
+    let first = sim.world.record.history.ops.len();
+    let is_repaired =
+        sim.run_until(10 * SECONDS, |world| replicas(world).filter(|(_, own)| own.votes()).count() == 3)?;
+    ensure!(is_repaired, Copy, "the replica is not rebuilt: {}", sim.world);
+    sim.world.stop_clients();
+    sim.pass(SECONDS)?;
+    let failed =
+        sim.world.record.history.ops[first..].iter().find(|op| !matches!(op.status, Status::Done(_)));
+    ensure!(failed.is_none(), Copy, "a write did not succeed within a second: {failed:?}");
+    verdict::check(&sim.world.record, &mut SearchCounts::default())
+}
+
+/// The leader fails while one follower lacks far more than the shortest tail.
+pub(crate) fn a_failover_with_a_lagging_follower(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = start(seed, 3, 500, mutations)?;
+    let (leader, lagging) = (sim.world.leading_host(), follower(&sim.world));
+    sim.world.net.cut(leader, lagging);
+    sim.pass(150 * MILLIS)?;
+    let decided = |world: &World, at| world.replica(at, GROUP).map(|own| own.broadcast().decided());
+    let (end, before) = (decided(&sim.world, leader), snapshots(&sim.world));
+    set_paused(&mut sim, leader, true);
+    let has_resumed = sim.run_until(SECONDS, |world| decided(world, lagging) > end)?;
+    ensure!(snapshots(&sim.world) == before, Tail, "the lagging follower needed a snapshot");
+    ensure!(has_resumed, Tail, "writes did not resume within a second: {}", sim.world);
+    finish(&mut sim)?;
+    let is_short = |world: &World| replicas(world).all(|(_, own)| own.broadcast().log_bytes() < 4 * TAIL_MIN);
+    ensure!(sim.run_until(15 * SECONDS, is_short)?, Tail, "an idle replica keeps a long log");
+    Ok(())
+}
+
+/// A follower misses the preparation of a split, because it is paused or, in durable mode, down.
+pub(crate) fn a_split_with_a_straggler(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = start(seed, 3, 500, mutations)?;
+    let (straggler, is_down) = (follower(&sim.world), seed & 3 == 3);
+    // Without writes, the straggler catches up from the log, and so must perform the split itself.
+    sim.world.stop_clients();
+    sim.pass(200 * MILLIS)?;
+    submit_order(&mut sim, &Order::Split { group: GROUP })?;
+    if is_down {
+        sim.world.kill(straggler)
+    } else {
+        set_paused(&mut sim, straggler, true)
+    }
+    await_splits(&mut sim, 2)?;
+    if is_down {
+        sim.world.start_at(straggler, sim.world.now())
+    } else {
+        set_paused(&mut sim, straggler, false)
+    }
+    if seed == 7 {
+        sim.pass(40 * MILLIS)?;
+        sim.black_out();
+    } else {
+        await_splits(&mut sim, 3)?;
+    }
+    finish(&mut sim)
+}
+
+/// Runs until `count` replicas have split their stores, and checks the size of every step.
+fn await_splits(sim: &mut Cluster, count: u64) -> Check {
+    let work = |world: &World| {
+        [0, 1, 2].map(|at| world.replica(at, GROUP).and_then(Group::store).map_or(0, Store::split_work))
+    };
+    let splits = |world: &World| world.stores().map(|store| store.stats().splits).sum::<u64>();
+    ensure!(splits(&sim.world) < count, Step, "the split took no time");
+    let deadline = sim.world.now() + 20 * SECONDS;
+    while splits(&sim.world) < count {
+        ensure!(sim.world.now() < deadline, Live, "fewer than {count} replicas split: {}", sim.world);
+        let before = work(&sim.world);
+        sim.pass(MILLIS / 2)?;
+        for (after, before) in work(&sim.world).into_iter().zip(before) {
+            ensure!(after <= before + SCANNED_MAX, Step, "one step scanned {} records", after - before);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stalled_receiver_stops_limiting_writes() -> Check {
+        let mut sim = start_repair(0, Mutations::none())?;
+        let is_paced = |world: &World| replicas(world).any(|(_, own)| own.write_rate().is_some());
+        sim.await_state("writes are paced", is_paced)?;
+        let (learner, _) = replicas(&sim.world).find(|(_, own)| !own.votes()).unwrap();
+        set_paused(&mut sim, learner, true);
+        for _ in 0..6 {
+            let before = sim.world.record.history.ops.len();
+            sim.pass(250 * MILLIS)?;
+            assert!(sim.world.record.history.ops.len() > before, "writes stalled");
+        }
+        assert!(!is_paced(&sim.world));
+        Ok(())
+    }
+}
