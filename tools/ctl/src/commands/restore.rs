@@ -1,6 +1,7 @@
 //! `restore`: fills an empty cluster from a backup. For `--prefix`, see [`prefix`].
 //!
-//! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough.
+//! 1. Verify the whole file, and check that the cluster is healthy, empty and large enough. If it splits
+//!    automatically, first [split](splits) the partitions that the backup would overfill.
 //! 2. `BeginRestore` makes the daemons refuse all other clients. Wait until every daemon knows of the restore.
 //! 3. `NewHistory` gives each partition a history ID above the restore's *floor*, which is the highest history ID in
 //!    the backup or in this cluster. A leader refuses if its partition has data. Unlike the emptiness check in step 1,
@@ -18,6 +19,7 @@ mod feed;
 mod merge;
 mod prefix;
 mod selection;
+mod splits;
 mod target;
 
 use super::backup::source::Source;
@@ -59,8 +61,11 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     };
 
     let mut target = Target::connect(context).map_err(not_begun)?;
-    let resumed = target.check(&sizes).map_err(not_begun)?;
+    let (resumed, splits) = target.check(&sizes, true).map_err(not_begun)?;
     let floor = target.choose_floor(asked, &summary.header).map_err(not_begun)?;
+    if let Some(splits) = splits {
+        target.split(&sizes, splits).and_then(|()| target.check(&sizes, false)).map_err(not_begun)?;
+    }
     say(&format!(
         "{} {}",
         if resumed { "resuming the restore of" } else { "restoring" },

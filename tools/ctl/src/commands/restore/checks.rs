@@ -1,6 +1,6 @@
 //! Checks whether a backup can be restored into a cluster.
 
-use haystack_client::Status;
+use haystack_client::{SlotRange, Status};
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::slot::{SLOTS, slot_of};
@@ -51,16 +51,29 @@ impl Sizes {
         }
     }
 
+    /// The memory that the records of each of these slots take.
+    pub(super) fn memory(&self, slots: SlotRange) -> impl Iterator<Item = u64> + Clone {
+        let slots =
+            self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
+        slots.iter().map(|slot| slot.bytes + slot.records * RECORD_OVERHEAD)
+    }
+
+    /// Returns the reason if the daemon that sent `status` would refuse the longest value.
+    pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
+        let (name, (longest, key)) = (&status.name, &self.longest);
+        let limit = counter(status, "limits.value_bytes").filter(|limit| longest > limit)?;
+        Some(format!(
+            "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
+            output::quoted(key)
+        ))
+    }
+
     /// Returns the reason if the daemon that sent `status` cannot hold its share of the backup. Skips the disk check
     /// for a resumed restore, whose earlier run has already used some of the space.
     pub(super) fn misfit(&self, view: &View, status: &Status, resumed: bool) -> Option<String> {
         let name = &status.name;
-        let (longest, key) = &self.longest;
-        if let Some(limit) = counter(status, "limits.value_bytes").filter(|limit| longest > limit) {
-            return Some(format!(
-                "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
-                output::quoted(key)
-            ));
+        if let Some(reason) = self.oversized_value(status) {
+            return Some(reason);
         }
         let held =
             view.partitions().filter(|group| group.replicas.iter().any(|held| held.node == status.node));

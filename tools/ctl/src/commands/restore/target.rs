@@ -14,8 +14,9 @@ use haystack_wire::ids::HistoryId;
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_LIMITS, LEVEL_RESTORE};
+use haystack_wire::message::plan::Order;
 
-use super::super::ask::{self, Denial};
+use super::super::ask::{self, Accepted, Denial};
 use super::super::backup::source::Source;
 use super::super::meter::Meter;
 use super::super::status::{Levels, View, counter, look, names, who};
@@ -24,6 +25,7 @@ use super::checks::{Sizes, with_wait_advice};
 use super::clocks::Clocks;
 use super::feed;
 use super::selection::{Expiries, Selection};
+use super::splits::Splits;
 use crate::archive::{Header, Summary, Totals};
 use crate::cli::Restore;
 use crate::clock::{Limit, now, pause, unix_ms};
@@ -60,14 +62,18 @@ impl<'a> Target<'a> {
     }
 
     /// Checks that the cluster can take the backup, without changing it. Returns whether there is an unfinished restore
-    /// to resume.
-    pub(super) fn check(&mut self, sizes: &Sizes) -> Result<bool, Failure> {
+    /// to resume and, if `may_split` is set, the splits after which the check must be repeated.
+    pub(super) fn check(
+        &mut self,
+        sizes: &Sizes,
+        may_split: bool,
+    ) -> Result<(bool, Option<Splits>), Failure> {
         let view = self.look()?;
         match Levels::current(&view.base) {
             None => return Err(too_old(&view, &mut self.connection, self.context)),
             Some(_) => view.founded().map_err(|why| with_wait_advice(why.into()))?,
         }
-        let mut resumed = false;
+        let (mut resumed, mut splits) = (false, None);
         self.wait(self.context.timeout, |target, view| {
             resumed = floor(&view.base).is_some();
             if !resumed && view.keys() > 0 {
@@ -99,12 +105,61 @@ impl<'a> Target<'a> {
                     "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
                 ));
             }
-            match statuses.iter().find_map(|status| sizes.misfit(view, status, resumed)) {
+splits = Splits::needed(sizes, view, &statuses).filter(|_| may_split && !resumed);
+let misfit = |status| match splits { Some(Splits { spreads: true, .. }) => sizes.oversized_value(status), _ => sizes.misfit(view, status, resumed) };
+match statuses.iter().find_map(misfit) {
                 Some(reason) => Err(refused(&reason)),
                 None => Ok(unreplicated(view)),
             }
         })?;
-        Ok(resumed)
+        Ok((resumed, splits))
+    }
+
+    /// Halves the partitions until they suit the backup, and spreads them over the nodes.
+    pub(super) fn split(&mut self, sizes: &Sizes, splits: Splits) -> Result<(), Failure> {
+        say("splitting the partitions to fit the backup");
+        // A status may be older than a split, and repeating that order would split one of the halves.
+        let mut ordered = Vec::new();
+        self.wait(self.stall_timeout(), |target, view| {
+            let large =
+                || view.partitions().filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, it)));
+            for group in large().filter(|group| group.leader.is_some()) {
+                if !ordered.contains(&group.slots) {
+                    match target.order(view, Order::Split { group: group.group }, false)? {
+                        Ok(_) => ordered.push(group.slots),
+                        Err(reason) => return Ok(Some(format!("partition {}: {reason}", group.group))),
+                    }
+                }
+            }
+            let total = view.partitions().count();
+            Ok(names(large())
+                .map(|names| format!("{names} of {total}: not split yet"))
+                .or_else(|| unreplicated(view)))
+        })?;
+        if !splits.spreads {
+            return Ok(());
+        }
+        self.wait(self.stall_timeout(), |target, view| {
+            Ok(target.order(view, Order::Rebalance, false)?.err())
+        })?;
+        self.wait(self.stall_timeout(), |target, view| {
+            let intended = match target.order(view, Order::Rebalance, true)? {
+                Ok(Accepted::Would(plans)) => plans.plans.len(),
+                other => return Ok(other.err()),
+            };
+            let open = ask::plans(&mut target.connection, view.admin_target());
+            let is_done = intended == 0 && open.is_ok_and(|open| open.plans.is_empty());
+            Ok((!is_done).then(|| format!("replicas are moving (epoch {})", view.base.epoch)))
+        })
+    }
+
+    /// Sends an admin request. The inner error is the reason why the coordinator has not accepted it this time.
+    fn order(&mut self, view: &View, order: Order, dry: bool) -> Result<Result<Accepted, String>, Failure> {
+        match ask::order(&mut self.connection, view.admin_target(), order, dry) {
+            Ok(accepted) => Ok(Ok(accepted)),
+            Err(Denial::Refused(reason) | Denial::Unknown(reason)) => Ok(Err(reason)),
+            Err(denial) => Err(denial.failure(self.context)),
+        }
     }
 
     /// Checks the clocks, and returns the floor: the history ID that every partition's new history must exceed.

@@ -1,0 +1,45 @@
+//! Restores into clusters that split automatically.
+
+use haystack_e2e::{Cluster, feed, text};
+
+/// A backup of `count` values of 10 kB, whose keys start with `prefix`.
+fn backup(prefix: &str, count: usize) -> Vec<u8> {
+    let cluster = Cluster::found(1, &["--partitions", "1", "--replicas", "1"]);
+    let value = "v".repeat(10_000);
+    let lines: String = (0..count).map(|key| format!("{prefix}{key}\t{value}\n")).collect();
+    assert!(feed(&mut cluster.ctl_command(&["load", "-"]), lines.as_bytes()).status.success());
+    cluster.ctl(&["backup", "-"]).stdout
+}
+
+/// Restores a backup, and returns the messages.
+fn restore(cluster: &Cluster, backup: &[u8], expected_status: i32) -> String {
+    let output = feed(&mut cluster.ctl_command(&["restore", "-"]), backup);
+    assert_eq!(output.status.code(), Some(expected_status), "{}", text(&output.stderr));
+    text(&output.stderr)
+}
+
+#[test]
+fn only_an_automatic_cluster_with_divisible_data_is_split_to_the_partition_size() {
+    for (partitions, prefix, expected) in [("auto", "k", 4), ("auto", "{tag}", 1), ("1", "k", 1)] {
+        let cluster = Cluster::durable(1, &["--partitions", partitions, "--replicas", "1"]);
+        cluster.order(&["config", "set", "partition_size", "1MiB"]);
+        restore(&cluster, &backup(prefix, 300), 0);
+        let groups = cluster.ask(&["status"])["groups"].as_array().unwrap().len();
+        assert_eq!(groups - 1, expected, "{partitions} {prefix}");
+    }
+}
+
+#[test]
+fn backup_larger_than_a_node_is_spread_unless_it_cannot_fit() {
+    let mut cluster = Cluster::found(3, &["--partitions", "auto", "--memory-limit", "4MiB"]);
+    ["n4", "n5", "n6"].into_iter().for_each(|name| cluster.join(name));
+    let is_up = |node: &&serde_json::Value| node["state"] == "up";
+    cluster.poll_json(&["status"], |status| {
+        status["nodes"].as_array().into_iter().flatten().filter(is_up).count() == 6
+    });
+
+    let refusal = restore(&cluster, &backup("k", 900), 3);
+    assert!(refusal.contains("memory_limit") && !refusal.contains("splitting"), "{refusal}");
+    restore(&cluster, &backup("k", 500), 0);
+    assert_eq!(text(&cluster.ctl(&["list", "k"]).stdout).lines().count(), 500);
+}

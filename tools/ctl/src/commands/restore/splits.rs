@@ -1,0 +1,61 @@
+//! Decides which partitions of an automatically splitting cluster are halved before a restore.
+//!
+//! The coordinator splits nothing during a restore, and an empty partition splits and moves at almost no cost.
+
+use haystack_client::{SlotRange, Status};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::splitting::SplitSettings;
+use haystack_wire::slot::SLOTS;
+
+use super::super::status::View;
+use super::checks::Sizes;
+
+/// The largest default of `partition_size` (docs/operations/partitions.md#automatic-splits).
+const DEFAULT_SIZE_MAX: u64 = 1 << 30;
+/// A partition with less than the backup's size divided by this is never split. The coordinator can continue later.
+const PIECES_MAX: u64 = 128;
+/// To fit a backup, partitions are not made smaller than a node's memory limit divided by this.
+const PIECES_PER_NODE_MAX: u64 = 16;
+
+/// The changes that a cluster needs before it takes a backup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Splits {
+    /// The bytes above which a partition is split.
+    size: u64,
+    /// Whether there are more nodes than replicas, so that moving partitions changes each node's share.
+    pub(super) spreads: bool,
+}
+
+impl Splits {
+    /// Returns `None` if the partitions are to stay as they are. `statuses` are those of all nodes.
+    pub(super) fn needed(sizes: &Sizes, view: &View, statuses: &[Status]) -> Option<Self> {
+        let settings = SplitSettings::from_status(&view.base).filter(|settings| settings.auto_split)?;
+        let limit = |status: &Status| Some(MemoryUsage::from_status(status, status.node)?.limit);
+        let mut limits: Vec<u64> = statuses.iter().filter_map(limit).collect();
+        limits.sort_unstable();
+        let (smallest, nodes, degree) = (*limits.first()?, limits.len() as u64, u64::from(view.base.degree));
+        let all = sizes.memory(SlotRange { first: Slot(0), last: Slot(SLOTS - 1) });
+        let total: u64 = all.clone().sum();
+        // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
+        // count, which gives the smallest node an equal share.
+        let spare = smallest.checked_sub((total * degree.min(nodes) / nodes).max(all.max()?))?;
+        let spreads = nodes > degree;
+        let must_spread =
+            spreads && statuses.iter().any(|status| sizes.misfit(view, status, false).is_some());
+        let mut size = settings.partition_size.unwrap_or(DEFAULT_SIZE_MAX.min(limits[limits.len() / 2] / 4));
+        if must_spread {
+            // A node may get one partition more than its equal share.
+            size = size.min(spare.max(smallest / PIECES_PER_NODE_MAX));
+        }
+        let splits = Self { size: size.max(total / PIECES_MAX), spreads };
+        let mut ranges = view.partitions().filter_map(|group| group.slots);
+        (must_spread || ranges.any(|slots| splits.includes(sizes, slots))).then_some(splits)
+    }
+
+    /// Whether the partition with these slots is split. It is not if one slot has nearly all of its data.
+    pub(super) fn includes(self, sizes: &Sizes, slots: SlotRange) -> bool {
+        let (total, heaviest) = (sizes.memory(slots).sum::<u64>(), sizes.memory(slots).max().unwrap_or(0));
+        total > self.size && total - heaviest >= total / 8
+    }
+}
