@@ -10,7 +10,7 @@ mod fixture;
 pub mod fork;
 pub mod health;
 pub mod history;
-mod hosts;
+pub(crate) mod hosts;
 pub mod life;
 pub mod loads;
 pub mod machine;

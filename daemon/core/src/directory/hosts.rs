@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::directory::NodeInfo;
+use haystack_wire::message::directory::{NodeInfo, NodeState, PartitionMap};
 
 /// The fewest hosts, and the fewest replicas, with which a group can survive the loss of any one host.
 pub(super) const SEPARATED_MIN: usize = 3;
@@ -56,4 +56,13 @@ pub(super) fn excess(nodes: &[&NodeInfo], replicas: &[usize]) -> usize {
     let hosts = || replicas.iter().map(|at| Host::of(nodes[*at]));
     let most = hosts().map(|host| hosts().filter(|other| *other == host).count()).max().unwrap_or(0);
     most.saturating_sub((replicas.len() / 2).max(1))
+}
+
+/// Whether host separation keeps `candidate` out of a group of `degree` replicas that already has the replicas `kept`.
+pub(crate) fn excludes(map: &PartitionMap, kept: &[NodeId], candidate: NodeId, degree: usize) -> bool {
+    let host_of = |node: NodeId| map.record(node).map(|row| Host::of(&row.info));
+    let Some(host) = host_of(candidate) else { return false };
+    let lasting = map.nodes.iter().filter(|row| row.state != NodeState::Gone);
+    kept.iter().filter(|node| host_of(**node) == Some(host)).count() >= degree / 2
+        && Hosts::of(lasting.map(|row| &row.info)).can_separate(degree)
 }

@@ -1,10 +1,10 @@
-//! The files of `init --instances`. `tests/systemd/instances` runs their daemons.
+//! Hosts with several daemons: the files of `init --instances`, and stops of a whole host.
 
 use std::fs;
 use std::path::Path;
 
 use haystack_e2e::process::outcome;
-use haystack_e2e::{ctl_command, text};
+use haystack_e2e::{Cluster, ctl_command, text};
 
 /// Runs `init`, and returns its error message if it fails.
 fn init(dir: &Path, args: &str) -> Result<(), String> {
@@ -65,5 +65,43 @@ fn failed_or_repeated_init_changes_no_file() {
     init(dir.path(), "--instances 2 a b c").unwrap();
     for args in ["--instances 4 a b c", "a b c", "--join localhost", "--join --instances 1 localhost"] {
         refuses(args, "already exists");
+    }
+}
+
+const HOSTS: [(&str, [&str; 2]); 3] = [("a", ["n1", "n2"]), ("b", ["n3", "n4"]), ("c", ["n5", "n6"])];
+
+fn three_hosts_in_memory_mode() -> Cluster {
+    let mut cluster = Cluster::unstarted(6, &["--partitions", "auto"]);
+    for (host, names) in HOSTS {
+        names.into_iter().for_each(|name| cluster.add_flags(name, &["--host", host]));
+    }
+    cluster.start_all();
+    cluster
+}
+
+fn stop_together(cluster: &mut Cluster, names: [&str; 2]) {
+    names.into_iter().for_each(|name| cluster.signal(name, "TERM"));
+    names.into_iter().for_each(|name| assert_eq!(cluster.until_exit(name).0, Some(0)));
+}
+
+#[test]
+fn hosts_in_memory_mode_restart_one_after_another_without_losing_a_key() {
+    let mut cluster = three_hosts_in_memory_mode();
+    (0..20).for_each(|key| drop(cluster.order(&["put", &format!("k{key}"), "v"])));
+    for (host, names) in HOSTS {
+        cluster.order(&["rolling-check", "--wait", "--timeout", "60", "--host", host]);
+        stop_together(&mut cluster, names);
+        names.into_iter().for_each(|name| cluster.start(name));
+    }
+    assert_eq!(text(&cluster.ctl(&["list", "k"]).stdout).lines().count(), 20);
+}
+
+#[test]
+fn stopping_host_does_not_wait_for_a_repair_that_host_separation_forbids() {
+    let mut cluster = three_hosts_in_memory_mode();
+    HOSTS[2].1.into_iter().for_each(|name| cluster.kill(name));
+    stop_together(&mut cluster, HOSTS[0].1);
+    for name in HOSTS[0].1 {
+        assert!(!cluster.log(name).contains("repair did not finish in time"));
     }
 }

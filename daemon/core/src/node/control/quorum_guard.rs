@@ -9,6 +9,7 @@ use std::time::Duration;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::directory::{NodeState, PartitionMap};
 
+use crate::directory::hosts;
 use crate::directory::placement::directory_degree;
 
 /// The longest that a shutdown waits for a repair.
@@ -68,7 +69,15 @@ impl QuorumGuard<'_> {
         if self.elapsed < DISCOVERY_WAIT {
             return Verdict::Undecided;
         }
-        let has_target = self.running().any(|node| !voters.contains(&node) && !self.is_draining(node));
+        // The other daemons on the surviving voters' hosts cannot replace the replica of a host that is down.
+        let is_kept =
+            |node: &NodeId| (*node == self.me || self.outlives_this_node(*node)) && !self.is_draining(*node);
+        let kept: Vec<NodeId> = voters.iter().copied().filter(is_kept).collect();
+        let has_target = self.running().any(|node| {
+            !voters.contains(&node)
+                && !self.is_draining(node)
+                && !hosts::excludes(self.map, &kept, node, degree)
+        });
         if has_target && self.has_majority(&self.map.directory.replicas) {
             Verdict::AwaitRepair
         } else {
