@@ -10,11 +10,12 @@ use haystack_wire::message::view::{Division, ViewMessage};
 
 use super::replica::Replica;
 use super::{Machine, Out, Sink};
+use crate::broadcast::ENTRY_OVERHEAD;
 use crate::mutation::mutated;
 
 /// The interval between steps.
 const STEP_PERIOD: Duration = Duration::from_millis(1);
-/// A late or urgent step does the work of up to this many steps.
+/// A step that is urgent, or follows many writes, does the work of up to this many steps.
 const STEPS_MAX: usize = 4;
 /// A split is abandoned if it has not been requested for this long. The coordinator repeats its request five times a
 /// second.
@@ -41,13 +42,15 @@ pub(super) struct Splitter {
     /// `None` if no split is requested and no preparation is left to undo.
     next_step: Option<Instant>,
     last_step: Instant,
+    /// The cumulative weight of the log at the last step.
+    appended: u64,
     /// See [`crate::config::Config::split_step`].
     step: usize,
 }
 
 impl Splitter {
     pub(super) const fn new(step: usize) -> Self {
-        Self { requested: None, next_step: None, last_step: Instant::ZERO, step }
+        Self { requested: None, next_step: None, last_step: Instant::ZERO, appended: 0, step }
     }
 
     /// Starts or renews the preparation of `division`. `None` abandons the current split.
@@ -123,9 +126,12 @@ impl Splitter {
     pub(super) fn step(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
         self.requested.take_if(|requested| now >= requested.renewed + REQUEST_TTL);
         let (logged, requested) = (replica.logged_split(), self.requested.as_ref().map(|it| it.division));
-        let periods = now.saturating_since(self.last_step).as_nanos() / STEP_PERIOD.as_nanos();
-        let budget =
-            self.step * if logged.is_some() { STEPS_MAX } else { (periods as usize).clamp(1, STEPS_MAX) };
+        // The scan speeds up with the writes, so that new keys cannot outrun it. It does not make up for late steps: on
+        // a slow host, longer steps would make each other later still.
+        let appended = replica.broadcast.appended_bytes();
+        let extra = appended.saturating_sub(std::mem::replace(&mut self.appended, appended)) / ENTRY_OVERHEAD;
+        let most = STEPS_MAX * self.step;
+        let budget = if logged.is_some() { most } else { most.min(self.step + extra as usize) };
         let division = logged.or(requested);
         let is_done = match (&mut replica.machine, division) {
             (Machine::Data(store), Some(Division { at, new })) => store.prepare_split(at, new, budget),
