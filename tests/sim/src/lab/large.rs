@@ -108,9 +108,12 @@ pub(crate) fn a_failover_with_a_lagging_follower(seed: u64, mutations: Mutations
 pub(crate) fn a_split_with_a_straggler(seed: u64, mutations: Mutations) -> Check {
     let mut sim = start(seed, 3, 500, mutations)?;
     let (straggler, is_down) = (follower(&sim.world), seed & 3 == 3);
-    // Without writes, the straggler catches up from the log, and so must perform the split itself.
-    sim.world.stop_clients();
-    sim.pass(200 * MILLIS)?;
+    // The straggler must catch up from the log, so that it performs the split itself. Only a durable leader keeps enough
+    // log for the writes to continue.
+    if seed & 1 == 0 {
+        sim.world.stop_clients();
+        sim.pass(200 * MILLIS)?;
+    }
     submit_order(&mut sim, &Order::Split { group: GROUP })?;
     if is_down {
         sim.world.kill(straggler)
@@ -118,6 +121,7 @@ pub(crate) fn a_split_with_a_straggler(seed: u64, mutations: Mutations) -> Check
         set_paused(&mut sim, straggler, true)
     }
     await_splits(&mut sim, 2)?;
+    sim.world.stop_clients();
     if is_down {
         sim.world.start_at(straggler, sim.world.now())
     } else {
