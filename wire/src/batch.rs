@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The first byte of a batch.
 const TAG: u8 = 0;
@@ -31,6 +31,15 @@ pub(crate) fn push(batch: &mut Vec<u8>, message: &impl Encode) {
     message.encode(batch);
 }
 
+/// Returns a reader at the first message of `bytes`, and whether more messages may follow.
+#[inline]
+fn open(bytes: &Bytes) -> (Reader<'_>, bool) {
+    let mut reader = Reader::shared(bytes);
+    // Do not consume the tag of an oversized batch, so that decoding fails on the tag and rejects the batch.
+    let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
+    (reader, is_batch)
+}
+
 /// Calls `take` for each message in `bytes`, which is a batch or a single message. Byte strings are not copied.
 ///
 /// # Errors
@@ -39,9 +48,7 @@ pub fn read<T: Decode>(
     bytes: &Bytes,
     mut take: impl FnMut(&mut T) -> Result<(), DecodeError>,
 ) -> Result<(), DecodeError> {
-    let mut reader = Reader::shared(bytes);
-    // Do not consume the tag of an oversized batch, so that decoding fails on the tag and rejects the batch.
-    let is_batch = is_batch(bytes) && bytes.len() <= LIMIT && reader.u8("batch").is_ok();
+    let (mut reader, is_batch) = open(bytes);
     loop {
         // Pass the message by reference: moving it costs as much as decoding it.
         let mut message = T::decode(&mut reader);
@@ -61,13 +68,13 @@ pub fn read<T: Decode>(
 /// # Errors
 /// Stops at the first message that fails to decode. The messages before it remain in `all`.
 pub fn read_into<T: Decode>(bytes: &Bytes, all: &mut Vec<T>) -> Result<(), DecodeError> {
-    if !is_batch(bytes) || bytes.len() > LIMIT {
-        return decode_whole(bytes, "message").map(|message| all.push(message));
-    }
-    let mut reader = Reader::shared(bytes);
-    reader.u8("batch")?;
+    let (mut reader, is_batch) = open(bytes);
     loop {
-        all.push(T::decode(&mut reader)?);
+        match T::decode(&mut reader) {
+            Ok(message) if is_batch || reader.remaining() == 0 => all.push(message),
+            Ok(_) => return reader.finish("message"),
+            Err(error) => return Err(error),
+        }
         if reader.remaining() == 0 {
             return Ok(());
         }

@@ -24,8 +24,8 @@ pub fn prefetch_front<T>(queue: &VecDeque<T>) {
 /// Like [`prefetch`], for memory that may be uninitialized. Any address is safe.
 #[inline]
 pub fn prefetch_bytes(start: *const u8, len: usize) {
-    for offset in (0..len).step_by(LINE) {
-        branches::prefetch_read_data::<u8, LOCALITY>(start.wrapping_add(offset));
+    for line in 0..len.div_ceil(LINE) {
+        branches::prefetch_read_data::<u8, LOCALITY>(start.wrapping_add(line.wrapping_mul(LINE)));
     }
     branches::prefetch_read_data::<u8, LOCALITY>(start.wrapping_add(len.saturating_sub(1)));
 }

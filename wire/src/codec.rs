@@ -40,6 +40,20 @@ pub trait Encode {
     }
 }
 
+/// The bytes of a value that is already encoded, so that several receivers can share one encoding.
+#[derive(Clone, Copy, Debug)]
+pub struct Encoded<'a>(pub &'a [u8]);
+
+impl Encode for Encoded<'_> {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        out.put_slice(self.0);
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+}
+
 /// Encodes a value into an exactly sized buffer.
 pub fn encode_whole<T: Encode>(value: &T) -> Bytes {
     let mut out = Vec::with_capacity(value.encoded_len());
@@ -71,10 +85,16 @@ pub fn decode_whole<T: Decode>(bytes: &Bytes, what: &'static str) -> Result<T, D
 ///
 /// # Panics
 /// If `value` exceeds [`VARINT_MAX`], which no counter reaches.
+#[inline]
 pub fn put_varint<B: BufMut>(out: &mut B, value: u64) {
+    if value <= 0x3f { out.put_u8(value as u8) } else { put_long_varint(out, value) }
+}
+
+/// Appends a varint of two or more bytes.
+#[inline(never)]
+fn put_long_varint<B: BufMut>(out: &mut B, value: u64) {
     match value {
-        0..=0x3f => out.put_u8(value as u8),
-        0x40..=0x3fff => out.put_u16(0x4000 | value as u16),
+        ..=0x3fff => out.put_u16(0x4000 | value as u16),
         0x4000..=0x3fff_ffff => out.put_u32(0x8000_0000 | value as u32),
         0x4000_0000..=VARINT_MAX => out.put_u64(0xc000_0000_0000_0000 | value),
         _ => panic!("varint over 2^62: {value}"),

@@ -285,6 +285,7 @@ pub enum Peeked {
 ///
 /// # Errors
 /// If the datagram is truncated or not of this protocol.
+#[inline]
 pub fn peek(datagram: &[u8]) -> Result<Peeked, DropReason> {
     let mut reader = Reader::new(datagram);
     let short = |_| DropReason::Short;
@@ -301,6 +302,13 @@ pub fn peek(datagram: &[u8]) -> Result<Peeked, DropReason> {
         }
         return Ok(Peeked::Short { dst_cid, packet_number });
     }
+    peek_long(datagram, reader, flags, version)
+}
+
+/// Continues [`peek`] in a long header. `reader` stands after the version.
+#[inline(never)]
+fn peek_long(datagram: &[u8], mut reader: Reader<'_>, flags: u8, version: u8) -> Result<Peeked, DropReason> {
+    let short = |_| DropReason::Short;
     if reader.array::<4>("magic").map_err(short)? != MAGIC {
         return Err(DropReason::Foreign);
     }

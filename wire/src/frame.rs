@@ -321,6 +321,7 @@ pub const fn message_room(part: Part, room: usize, extent: Extent) -> Option<usi
 ///
 /// # Panics
 /// If the part reaches past [`MESSAGE_MAX_BYTES`], or a piece is empty.
+#[inline(always)]
 pub fn put_message<B: BufMut>(
     out: &mut B,
     class: Class,
@@ -331,8 +332,9 @@ pub fn put_message<B: BufMut>(
 ) {
     assert!(part_fits(part, payload.len()), "a message of over 16 MiB, or an empty piece of one");
     let delimited = if extent == Extent::Delimited { MSG_DELIMITED } else { 0 };
-    out.put_u8(MSG | class.bits() << 3 | part.bits() | delimited);
-    out.put_u32(SequenceBits::of(sequence).0);
+    let mut header = [MSG | class.bits() << 3 | part.bits() | delimited; 5];
+    header[1..].copy_from_slice(&SequenceBits::of(sequence).0.to_be_bytes());
+    out.put_slice(&header);
     match part {
         Part::Whole => {}
         Part::Piece { offset } => put_varint(out, u64::from(offset)),
@@ -400,6 +402,7 @@ pub struct Frames<'a> {
 impl<'a> Iterator for Frames<'a> {
     type Item = Result<Frame<'a>, DecodeError>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.reader.remaining() == 0 {
             return None;
@@ -412,6 +415,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 }
 
+#[inline(always)]
 fn decode_frame<'a>(reader: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
     let kind = reader.u8("frame kind")?;
     Ok(match kind {
@@ -443,6 +447,7 @@ fn decode_frame<'a>(reader: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
     })
 }
 
+#[inline(always)]
 fn decode_message<'a>(kind: u8, reader: &mut Reader<'a>) -> Result<Frame<'a>, DecodeError> {
     let sequence = SequenceBits(reader.u32("message sequence")?);
     let part = match kind >> 1 & 3 {

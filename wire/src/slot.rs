@@ -39,10 +39,7 @@ static TABLES: [[u16; 256]; 8] = {
 fn crc16(bytes: &[u8]) -> (u16, bool) {
     const ONES: u64 = u64::from_be_bytes([1; 8]);
     let (first, eights) = bytes.as_rchunks::<8>();
-    // Leading zeros do not change this CRC, so the first partial word is zero-padded.
-    let first = (!first.is_empty()).then(|| first.iter().fold(0, |word, byte| word << 8 | u64::from(*byte)));
-    let eights = eights.iter().map(|eight| u64::from_be_bytes(*eight));
-    first.into_iter().chain(eights).fold((0, false), |(crc, braced), word| {
+    let step = |(crc, braced): (u16, bool), word: u64| {
         // The XOR turns each `{` into a zero byte, which Mycroft's test then detects.
         let others = word ^ (ONES * u64::from(b'{'));
         let braced = braced | (others.wrapping_sub(ONES) & !others & (ONES << 7) != 0);
@@ -51,7 +48,13 @@ fn crc16(bytes: &[u8]) -> (u16, bool) {
         let crc = (look_up(7) ^ look_up(6) ^ look_up(5) ^ look_up(4))
             ^ (look_up(3) ^ look_up(2) ^ look_up(1) ^ look_up(0));
         (crc, braced)
-    })
+    };
+    // Leading zeros do not change this CRC, so the first partial word is zero-padded.
+    let start = match first {
+        [] => (0, false),
+        _ => step((0, false), first.iter().fold(0, |word, byte| word << 8 | u64::from(*byte))),
+    };
+    eights.iter().map(|eight| u64::from_be_bytes(*eight)).fold(start, step)
 }
 
 /// The hash tag: the bytes between the first `{` and the next `}`. Without a non-empty tag, the whole key.

@@ -26,7 +26,12 @@ impl Instant {
 
     /// Time since `earlier`, zero if `earlier` is later.
     pub const fn saturating_since(self, earlier: Self) -> Duration {
-        span(self.0.saturating_sub(earlier.0))
+        span(self.nanos_since(earlier))
+    }
+
+    /// Like [`Self::saturating_since`], in nanoseconds. The packet path uses it to avoid conversions.
+    pub(crate) const fn nanos_since(self, earlier: Self) -> u64 {
+        self.0.saturating_sub(earlier.0)
     }
 }
 
@@ -40,9 +45,10 @@ pub fn nap(now: Instant, due: Instant) -> Instant {
 }
 
 /// The earliest of the deadlines that are set.
+#[inline(always)]
 pub fn earliest<const N: usize>(deadlines: [Option<Instant>; N]) -> Option<Instant> {
     const NEVER: Instant = Instant(u64::MAX);
-    let first = deadlines.into_iter().fold(NEVER, |first, at| first.min(at.unwrap_or(NEVER)));
+    let first = Instant(deadlines.iter().fold(NEVER.0, |first, at| at.map_or(first, |at| first.min(at.0))));
     (first < NEVER).then_some(first)
 }
 
@@ -53,6 +59,9 @@ pub(crate) const fn span(nanos: u64) -> Duration {
 
 /// Converts to nanoseconds, saturating at 584 years because peers can send any value.
 pub(crate) const fn nanos(duration: Duration) -> u64 {
+    if duration.as_secs() == 0 {
+        return duration.subsec_nanos() as u64;
+    }
     duration.as_secs().saturating_mul(1_000_000_000).saturating_add(duration.subsec_nanos() as u64)
 }
 

@@ -65,6 +65,7 @@ use haystack_wire::Instant;
 use haystack_wire::cache::{prefetch, prefetch_front};
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
+use haystack_wire::queue::Queue as _;
 use haystack_wire::time::{Duration, earliest};
 
 use crate::mutation::{Mutations, mutated};
@@ -82,7 +83,9 @@ pub use durable::{Shortage, Vote};
 pub use stored::StoredLog;
 pub(crate) use tail::Lag;
 pub use tail::Tails;
-pub use types::{Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Role};
+pub use types::{
+    Config, ENTRY_OVERHEAD, HEADER_BYTES, Limits, Observed, Output, ProposeError, Recipients, Role,
+};
 
 /// The most that a link backlog can extend a leader's progress timeout: the time to send 4 MiB at 4 Mbit/s.
 const BACKLOG_MAX: Duration = Duration::from_secs(8);
@@ -258,17 +261,17 @@ impl Broadcast {
     /// a snapshot to a voter. Also true if so many disks are full that no other leader could decide either. Always
     /// false for a follower.
     pub fn progressing(&self, now: Instant) -> bool {
-        let waited = now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
+        let waited = || now.saturating_since(self.progress_at).saturating_sub(self.disk_delay());
         match &self.part {
             Part::Follower(_) => false,
             // Use the base timeout even if the adoption's timeout was extended. The replica whose log is being pulled
             // can then take over, and it needs no transfer.
-            Part::Candidate(_) => waited < self.limits.stall,
+            Part::Candidate(_) => waited() < self.limits.stall,
             Part::Leader(leader) => {
                 self.decided >= leader.flushed
-                    || waited < self.limits.stall
-                    || waited < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
-                    || waited < CROWDED_MAX && self.is_crowded(now)
+                    || waited() < self.limits.stall
+                    || waited() < self.limits.stall + self.time_of_flight(leader).max(self.backlog)
+                    || waited() < CROWDED_MAX && self.is_crowded(now)
                     || self.is_copied(now, leader)
                     || self.shortage().lacks_quorum
             }
@@ -430,9 +433,14 @@ impl Broadcast {
         self.settle(now);
     }
 
+    /// Whether [`Self::poll_output`] has an action.
+    pub fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.outputs.pop_oldest()
     }
 
     fn peer(&self, node: NodeId) -> Option<usize> {
@@ -445,7 +453,7 @@ impl Broadcast {
     }
 
     fn send(&mut self, to: NodeId, message: BroadcastMessage) {
-        self.outputs.push_back(Output::Send { to: vec![to], message });
+        self.outputs.push_back(Output::Send { to: Recipients::from_slice(&[to]), message });
     }
 
     /// Queues at most one Nack to `to` for the next flush.
@@ -461,7 +469,7 @@ impl Broadcast {
             return;
         }
         let message = BroadcastMessage::Nack { promised: self.promised };
-        self.outputs.push_back(Output::Send { to: std::mem::take(&mut self.nacks), message });
+        self.outputs.push_back(Output::Send { to: std::mem::take(&mut self.nacks).into(), message });
     }
 
     fn heard(&mut self, now: Instant, peer: usize) {
@@ -515,19 +523,30 @@ impl Broadcast {
     /// Runs after every state change: checks the invariants and reports a new role.
     fn settle(&mut self, now: Instant) {
         self.clock = self.clock.max(now);
-        assert!(self.accepted_round <= self.promised, "nothing is accepted above the promise");
+        let is_synced = self.accepted_round == self.promised;
+        assert!(is_synced || self.accepted_round < self.promised, "nothing is accepted above the promise");
         assert!(self.decided <= self.len(), "what is decided is in the log");
         assert!(self.applied <= self.decided, "only what is decided is applied");
         assert!(self.compacted() <= self.applied, "only what is applied is compacted");
+        let is_told = match &self.part {
+            Part::Follower(_) => self.told == Role::Follower { leader: self.promised },
+            Part::Candidate(Candidate { ballot, .. }) | Part::Leader(Leader { ballot, .. }) => {
+                let ready = matches!(self.part, Part::Leader(_));
+                assert!(*ballot == self.promised, "a leader keeps its own promise");
+                assert!(!ready || is_synced, "a leader has accepted its own log");
+                self.told == Role::Leader { ballot: *ballot, ready }
+            }
+        };
+        if !is_told {
+            self.report_role(now);
+        }
+    }
+
+    #[cold]
+    fn report_role(&mut self, now: Instant) {
         let role = self.role();
-        if let Role::Leader { ballot, ready } = role {
-            assert!(ballot == self.promised, "a leader keeps its own promise");
-            assert!(!ready || self.accepted_round == ballot, "a leader has accepted its own log");
-        }
-        if role != self.told {
-            self.told = role;
-            self.progress_at = now;
-            self.outputs.push_back(Output::Role(role));
-        }
+        self.told = role;
+        self.progress_at = now;
+        self.outputs.push_back(Output::Role(role));
     }
 }

@@ -89,6 +89,7 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::election::HeartbeatBody;
+use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::{Duration, earliest};
 
@@ -170,7 +171,14 @@ pub struct State {
     pub lent: Option<Instant>,
 }
 
+/// The fields of a [`State`] that decide whether a replica is healthy.
+type Health = (Ballot, Option<Ballot>, bool, bool);
+
 impl State {
+    const fn health(&self) -> Health {
+        (self.promised, self.leading, self.progressing, self.may_lead)
+    }
+
     /// The ballot in which this replica leads, unless it has since promised another.
     fn leads(&self) -> Option<Ballot> {
         self.leading.filter(|ballot| *ballot == self.promised)
@@ -302,9 +310,9 @@ pub struct Election {
     leading: Option<Ballot>,
     /// The leader last reported by `Output::Trust`.
     trusted: Option<Ballot>,
-    /// The inputs of the last [`Self::look`], cached to skip repeated calls. Every other method that takes a [`State`]
-    /// clears the cache.
-    looked: Option<(Ballot, Option<Ballot>, bool, bool)>,
+    /// The inputs of the last [`Self::look`], cached to skip repeated calls. Every method that can change this
+    /// replica's health clears the cache.
+    looked: Option<Health>,
 }
 
 impl Election {
@@ -411,7 +419,9 @@ impl Election {
     /// Starts a read round and returns its new nonce. [`Output::Confirmed`] follows once a majority confirms this
     /// replica as leader, unless leadership changes first.
     pub fn read_round(&mut self, now: Instant, state: &State) -> u64 {
-        self.note(now, state);
+        if self.looked != Some(state.health()) {
+            self.note(now, state);
+        }
         self.asked += 1;
         self.note_asked(now);
         let nonce = self.nonce(self.asked, URGENT);
@@ -421,7 +431,8 @@ impl Election {
         }
         self.stats.reads_abandoned += self.reads.open(self.asked);
         // Arm the retransmission timer: even a reliable request is lost if its link is replaced.
-        self.repeat.get_or_insert(now + if self.rests { self.period } else { self.period / QUARTERS });
+        self.repeat
+            .get_or_insert_with(|| now + if self.rests { self.period } else { self.period / QUARTERS });
         let ask = self.question(nonce, state);
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {
             self.outputs.push_back(Output::Send { to: peer.node, body: ask, urgent: true });
@@ -483,9 +494,14 @@ impl Election {
         self.period * u32::from(PATIENCE) + self.jitter()
     }
 
+    /// Whether [`Self::poll_output`] has an action.
+    pub fn has_output(&self) -> bool {
+        !self.outputs.is_empty()
+    }
+
     /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_front()
+        self.outputs.pop_oldest()
     }
 
     /// The highest decided index that any peer has reported.

@@ -231,20 +231,27 @@ impl Node {
     }
 
     /// Replaces the contents of `buf` with the next datagram to send.
+    #[inline]
     pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         buf.clear();
         self.append_transmit(now, buf)
     }
 
     /// Appends the next datagram to `buf`.
+    #[inline]
     pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         self.router.end_iteration();
         self.flush_groups(now);
         if self.worker.is_memory_review_due() {
-            let peers = self.transport.peers().map(|(link, node)| (node, link)).collect();
-            self.worker.review_memory(&peers, |link, report| self.transport.send_if_heard(now, link, report));
+            self.review_memory(now);
         }
         self.transport.append_transmit(now, buf)
+    }
+
+    #[cold]
+    fn review_memory(&mut self, now: Instant) {
+        let peers = self.transport.peers().map(|(link, node)| (node, link)).collect();
+        self.worker.review_memory(&peers, |link, report| self.transport.send_if_heard(now, link, report));
     }
 
     /// The next event for the driver.
@@ -377,6 +384,7 @@ impl Node {
     }
 
     /// Passes an input to control, and routes the resulting outputs.
+    #[inline(never)]
     fn with_control<T>(
         &mut self,
         now: Instant,
@@ -393,7 +401,9 @@ impl Node {
     }
 
     fn drain_transport(&mut self, now: Instant) {
-        while let Some(incoming) = self.transport.poll_incoming() {
+        while self.endpoint().has_event()
+            && let Some(incoming) = self.transport.poll_incoming()
+        {
             match incoming {
                 Incoming::Client { link, rights, bytes } => self.on_client_bytes(now, link, rights, &bytes),
                 Incoming::Peer { link, from, bytes } => self.on_peer_bytes(now, link, from, &bytes),
@@ -409,6 +419,7 @@ impl Node {
     }
 
     /// Handles a delivery on a client's link: either one message or a batch of requests.
+    #[inline(never)]
     fn on_client_bytes(&mut self, now: Instant, link: LinkId, rights: Rights, bytes: &Bytes) {
         let is_batch = batch::is_batch(bytes);
         if is_batch && !self.router.admits_batch(bytes.len()) {
@@ -464,8 +475,7 @@ impl Node {
 
     fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {
         match self.worker.handle_request(now, from.reply_to(now), rights, request) {
-            Handled::Taken if self.worker.has_output() => self.drain_worker(now),
-            Handled::Taken => {}
+            Handled::Taken => self.drain_worker(now),
             Handled::NotLeader(leader) => {
                 let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
                 self.router.forward(cx, self.control.cluster(), from, rights, request, leader);
@@ -494,6 +504,7 @@ impl Node {
     }
 
     /// Handles a delivery on a peer's link: either one message or a batch.
+    #[inline(never)]
     fn on_peer_bytes(&mut self, now: Instant, link: LinkId, from: NodeId, bytes: &Bytes) {
         let mut messages = std::mem::take(&mut self.batch);
         if batch::read_into(bytes, &mut messages).is_err() {
@@ -535,6 +546,7 @@ impl Node {
         self.drain_worker(now);
     }
 
+    #[inline(never)]
     fn on_view_message(&mut self, now: Instant, from: NodeId, message: ViewMessage) {
         match message {
             ViewMessage::Report { report, relayed } => {
@@ -545,7 +557,15 @@ impl Node {
         }
     }
 
+    #[inline]
     fn flush_groups(&mut self, now: Instant) {
+        if self.worker.has_dirty_groups() {
+            self.flush_dirty_groups(now);
+        }
+    }
+
+    #[inline(never)]
+    fn flush_dirty_groups(&mut self, now: Instant) {
         while self.worker.flush_next(now) {
             self.drain_worker(now);
         }
@@ -562,42 +582,68 @@ impl Node {
         }
     }
 
+    #[inline]
     fn drain_worker(&mut self, now: Instant) {
         while self.worker.has_output() {
-            self.worker.drain_replies(|to, reply| {
-                self.router.try_reply_in_place(now, &mut self.transport, to, reply)
-            });
-            let output = self.worker.poll_output(now);
-            if self.reports_sends {
-                self.report_send(output.as_ref());
+            self.send_in_place(now);
+            if self.worker.has_output() {
+                self.route_output(now);
             }
-            match output {
-                None => {}
-                Some(Out::Broadcast { to, message }) => self.transport.send_consensus(now, &to, &message),
-                Some(Out::Heartbeat { to, heartbeat, urgent }) => {
-                    self.transport.queue_heartbeat(to, heartbeat, urgent)
+        }
+    }
+
+    /// The fast path of [`Self::route_output`], for the messages and replies that every request causes.
+    #[inline(never)]
+    fn send_in_place(&mut self, now: Instant) {
+        self.worker.send_in_place(|output| match output {
+            Out::Reply { reply_to, reply } => {
+                self.router.try_reply_in_place(now, &mut self.transport, *reply_to, reply)
+            }
+            Out::Broadcast { to, message } if !self.reports_sends => {
+                self.transport.send_consensus(now, to, message);
+                true
+            }
+            Out::Heartbeat { to, heartbeat, urgent } => {
+                self.transport.queue_heartbeat(*to, heartbeat, *urgent);
+                true
+            }
+            _ => false,
+        });
+    }
+
+    /// Passes the worker's next output to the component that handles it.
+    #[inline(never)]
+    fn route_output(&mut self, now: Instant) {
+        let output = self.worker.poll_output(now);
+        if self.reports_sends {
+            self.report_send(output.as_ref());
+        }
+        match output {
+            None => {}
+            Some(Out::Broadcast { to, message }) => self.transport.send_consensus(now, &to, &message),
+            Some(Out::Heartbeat { to, heartbeat, urgent }) => {
+                self.transport.queue_heartbeat(to, &heartbeat, urgent)
+            }
+            Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
+            Some(Out::Reply { reply_to: to, reply }) => {
+                self.router.handle_reply(now, &mut self.transport, to, reply);
+                self.drain_responses(now);
+            }
+            Some(Out::Retry { reply_to, request }) => self.worker.retry(now, reply_to, &request),
+            Some(Out::Call { from, slot, call }) => self.on_call(now, from, slot, call),
+            Some(Out::View { to, message }) => {
+                let local = to.contains(&self.id()).then(|| message.clone());
+                self.transport.send_control(now, &to, &PeerMessage::View(message));
+                if let Some(message) = local {
+                    self.on_view_message(now, self.id(), message);
                 }
-                Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
-                Some(Out::Reply { reply_to: to, reply }) => {
-                    self.router.handle_reply(now, &mut self.transport, to, reply);
-                    self.drain_responses(now);
+            }
+            Some(output) => {
+                if let Out::Retired { group, by: Some((_, Some(leader))) } = output {
+                    self.router.set_route(group, leader);
                 }
-                Some(Out::Retry { reply_to, request }) => self.worker.retry(now, reply_to, &request),
-                Some(Out::Call { from, slot, call }) => self.on_call(now, from, slot, call),
-                Some(Out::View { to, message }) => {
-                    let local = to.contains(&self.id()).then(|| message.clone());
-                    self.transport.send_control(now, &to, &PeerMessage::View(message));
-                    if let Some(message) = local {
-                        self.on_view_message(now, self.id(), message);
-                    }
-                }
-                Some(output) => {
-                    if let Out::Retired { group, by: Some((_, Some(leader))) } = output {
-                        self.router.set_route(group, leader);
-                    }
-                    let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                    self.control.handle_group_output(cx, output);
-                }
+                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                self.control.handle_group_output(cx, output);
             }
         }
     }

@@ -44,7 +44,7 @@ use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::queue::Queue as _;
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
-use haystack_wire::time::nap;
+use haystack_wire::time::{earliest, nap};
 
 use crate::error::{Error, Usage};
 use finish::SavedFinishes;
@@ -102,6 +102,8 @@ pub struct Client {
     selection: Selection,
     groups: GroupMap<Group>,
     servers: BTreeMap<LinkId, Server>,
+    /// False if no map request is pending or planned. Polling for the next timeout then skips `servers`.
+    may_ask: bool,
     /// Addresses dialled because the map names them.
     dialled: BTreeSet<SocketAddr>,
     /// Operations that wait for a daemon or a map.
@@ -187,6 +189,7 @@ impl Client {
             selection: Selection::default(),
             groups: GroupMap::default(),
             servers: BTreeMap::new(),
+            may_ask: false,
             dialled: BTreeSet::new(),
             parked: VecDeque::new(),
             completions: VecDeque::new(),
@@ -355,7 +358,7 @@ impl Client {
 
     /// The next time at which to call [`handle_timeout`](Self::handle_timeout). Any command or input may change it.
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.endpoint.poll_timeout().into_iter().chain(self.own_timeout()).min()
+        earliest([self.endpoint.poll_timeout(), self.own_timeout()])
     }
 
     /// The time until which a driver may sleep if no datagram arrives. Link timers may be deferred by a few
@@ -363,13 +366,13 @@ impl Client {
     pub fn poll_wakeup(&self, now: Instant) -> Option<Instant> {
         let links = self.endpoint.poll_timeout();
         let links = if self.endpoint.is_pacing(now) { links } else { links.map(|due| nap(now, due)) };
-        links.into_iter().chain(self.own_timeout()).min()
+        earliest([links, self.own_timeout()])
     }
 
     /// The client's earliest timer, not counting those of the links.
     fn own_timeout(&self) -> Option<Instant> {
-        let asking = self.servers.values().filter_map(Server::asks_at);
-        asking.chain(self.wheel.next()).chain(self.selection_deadline()).chain(self.next_sweep).min()
+        let asking = if self.may_ask { self.next_map_request() } else { None };
+        earliest([asking, self.wheel.next(), self.selection_deadline(), self.next_sweep])
     }
 
     fn schedule_sweep(&mut self, now: Instant) {

@@ -29,16 +29,16 @@ pub fn put_ack(
     let (mut low, largest) = first.into_inner();
     assert!(low <= largest, "an empty range has nothing to acknowledge");
     let start = out.len();
-    let head = 1 + varint_len(largest) + varint_len(delay_us) + 1 + varint_len(largest - low);
-    if head > room {
-        return 0;
-    }
     out.put_u8(ACK);
     put_varint(out, largest);
     put_varint(out, delay_us);
     let count_at = out.len();
     out.put_u8(1);
     put_varint(out, largest - low);
+    if out.len() - start > room {
+        out.truncate(start);
+        return 0;
+    }
     let mut count = 1;
     for range in ranges.take(ACK_RANGES_MAX - 1) {
         let (next_low, next_high) = range.into_inner();
@@ -71,6 +71,7 @@ impl core::fmt::Debug for AckRanges<'_> {
 }
 
 impl<'a> AckRanges<'a> {
+    #[inline(always)]
     pub(super) fn decode(reader: &mut Reader<'a>, largest: u64) -> Result<Self, DecodeError> {
         let count = reader.u8("ack range count")?;
         if count == 0 {
@@ -132,6 +133,7 @@ pub struct AckRangesIter<'a> {
 impl Iterator for AckRangesIter<'_> {
     type Item = RangeInclusive<u64>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<RangeInclusive<u64>> {
         self.left = self.left.checked_sub(1)?;
         let high = if core::mem::take(&mut self.first) {

@@ -223,7 +223,7 @@ impl Endpoint {
         let Some(role) = self.link(id).inspect(|link| link.prefetch()).map(|link| link.role) else { return };
         let assembly_full = self.must_wait(now, id, role);
         let Some(link) = self.table.get_mut(id) else { return };
-        let (kept, owed, suspect) = (link.buffered(), link.unacknowledged(), link.is_suspect(now));
+        let (kept, owed, suspect) = (link.buffered(), link.owed(), link.is_suspect(now));
         let mut context = Context {
             stats: &mut self.stats,
             arena: &mut self.arena,
@@ -234,9 +234,7 @@ impl Endpoint {
         };
         let result = link.handle(now, datagram, &mut context);
         let kept_now = link.buffered();
-        if role != Role::Peer {
-            self.owed -= owed - link.unacknowledged();
-        }
+        self.owed -= owed - link.owed();
         if !core::mem::replace(&mut link.queued, true) {
             self.ready.push(id, link.of_client);
         }
@@ -325,7 +323,13 @@ impl Endpoint {
         }
     }
 
+    /// Whether [`Self::poll_event`] has an event.
+    pub fn has_event(&self) -> bool {
+        !self.events.is_empty()
+    }
+
     /// The next event.
+    #[inline]
     pub fn poll_event(&mut self) -> Option<LinkEvent> {
         let event = self.events.pop_oldest()?;
         self.gossip_waiting -= usize::from(matches!(event, LinkEvent::Gossip { .. }));
@@ -341,13 +345,20 @@ impl Endpoint {
     }
 
     /// Writes the next datagram to be sent into `buf`, over whatever was there.
+    #[inline]
     pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         buf.clear();
         self.append_transmit(now, buf)
     }
 
     /// Like [`Self::poll_transmit`], but appends to `buf`, so a GSO batch is built without copying.
+    #[inline]
     pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        // Drivers poll until nothing is left, so most calls end here.
+        if self.ready.is_empty() && self.outbox.is_empty() {
+            self.outbox_sent = false;
+            return None;
+        }
         let start = buf.len();
         let transmit = self.next_transmit(now, buf)?;
         self.stats.datagrams_out += 1;
@@ -356,6 +367,7 @@ impl Endpoint {
     }
 
     /// Alternates between the outbox and the links, so that answering a HELLO flood cannot starve established links.
+    #[inline(never)]
     fn next_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         let is_of_links = core::mem::replace(&mut self.outbox_sent, false) || self.ready.is_in_burst();
         if !is_of_links && let Some(transmit) = self.next_of_outbox(buf) {
@@ -412,6 +424,7 @@ impl Endpoint {
     }
 
     /// When to call [`Endpoint::handle_timeout`] next. May be earlier than needed, never later.
+    #[inline]
     pub fn poll_timeout(&self) -> Option<Instant> {
         self.timers.first().map(|(at, _)| *at)
     }

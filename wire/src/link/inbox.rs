@@ -113,7 +113,7 @@ impl RecvClass {
         part: Part,
         payload: &[u8],
         arena: &mut Arena,
-        mut deliver: impl FnMut(Bytes),
+        deliver: impl FnMut(Bytes),
     ) -> Result<Taken, Violation> {
         let sequence = bits.nearest(self.next);
         // PL2: sequences outlive associations, so a retransmission is recognized even after a new handshake.
@@ -133,6 +133,17 @@ impl RecvClass {
         if part == Part::Whole {
             return self.receive_whole(sequence, payload, arena, deliver);
         }
+        self.receive_piece(sequence, part, payload, deliver)
+    }
+
+    #[inline(never)]
+    fn receive_piece(
+        &mut self,
+        sequence: u64,
+        part: Part,
+        payload: &[u8],
+        mut deliver: impl FnMut(Bytes),
+    ) -> Result<Taken, Violation> {
         let usual = self.usual;
         let early = self.early.entry(sequence).or_insert_with(|| Early::Pieces(Assembly::after(usual)));
         let Early::Pieces(assembly) = early else { return Ok(Taken::Duplicate) };
@@ -188,7 +199,9 @@ impl RecvClass {
         } else if sequence == self.next {
             deliver(arena.copy(payload));
             self.next += 1;
-            self.deliver_ordered(&mut deliver)?;
+            if !self.early.is_empty() {
+                self.deliver_ordered(&mut deliver)?;
+            }
         } else {
             // Bypass the arena, so that a buffered message does not pin a shared chunk.
             self.early.insert(sequence, Early::Whole(Bytes::copy_from_slice(payload)));

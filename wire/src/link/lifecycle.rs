@@ -75,7 +75,7 @@ impl Endpoint {
         self.detach(now, id);
         let Some(link) = self.link_mut(id) else { return };
         let (remote, role, unacked, kept) = (link.remote, link.role, link.unacked(), link.buffered());
-        let owed = if role == Role::Peer { 0 } else { link.unacknowledged() };
+        let owed = link.owed();
         self.owed -= owed;
         self.forget_kept(id, role, kept);
         self.on_suspect(now, id);

@@ -219,11 +219,12 @@ impl Sent {
     }
 
     /// Records a sent packet under the number [`Sent::next`]. `runs` describes the message data that it carried.
+    #[inline]
     pub(super) fn push(&mut self, now: Instant, packet: Outgoing, runs: &[Run]) {
-        while let Some(first) = self.packets.front()
+        while self.packets.len() >= SETTLED_OLD_MAX
+            && let Some(first) = self.packets.front()
             && first.state != State::InFlight
-            && (self.packets.len() >= SETTLED_MAX
-                || self.packets.len() >= SETTLED_OLD_MAX && first.sent_at + LOST_KEPT < now)
+            && (self.packets.len() >= SETTLED_MAX || first.sent_at + LOST_KEPT < now)
         {
             self.pop_front();
         }
@@ -275,15 +276,16 @@ impl Sent {
             result.rtt = Some((now.saturating_since(packet.sent_at), packet.state != State::Passive));
         }
         let mut newest_in_flight = None;
-        let mut acked = core::mem::take(&mut self.acked);
         for range in ranges {
             let range = (*range.start()).max(self.base)..*range.end() + 1;
-            acked.insert(range, |fresh| {
-                let last = self.on_acked(now, fresh, &mut result, &mut arrived);
-                newest_in_flight = newest_in_flight.max(last);
-            });
+            // Without loss, an ACK covers the oldest packets. They are retired below, so `acked` need not record them.
+            let last = if range.start == self.base && self.acked.is_empty() {
+                self.on_acked(now, range, &mut result, &mut arrived)
+            } else {
+                self.on_acked_around_gaps(now, range, &mut result, &mut arrived)
+            };
+            newest_in_flight = newest_in_flight.max(last);
         }
-        self.acked = acked;
         result.newest = newest_in_flight.map(|number| self.measure(now, number));
         self.largest_acked = self.largest_acked.max(Some(largest));
         if self.delivered > before || result.spurious > 0 {
@@ -297,9 +299,9 @@ impl Sent {
     fn measure(&mut self, now: Instant, number: u64) -> Newest {
         let packet = &self.packets[(number - self.base) as usize];
         // Use the longer interval, so that neither ACK compression nor send bursts inflate the rate.
-        let arriving = now.saturating_since(packet.delivered_at);
-        let leaving = packet.sent_at.saturating_since(packet.delivered_sent_at);
-        let span = arriving.max(leaving).as_nanos() as u64;
+        let arriving = now.nanos_since(packet.delivered_at);
+        let leaving = packet.sent_at.nanos_since(packet.delivered_sent_at);
+        let span = arriving.max(leaving);
         // Bounded by the bytes in flight, far below 2^34, so the product below fits.
         let bytes = self.delivered - packet.delivered;
         self.delivered_sent_at = self.delivered_sent_at.max(packet.sent_at);
@@ -308,6 +310,21 @@ impl Sent {
             app_limited: packet.app_limited,
             delivery_rate: (span > 0).then(|| bytes.saturating_mul(1_000_000_000) / span),
         }
+    }
+
+    /// Like [`Self::on_acked`], but skips the packets that earlier ACKs covered, and records `range` for later ACKs.
+    #[inline(never)]
+    fn on_acked_around_gaps(
+        &mut self,
+        now: Instant,
+        range: Range<u64>,
+        result: &mut Acked,
+        arrived: &mut impl FnMut(&Run),
+    ) -> Option<u64> {
+        let (mut acked, mut last) = (core::mem::take(&mut self.acked), None);
+        acked.insert(range, |fresh| last = last.max(self.on_acked(now, fresh, result, arrived)));
+        self.acked = acked;
+        last
     }
 
     /// Marks the packets `fresh` as acknowledged. Returns the last that was in flight.
@@ -354,8 +371,9 @@ impl Sent {
                 State::Passive => {}
                 State::Acked => continue,
             }
-            let runs = self.runs_of(at);
-            self.runs.range(runs).for_each(&mut *arrived);
+            for run in self.runs_of(at) {
+                arrived(&self.runs[run]);
+            }
         }
         last
     }
@@ -364,6 +382,11 @@ impl Sent {
         let packet = &self.packets[at];
         let first = (packet.first_run - self.runs_base) as usize;
         first..first + usize::from(packet.runs)
+    }
+
+    /// Whether [`Self::detect_loss`] has work: an ACK has overtaken a packet, or the loss timer is set.
+    pub(super) fn may_have_losses(&self) -> bool {
+        self.loss_at.is_some() || self.largest_acked.is_some_and(|largest| self.cursor < largest)
     }
 
     /// Detects lost packets, calls `missing` for each of their runs, and sets the loss timer.
@@ -460,6 +483,7 @@ impl Sent {
     }
 
     /// The probe timeout with its backoff.
+    #[inline]
     pub(super) fn backed_off(&self, rtt: &Rtt) -> Duration {
         let base = rtt.probe_timeout();
         if self.timeouts == 0 {
@@ -497,11 +521,14 @@ impl Sent {
         }
     }
 
+    #[inline]
     fn pop_front(&mut self) {
         if let Some(packet) = self.packets.pop_oldest() {
             self.base += 1;
             self.cursor = self.cursor.max(self.base);
-            self.runs.drain(..usize::from(packet.runs));
+            for _ in 0..packet.runs {
+                self.runs.pop_oldest();
+            }
             self.runs_base += u64::from(packet.runs);
             self.acked.remove_below(self.base);
         }

@@ -210,6 +210,10 @@ impl Path {
 
     /// Charges an ack-eliciting packet to the pacer.
     pub(super) fn on_paced(&mut self, now: Instant, bytes: usize) {
+        if self.sent.in_flight() == bytes as u64 {
+            // No earlier packet is in flight, so none can be waiting in a queue on the path.
+            return self.pacer.restart(now, bytes);
+        }
         let rate = self.congestion.pacing_rate(self.rtt.smoothed());
         self.pacer.on_sent(now, bytes, rate);
     }

@@ -18,6 +18,10 @@ impl RangeSet {
         self.ranges.len()
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.ranges.is_empty()
+    }
+
     /// Iterates over the ranges in ascending order.
     pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Range<u64>> {
         self.ranges.iter()
@@ -27,6 +31,7 @@ impl RangeSet {
         self.ranges.front()
     }
 
+    #[inline]
     pub(super) fn contains(&self, number: u64) -> bool {
         match self.ranges.back() {
             None => false,

@@ -23,7 +23,6 @@ impl Ready {
         if of_client { self.clients.push_back(id) } else { self.peers.push_back(id) }
     }
 
-    #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         self.peers.is_empty() && self.clients.is_empty()
     }

@@ -59,7 +59,7 @@ impl Received {
     pub(super) fn stale(&self, number: u64) -> Option<Stale> {
         if number < self.edge {
             Some(Stale::Old)
-        } else if self.numbers.contains(number) {
+        } else if number < self.next && self.numbers.contains(number) {
             Some(Stale::Duplicate)
         } else {
             None
@@ -144,7 +144,7 @@ impl Received {
 
     /// How long the highest packet has waited for its acknowledgement, in microseconds.
     pub(super) fn delay_us(&self, now: Instant) -> u64 {
-        now.saturating_since(self.largest_at).as_micros() as u64
+        now.nanos_since(self.largest_at) / 1000
     }
 
     /// The ranges to acknowledge, highest first, omitting those whose ACK the remote has received.

@@ -180,7 +180,9 @@ impl SendClass {
         }
         let mut bytes =
             if self.queue.len() < SPARE_USERS { core::mem::take(&mut self.spare) } else { Vec::new() };
-        bytes.reserve_exact(len);
+        if bytes.capacity() < len {
+            bytes = Vec::with_capacity(len);
+        }
         message.encode(&mut bytes);
         self.push_body(Body::Own(bytes));
     }
@@ -189,6 +191,11 @@ impl SendClass {
         self.buffered += bytes.len();
         self.queue.push_back(Message { bytes, crc: None, acked: false });
         self.end += 1;
+    }
+
+    /// Whether the application waits for room after a refusal.
+    pub(super) const fn has_refused(&self) -> bool {
+        self.refused.is_some()
     }
 
     /// Whether to notify the application that a refused message can be retried. Returns true once per refusal, as soon
@@ -211,6 +218,7 @@ impl SendClass {
     }
 
     /// How many bytes of the next new message may be sent; `None` if there is none, or no credit.
+    #[inline]
     fn allowed(&self) -> Option<usize> {
         if self.next == self.end || self.next >= self.credit.messages {
             return None;
@@ -390,13 +398,14 @@ impl SendClass {
         }
     }
 
+    #[inline]
     fn on_message_arrived(&mut self, sequence: u64) {
         let message = &mut self.queue[(sequence - self.base) as usize];
         if !message.acked {
             message.acked = true;
             self.buffered -= message.bytes.len();
             if let Body::Own(mut bytes) = core::mem::replace(&mut message.bytes, Body::Own(Vec::new()))
-                && bytes.capacity() <= SPARE_MAX
+                && (self.spare.capacity()..=SPARE_MAX).contains(&bytes.capacity())
             {
                 bytes.clear();
                 self.spare = bytes;

@@ -22,8 +22,10 @@ use crate::datagram::DropReason;
 use crate::frame::{Class, Frame, decode_frames};
 use crate::ids::LinkEnd;
 use crate::keys::Role;
-use crate::time::{Duration, Instant, earliest};
+use crate::time::{Duration, Instant, earliest, span};
 
+/// The index of the only class that client links use.
+const CLIENT: usize = Class::Client.index();
 /// Idle time after which a link releases spare memory. Longer than any pause of a busy link.
 const TIDY_AFTER: Duration = Duration::from_secs(1);
 /// Maximum backoff between BLOCKED frames of a class without credit (docs/internals/links.md#flow-control).
@@ -78,6 +80,8 @@ pub(super) struct Link {
     pub(super) confirmed: bool,
     pub(super) send: [SendClass; Class::COUNT],
     pub(super) recv: [RecvClass; Class::COUNT],
+    /// The sum of [`RecvClass::buffered`] over all classes.
+    buffered: usize,
     pub(super) datagrams: VecDeque<Bytes>,
     pub(super) path: Option<Box<Path>>,
     pub(super) last_heard: Instant,
@@ -135,6 +139,7 @@ impl Link {
             confirmed: false,
             send: Class::ALL.map(|class| SendClass::new(class, limits.classes[class.index()])),
             recv: Class::ALL.map(|class| RecvClass::new(class, limits.classes[class.index()])),
+            buffered: 0,
             datagrams: VecDeque::new(),
             path: None,
             last_heard: now,
@@ -152,14 +157,26 @@ impl Link {
 
     /// Indexes of the classes in use. Client links have only one, and skipping the others saves cache misses.
     pub(super) const fn classes(&self) -> Range<usize> {
-        const CLIENT: usize = Class::Client.index();
         if self.of_client { CLIENT..CLIENT + 1 } else { 0..Class::COUNT }
     }
 
+    /// The bit set of the classes in use whose index passes `test`.
+    #[inline(always)]
+    pub(super) fn classes_where(&self, test: impl Fn(usize) -> bool) -> u8 {
+        let bit = |class| u8::from(test(class)) << class;
+        if self.of_client { bit(CLIENT) } else { (0..Class::COUNT).fold(0, |set, class| set | bit(class)) }
+    }
+
     /// Prefetches a client link's hot state. A busy endpoint has more clients than fit in the CPU cache.
+    #[inline]
     pub(super) fn prefetch(&self) {
-        const CLIENT: usize = Class::Client.index();
-        let Some(path) = self.path.as_deref().filter(|_| self.of_client && !self.queued) else { return };
+        if let Some(path) = self.path.as_deref().filter(|_| self.of_client && !self.queued) {
+            self.prefetch_client(path);
+        }
+    }
+
+    #[inline(never)]
+    fn prefetch_client(&self, path: &Path) {
         prefetch(path);
         prefetch(&self.send[CLIENT]);
         prefetch(&self.recv[CLIENT]);
@@ -176,8 +193,8 @@ impl Link {
     }
 
     /// Bytes of messages that cannot be delivered yet.
-    pub(super) fn buffered(&self) -> usize {
-        self.recv[self.classes()].iter().map(RecvClass::buffered).sum()
+    pub(super) const fn buffered(&self) -> usize {
+        self.buffered
     }
 
     /// Resumes the session on a new association. Unacknowledged data is retransmitted, and the receiver deduplicates
@@ -299,6 +316,7 @@ impl Link {
     }
 
     /// Whether any frame would need reassembly memory.
+    #[cold]
     fn keeps(&self, frames: &[u8]) -> bool {
         decode_frames(frames).any(|frame| match frame {
             Ok(Frame::Message { class, sequence, part, .. }) => {
@@ -340,11 +358,13 @@ impl Link {
             }
             Frame::Message { class, sequence, part, payload } => {
                 let (link, events, stats) = (self.id, &mut *context.events, &mut *context.stats);
-                let taken =
-                    self.recv[class.index()].receive(sequence, part, payload, context.arena, |message| {
-                        stats.messages_in += 1;
-                        events.push_back(LinkEvent::Deliver { link, class, message });
-                    });
+                let recv = &mut self.recv[class.index()];
+                let before = recv.buffered();
+                let taken = recv.receive(sequence, part, payload, context.arena, |message| {
+                    stats.messages_in += 1;
+                    events.push_back(LinkEvent::Deliver { link, class, message });
+                });
+                self.buffered = self.buffered - before + recv.buffered();
                 match taken {
                     Ok(Taken::Delivered | Taken::Kept) => {}
                     Ok(Taken::Duplicate) => context.stats.duplicate_messages += 1,
@@ -385,9 +405,14 @@ impl Link {
         }
         context.stats.packets_spuriously_lost += acked.spurious;
         let owed = matches!(acked.rtt, Some((_, true)));
-        let delay = Duration::from_micros(delay_us);
+        let delay = span(delay_us.saturating_mul(1000));
         path.on_acked(now, &acked, if owed { delay.min(path.rtt.ack_delay_max()) } else { delay }, in_flight);
-        self.detect_loss(now, context);
+        if path.sent.may_have_losses() {
+            self.detect_loss(now, context);
+        }
+        if self.classes_where(|class| self.send[class].has_refused()) == 0 {
+            return Ok(());
+        }
         for class in &Class::ALL[self.classes()] {
             if self.send[class.index()].take_writable() {
                 context.events.push_back(LinkEvent::Writable { link: self.id, class: *class });
@@ -511,9 +536,14 @@ impl Link {
         self.send[self.classes()].iter().map(SendClass::unacknowledged).sum()
     }
 
+    /// Bytes that the other end has not acknowledged if it is a client, and otherwise 0.
+    pub(super) fn owed(&self) -> usize {
+        if matches!(self.role, Role::Peer) { 0 } else { self.send[CLIENT].unacknowledged() }
+    }
+
     /// Whether the other end is a client that has messages to acknowledge.
     fn awaits_client_ack(&self) -> bool {
-        self.role != Role::Peer && self.unacknowledged() > 0
+        self.owed() > 0
     }
 
     /// Whether the remote is a client with unacknowledged data that has been silent for [`STALLED_CLIENT_TIMEOUT`].

@@ -3,7 +3,6 @@
 
 use std::net::SocketAddr;
 
-use super::inbox::RecvClass;
 use super::loss::Outgoing;
 use super::path::Path;
 use super::send::{Filled, Run};
@@ -92,7 +91,7 @@ impl Link {
         context.runs.clear();
         let acknowledges = put_acknowledgement(path, now, out, room);
         let acks_end = out.len();
-        let mut eliciting = self.put_control(plan.ping, out, context.runs);
+        let mut eliciting = (plan.ping || plan.control) && self.put_control(plan.ping, out, context.runs);
         let (mut last_payload, mut full) = (None, false);
         if plan.datagrams {
             // Stay within the base MTU. Lost fair-loss messages go unnoticed, so they would never reveal that the path
@@ -140,14 +139,15 @@ impl Link {
         Some((path.agreed.addr, more))
     }
 
+    #[inline(always)]
     fn demand(&self) -> Demand {
         let mut demand = Demand::default();
-        for at in self.classes() {
-            let class = &self.send[at];
-            if !class.is_idle() {
-                demand.ready |= u8::from(class.is_ready()) << at;
-                demand.blocked |= u8::from(class.is_blocked()) << at;
-            }
+        let mut queued = self.classes_where(|class| !self.send[class].is_idle());
+        while queued != 0 {
+            let at = queued.trailing_zeros() as usize;
+            demand.ready |= u8::from(self.send[at].is_ready()) << at;
+            demand.blocked |= u8::from(self.send[at].is_blocked()) << at;
+            queued &= !(1 << at);
         }
         demand
     }
@@ -155,7 +155,7 @@ impl Link {
     /// Decides what the next datagram may carry. `None` if there is nothing to send.
     fn plan(&mut self, now: Instant) -> Option<SendPlan> {
         let Demand { ready, blocked } = self.demand();
-        let announces = self.recv[self.classes()].iter().any(RecvClass::wants_announcement);
+        let announces = self.classes_where(|class| self.recv[class].wants_announcement()) != 0;
         let path = self.path.as_deref_mut()?;
         let open = path.is_open();
         let probe = path.probes > 0 && path.sent.has_room();
@@ -187,6 +187,7 @@ impl Link {
     }
 
     /// Appends PING, CREDIT and BLOCKED frames. Returns whether any was written; all are ack-eliciting.
+    #[inline(never)]
     fn put_control(&mut self, ping: bool, out: &mut Vec<u8>, runs: &mut Vec<Run>) -> bool {
         let classes = self.classes();
         let Some(path) = self.path.as_deref_mut() else { return false };
@@ -218,6 +219,7 @@ impl Link {
     }
 
     /// Appends fair-loss messages, oldest first. Returns the last frame and whether the datagram is full.
+    #[inline(never)]
     fn put_datagrams(&mut self, out: &mut Vec<u8>, room: usize) -> (Option<Last>, bool) {
         let mut last = None;
         while let Some(message) = self.datagrams.front() {
@@ -255,6 +257,7 @@ impl Link {
                     if full {
                         return last;
                     }
+                    ready &= !(u8::from(self.send[class as usize].is_idle()) << class);
                 }
                 Filled::NoRoom => return last,
                 Filled::Nothing => ready &= !(1 << class),
@@ -295,6 +298,7 @@ impl Link {
 }
 
 /// Appends an MTU probe: a PING padded to `bytes`.
+#[inline(never)]
 fn put_probe(path: &mut Path, now: Instant, bytes: usize, out: &mut Vec<u8>) -> Option<SocketAddr> {
     let frames_end = out.len() + bytes - path.agreed.tx.trailer();
     path.put_alone(now, out, |out| {

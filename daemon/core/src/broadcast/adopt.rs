@@ -138,7 +138,7 @@ impl Broadcast {
     fn send_prepare(&mut self) {
         let Part::Candidate(candidate) = &self.part else { return };
         let to = self.peers.iter().zip(&candidate.promises).filter(|(_, promise)| promise.is_none());
-        let to: Vec<_> = to.map(|(peer, _)| *peer).collect();
+        let to: super::Recipients = to.map(|(peer, _)| *peer).collect();
         if !to.is_empty() && self.may_campaign() {
             let message = self.prepare(candidate.ballot);
             self.outputs.push_back(super::Output::Send { to, message });

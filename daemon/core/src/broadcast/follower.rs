@@ -169,12 +169,12 @@ impl Broadcast {
     fn admits(&mut self, from: NodeId, ballot: Ballot) -> bool {
         if ballot.node != from {
             self.counters.drop_misrouted += 1;
+        } else if ballot == self.promised {
+            return matches!(self.part, Part::Follower(_));
         } else if ballot < self.promised {
             self.nack(from);
-        } else if ballot > self.promised {
-            self.counters.drop_unpromised += 1;
         } else {
-            return matches!(self.part, Part::Follower(_));
+            self.counters.drop_unpromised += 1;
         }
         false
     }
@@ -274,6 +274,7 @@ impl Broadcast {
 
     /// Rule 4: stages a Sync and applies it atomically. A partial log with the new `accepted_round` could win an
     /// adoption while lacking decided entries.
+    #[inline(never)]
     pub(super) fn on_sync(&mut self, from: NodeId, ballot: Ballot, piece: SyncPiece) {
         if !self.admits(from, ballot) {
             return;

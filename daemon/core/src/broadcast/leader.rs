@@ -5,11 +5,12 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
+use haystack_wire::time::earliest;
 
 use super::adopt::Promised;
 use super::retry::Retry;
 use super::sync::{Flow, Stream};
-use super::types::{Limits, Observed, Output};
+use super::types::{Limits, Observed, Output, Recipients};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
@@ -84,7 +85,7 @@ pub(super) struct Peer {
 
 impl Leader {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.peers.iter().filter_map(|peer| peer.retry.at()).chain(self.announce_at).min()
+        self.peers.iter().fold(self.announce_at, |first, peer| earliest([first, peer.retry.at()]))
     }
 }
 
@@ -221,7 +222,7 @@ impl Broadcast {
         if ack.len == acked || more {
             self.follower_accepted(now, peer, ack.missing.filter(|missing| *missing == acked), more);
         }
-        if more {
+        if more && acked > self.decided {
             self.advance_decided(now);
         }
     }
@@ -307,7 +308,7 @@ impl Broadcast {
         let (decided, ends) = (self.decided, self.stopped());
         let Part::Leader(leader) = &mut self.part else { return };
         leader.announce_at = None;
-        let mut to = Vec::new();
+        let mut to = Recipients::new();
         for (peer, follower) in leader.peers.iter_mut().enumerate().filter(|(_, peer)| peer.is_stale(decided))
         {
             match &mut follower.flow {
@@ -330,7 +331,7 @@ impl Broadcast {
 
     pub(super) fn leader_timeout(&mut self, now: Instant) {
         let Part::Leader(leader) = &mut self.part else { return };
-        let mut silent = Vec::new();
+        let mut silent = Recipients::new();
         for (peer, follower) in leader.peers.iter_mut().enumerate() {
             if !follower.retry.fire(now, &self.limits) {
                 continue;

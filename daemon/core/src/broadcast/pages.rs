@@ -130,8 +130,12 @@ impl Pages {
     /// Everything from the start of `first` to the end of `last`.
     pub(super) fn span(&self, first: Place, last: Place) -> Bytes {
         let (from, to) = (self.before(first), self.before(last));
-        if let (true, Page::Whole(page)) = (from == to, &self.pages[from]) {
-            return page.slice(first.range().start..last.range().end);
+        if from == to {
+            let range = first.range().start..last.range().end;
+            return match &self.pages[from] {
+                Page::Whole(page) => page.slice(range),
+                Page::Packed(page) => Bytes::copy_from_slice(&page[range]),
+            };
         }
         let parts = (from..to + 1).map(|at| {
             let page = self.pages[at].bytes();

@@ -7,7 +7,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 
 use super::adopt::Promised;
 use super::leader::{Leader, Peer};
-use super::types::{Limits, Output};
+use super::types::{Limits, Output, Recipients};
 use super::{Broadcast, Part};
 use crate::mutation::mutated;
 
@@ -249,7 +249,7 @@ impl Broadcast {
                 break;
             };
             let message = self.message(outgoing, leader.announced.decided);
-            let mut to = Vec::with_capacity(count);
+            let mut to = Recipients::new();
             for peer in lead..count {
                 if peer == lead || self.next_for(peer) == Some(outgoing) {
                     self.sent(now, peer, outgoing);
@@ -308,10 +308,26 @@ impl Broadcast {
     }
 
     /// The next message for a follower, if its window allows one.
+    #[inline(always)]
     fn next_for(&self, peer: usize) -> Option<Outgoing> {
         let Part::Leader(leader) = &self.part else { return None };
         let follower = &leader.peers[peer];
         let Flow::Open(stream) = &follower.flow else { return None };
+        let window = self.limits.window.min(follower.credit);
+        if stream.plan.is_none() && !stream.poke && !stream.held {
+            // In the steady state, the follower has been sent everything, or one message can carry the rest.
+            if stream.next >= self.len() {
+                return None;
+            }
+            if self.log.weight_from(stream.confirmed.min(stream.next)) <= window.min(self.limits.chunk) {
+                return Some(Outgoing { plan: None, first: stream.next, last: self.len() });
+            }
+        }
+        self.next_within(stream, window)
+    }
+
+    /// The next message of a stream that may have `window` bytes of entries in flight.
+    fn next_within(&self, stream: &Stream, window: u64) -> Option<Outgoing> {
         let (first, len) = (stream.position(), self.len());
         let plan = stream.plan.filter(|plan| first < plan.end || stream.poke && first == plan.end);
         // Accepts may be pipelined after a Sync, unless the follower must first install a snapshot.
@@ -320,7 +336,6 @@ impl Broadcast {
             None => len,
         };
         let sent = self.log.weight_between(stream.confirmed, first);
-        let window = self.limits.window.min(follower.credit);
         // With nothing in flight, allow one message of any size, or a large entry could never be sent.
         let room = if sent == 0 { u64::MAX } else { window.saturating_sub(sent) };
         let mut last = self.log.chunk_end(first, limit.max(first), self.limits.chunk.min(room));

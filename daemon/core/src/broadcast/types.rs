@@ -5,6 +5,7 @@ use std::time::Duration;
 use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::BroadcastMessage;
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::mutation::Mutations;
@@ -148,6 +149,9 @@ pub enum ProposeError {
     Overloaded,
 }
 
+/// The receivers of a message. The two followers of a typical group need no allocation.
+pub type Recipients = SmallVec<[NodeId; 2]>;
+
 /// Actions that the caller must perform in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
@@ -155,7 +159,7 @@ pub enum Output {
     /// message, drop it and call [`super::Broadcast::dropped`] once the link is writable.
     Send {
         /// The receivers.
-        to: Vec<NodeId>,
+        to: Recipients,
         /// The message.
         message: BroadcastMessage,
     },

@@ -29,6 +29,11 @@ pub(super) struct Lease {
 }
 
 impl Election {
+    /// Whether this replica requests leases when it leads.
+    pub const fn uses_leases(&self) -> bool {
+        !self.config.lease.is_zero()
+    }
+
     /// Whether this leader holds leases from a majority, so that reads need no round. No new leader can be elected
     /// meanwhile, since it would need a promise from a member of that majority. `now` must be sampled after the reads
     /// arrived.

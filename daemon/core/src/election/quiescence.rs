@@ -23,7 +23,7 @@ impl Election {
 
     /// Ends quiescence if this replica is unhealthy. Call it after every state change.
     pub fn look(&mut self, now: Instant, state: &State) {
-        let inputs = (state.promised, state.leading, state.progressing, state.may_lead);
+        let inputs = state.health();
         if self.looked != Some(inputs) {
             self.note(now, state);
             self.tell_trust(state);

@@ -92,7 +92,7 @@ impl Audit {
 }
 
 fn send_audit(replica: &Replica, index: LogIndex, digest: Option<u128>, sink: &mut Sink) {
-    let to = replica.peers();
+    let to = replica.peers().into();
     sink.push_back(Out::Broadcast {
         to,
         message: PeerMessage::Audit { group: replica.id(), view: replica.view(), index, digest },

@@ -80,12 +80,17 @@ impl Blocked {
     }
 
     /// Resumes the requests whose obstacle is gone, in the order of their arrival, and refuses those that have waited too long.
+    #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) {
         let applied = cx.replica.broadcast.applied();
-        if self.deadline.is_none_or(|at| cx.now < at && self.checked == applied) {
-            return;
+        if self.deadline.is_some_and(|at| at <= cx.now || self.checked != applied) {
+            self.checked = applied;
+            self.check_waiters(cx);
         }
-        self.checked = applied;
+    }
+
+    #[inline(never)]
+    fn check_waiters(&mut self, cx: &mut Context<'_>) {
         for waiter in self.take() {
             let Some(store) = cx.replica.store() else { return };
             let is_blocked = match &waiter.obstacle {

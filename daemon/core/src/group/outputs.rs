@@ -52,7 +52,17 @@ impl Group {
     }
 
     /// Processes election and replication outputs until none is left.
+    #[inline]
     pub(super) fn pump(&mut self, now: Instant, sink: &mut Sink) {
+        if self.replica.has_output() {
+            self.route_outputs(now, sink);
+        }
+        if self.initial_map.is_some() {
+            self.propose_initial_map();
+        }
+    }
+
+    fn route_outputs(&mut self, now: Instant, sink: &mut Sink) {
         loop {
             if let Some(output) = self.replica.poll_election() {
                 if let Some(nonce) = self.replica.on_election(now, output, sink) {
@@ -64,7 +74,6 @@ impl Group {
                 break;
             }
         }
-        self.propose_initial_map();
     }
 
     fn on_broadcast_output(&mut self, now: Instant, output: broadcast::Output, sink: &mut Sink) {
@@ -110,11 +119,13 @@ impl Group {
     }
 
     /// Fetches `snapshot` from the peer `from`, and also from any other voters that have frozen it.
+    #[cold]
     fn fetch(&mut self, now: Instant, from: NodeId, snapshot: SnapshotId, sink: &mut Sink) -> bool {
         let others = if self.id() == GroupId::DIRECTORY { Vec::new() } else { self.replica.peers() };
         self.transfer.fetch(now, &self.shape, from, &others, snapshot, sink)
     }
 
+    #[inline(never)]
     pub(super) fn apply(&mut self, now: Instant, upto: LogIndex, sink: &mut Sink) {
         let mut index = self.replica.broadcast.applied();
         let mut prefetched = index;
@@ -198,6 +209,7 @@ impl Group {
 
     /// As directory leader, proposes the first map once all entries of earlier leaders are decided, unless they
     /// contained a map.
+    #[cold]
     pub(super) fn propose_initial_map(&mut self) {
         let Some((map, mode)) = self.initial_map.as_deref() else { return };
         if self.map().is_some() {

@@ -22,6 +22,9 @@ const READS_BYTES: usize = 8 << 20;
 /// The bytes charged for a count query, which costs about as much as a page of this size.
 const COUNT_BYTES: usize = 16 << 10;
 
+/// The largest capacity, in reads, of a queue that is kept for the next round.
+const REUSED_MAX: usize = 64;
+
 /// The data that a read asks for.
 #[derive(Clone, Debug)]
 pub(super) enum Target {
@@ -151,7 +154,8 @@ impl Reads {
 
     /// Starts a round that covers all reads received so far.
     pub(super) fn begin(&mut self, nonce: u64, at: LogIndex) {
-        self.asked.append(&mut self.waiting);
+        assert!(self.asked.is_empty(), "only one read round is in progress at a time");
+        core::mem::swap(&mut self.asked, &mut self.waiting);
         self.round = Some(Round { nonce, at });
     }
 
@@ -160,6 +164,15 @@ impl Reads {
         let round = self.round.take_if(|round| round.nonce == nonce)?;
         let reads = core::mem::take(&mut self.asked);
         Some(self.taken(round.at, reads))
+    }
+
+    /// Keeps the allocation of a queue whose reads have been served.
+    pub(super) fn reuse(&mut self, empty: VecDeque<Read>) {
+        let unallocated =
+            [&mut self.waiting, &mut self.asked].into_iter().find(|queue| queue.capacity() == 0);
+        if let Some(queue) = unallocated.filter(|_| empty.capacity() <= REUSED_MAX) {
+            *queue = empty;
+        }
     }
 
     /// Removes all pending reads, when this replica stops leading.

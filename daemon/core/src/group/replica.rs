@@ -258,6 +258,9 @@ impl Replica {
     }
 
     pub(super) fn has_lease(&mut self, now: Instant) -> bool {
+        if !self.election().is_some_and(Election::uses_leases) {
+            return false;
+        }
         let state = self.state(now);
         self.election.as_mut().is_some_and(|election| election.has_lease(now, &state))
     }
@@ -366,6 +369,10 @@ impl Replica {
     pub(super) fn read_round(&mut self, now: Instant) -> Option<u64> {
         let state = self.state(now);
         Some(self.election.as_mut()?.read_round(now, &state))
+    }
+
+    pub(super) fn has_output(&self) -> bool {
+        self.broadcast.has_output() || self.election().is_some_and(Election::has_output)
     }
 
     #[inline]

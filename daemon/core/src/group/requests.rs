@@ -410,10 +410,12 @@ impl Requests {
     /// Returns whether it started a round.
     #[inline]
     pub(super) fn start_read_round(&mut self, cx: &mut Context<'_>) -> bool {
-        let Some(floor) = cx.replica.broadcast.read_floor() else { return false };
+        let Some(floor) = cx.replica.broadcast.read_floor().filter(|_| self.reads.has_waiting()) else {
+            return false;
+        };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
         let settled = mutated!(cx.replica, ReadBeforeFloor) || cx.replica.broadcast.decided() >= floor;
-        if !settled || cx.replica.is_over() || !self.reads.has_waiting() {
+        if !settled || cx.replica.is_over() {
             return false;
         }
         if cx.replica.has_lease(cx.now) {
@@ -438,19 +440,20 @@ impl Requests {
 
     /// Serves reads for which a read round or a lease has proved that this replica was still the leader after they
     /// arrived.
-    fn serve(&mut self, cx: &mut Context<'_>, asked: Asked) {
+    fn serve(&mut self, cx: &mut Context<'_>, mut asked: Asked) {
         assert!(
             cx.replica.is_over() || cx.replica.broadcast.applied() >= asked.at,
             "a decided prefix is applied at once"
         );
         let time = cx.clock.time(cx.now, cx.replica);
         prefetch_reads(cx.replica, asked.reads.iter());
-        for read in asked.reads {
+        for read in asked.reads.drain(..) {
             match read.target {
                 Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
                 _ => self.blocked.serve_read(cx, read, time),
             }
         }
+        self.reads.reuse(asked.reads);
     }
 
     /// Resumes blocked requests, and returns whether any reads remain blocked.

@@ -261,7 +261,7 @@ impl Transfer {
             // Followers rarely have applied beyond `index` yet, so most can freeze the same state.
             let to = replica.peers();
             let message = PeerMessage::SnapshotShare { group: replica.id(), snapshot };
-            sink.push_back(Out::Broadcast { to, message });
+            sink.push_back(Out::Broadcast { to: to.into(), message });
         }
         replica.broadcast.snapshot_frozen(now, snapshot);
     }

@@ -11,6 +11,7 @@ use haystack_wire::message::client::{Reply, Request};
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::view::{GroupReport, ViewMessage, ViewStart};
 
+use crate::broadcast::Recipients;
 use crate::directory::machine::Effect;
 
 /// Where the reply to a request goes. The group returns it with the reply, and knows nothing about transports.
@@ -30,7 +31,7 @@ pub enum Out {
     /// Send a replication message to several nodes.
     Broadcast {
         /// The recipients.
-        to: Vec<NodeId>,
+        to: Recipients,
         /// The message.
         message: PeerMessage,
     },

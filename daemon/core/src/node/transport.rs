@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::Instant;
-use haystack_wire::codec::{Encode, decode_whole, encode_whole};
+use haystack_wire::codec::{Encode, Encoded, decode_whole, encode_whole};
 use haystack_wire::datagram::Versions;
 use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
@@ -91,6 +91,8 @@ pub(super) struct Transport {
     /// Groups whose messages a full link refused, by peer.
     blocked: BTreeMap<NodeId, BTreeSet<GroupId>>,
     chunk: BytesMut,
+    /// Reused for each message that is copied into batches.
+    encoded: Vec<u8>,
     stats: Stats,
     faults: Injector,
 }
@@ -117,6 +119,7 @@ impl Transport {
             urgent_heartbeats: BTreeMap::new(),
             blocked: BTreeMap::new(),
             chunk: BytesMut::new(),
+            encoded: Vec::new(),
             stats: Stats::default(),
         }
     }
@@ -195,6 +198,7 @@ impl Transport {
         }
     }
 
+    #[inline]
     pub(super) fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
         if !self.urgent_heartbeats.is_empty() || !self.heartbeats.is_empty() {
             self.flush_heartbeats(now);
@@ -249,18 +253,29 @@ impl Transport {
         self.stats.drop_malformed += 1;
     }
 
-    /// Sends a consensus message. A long one is encoded once for all receivers.
+    /// Sends a consensus message, which is encoded once for all receivers.
     ///
     /// `Decided` is only a hint, and is sent unreliably. On a congested link, an unreliable copy of each election
     /// message overtakes the queued entries. Otherwise a new candidate could start before the previous one had received
     /// its promises.
     pub(super) fn send_consensus(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
-        use BroadcastMessage::{Accept, Accepted, Decided, Nack, Prepare, Promise};
-        if let PeerMessage::Broadcast { group, message: Accept { .. } | Accepted { .. }, .. } = message
-            && message.encoded_len() < CHUNK_BYTES
-        {
-            return self.send_batched(now, to, *group, message);
+        use BroadcastMessage::{Accept, Accepted};
+        match message {
+            PeerMessage::Broadcast { message: Accept { entries, .. }, .. }
+                if entries.bytes().len() >= CHUNK_BYTES =>
+            {
+                self.send_unbatched(now, to, message);
+            }
+            PeerMessage::Broadcast { group, message: Accept { .. } | Accepted { .. }, .. } => {
+                self.send_batched(now, to, *group, message)
+            }
+            _ => self.send_unbatched(now, to, message),
         }
+    }
+
+    #[inline(never)]
+    fn send_unbatched(&mut self, now: Instant, to: &[NodeId], message: &PeerMessage) {
+        use BroadcastMessage::{Decided, Nack, Prepare, Promise};
         let bytes = self.encode(message);
         let is_hint = matches!(message, PeerMessage::Broadcast { message: Decided { .. }, .. });
         let elects = matches!(
@@ -287,10 +302,13 @@ impl Transport {
 
     /// Adds a short message to each receiver's outgoing batch, which all groups share.
     fn send_batched(&mut self, now: Instant, to: &[NodeId], group: GroupId, message: &PeerMessage) {
+        self.encoded.clear();
+        message.encode(&mut self.encoded);
         for node in to {
             for _ in 0..self.faults.copies(*node, || encode_whole(message)) {
                 let link = self.endpoint.link_to(*node).ok_or(SendError::Gone);
-                let sent = link.and_then(|link| self.endpoint.send_batched_to_peer(link, message));
+                let sent =
+                    link.and_then(|link| self.endpoint.send_batched_to_peer(link, &Encoded(&self.encoded)));
                 if self.counted(sent) == Err(SendError::WouldBlock) {
                     self.blocked.entry(*node).or_default().insert(group);
                 }
@@ -324,9 +342,9 @@ impl Transport {
         }
     }
 
-    pub(super) fn queue_heartbeat(&mut self, to: NodeId, heartbeat: GroupHeartbeat, urgent: bool) {
+    pub(super) fn queue_heartbeat(&mut self, to: NodeId, heartbeat: &GroupHeartbeat, urgent: bool) {
         let queues = if urgent { &mut self.urgent_heartbeats } else { &mut self.heartbeats };
-        queues.entry(to).or_default().push(heartbeat);
+        queues.entry(to).or_default().push(*heartbeat);
     }
 
     /// Sends a message reliably. Returns false if the link did not accept it.
@@ -456,6 +474,7 @@ impl Transport {
         self.faults.counters()
     }
 
+    #[inline(never)]
     fn flush_heartbeats(&mut self, now: Instant) {
         for urgent in [true, false] {
             let queues =

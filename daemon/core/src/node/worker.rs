@@ -141,9 +141,7 @@ impl Worker {
     /// Submits a request to the local replica, bypassing the throttle.
     fn submit(&mut self, now: Instant, to: ReplyTo, rights: Rights, request: &Request) -> Handled {
         self.snapshots.note_client_traffic(now);
-        if let Some(group) = self.groups.get(&request.group) {
-            self.dirty.visit(request.group, group);
-        }
+        self.dirty.visit(&self.groups, request.group);
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
         if kind.is_some_and(|kind| kind != Kind::Command) && !self.level_allows(request) {
             return self.refuse(to, request, Refusal::Malformed);
@@ -231,7 +229,7 @@ impl Worker {
             self.stats.drop_no_group += 1;
             return;
         };
-        self.dirty.visit(id, group);
+        self.dirty.insert(id);
         if self.journal.as_ref().is_some_and(|journal| durability::must_drop(journal, group, &message)) {
             self.stats.disk_backpressure += 1;
             return;
@@ -344,6 +342,10 @@ impl Worker {
         }
     }
 
+    pub(super) const fn has_dirty_groups(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
     /// Flushes one dirty group, or returns false if there is none.
     pub(super) fn flush_next(&mut self, now: Instant) -> bool {
         let Some(id) = self.dirty.pop_first() else { return false };
@@ -368,14 +370,15 @@ impl Worker {
         !self.outputs.is_empty()
     }
 
-    /// Passes the replies at the head of the output queue to `send` until it returns false. There are often hundreds,
-    /// and moving each through [`Self::poll_output`] is measurably slower.
-    pub(super) fn drain_replies(&mut self, mut send: impl FnMut(ReplyTo, &Reply) -> bool) {
-        let is_sent =
-            |output: &&Out| matches!(output, Out::Reply { reply_to: to, reply } if send(*to, reply));
-        let sent = self.outputs.iter().take_while(is_sent).count();
-        if sent > 0 {
-            self.outputs.drain(..sent);
+    /// Passes the outputs at the head of the queue to `send`, and removes them, until `send` returns false. Outputs are
+    /// large, so moving each through [`Self::poll_output`] is measurably slower.
+    pub(super) fn send_in_place(&mut self, mut send: impl FnMut(&Out) -> bool) {
+        if self.is_muted() {
+            return;
+        }
+        match self.outputs.iter().position(|output| !send(output)) {
+            Some(sent) => drop(self.outputs.drain(..sent)),
+            None => self.outputs.clear(),
         }
     }
 

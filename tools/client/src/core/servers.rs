@@ -70,7 +70,7 @@ enum Asking {
 
 impl Server {
     /// When the next map request is due.
-    pub(super) const fn asks_at(&self) -> Option<Instant> {
+    const fn asks_at(&self) -> Option<Instant> {
         match self.asking {
             Asking::At(at) | Asking::Asked(at) if !self.detached => Some(at),
             _ => None,
@@ -195,6 +195,7 @@ impl Client {
                 ServerMessage::Reply(reply) => self.on_reply(now, link, node, reply),
                 ServerMessage::Map { map, .. } => {
                     self.on_map(now, link, map.take());
+                    self.may_ask = self.servers.values().any(|server| server.asking != Asking::No);
                     self.update_selection(now);
                 }
                 ServerMessage::Admin { id, reply } => self.on_admin(now, *id, reply.clone()),
@@ -227,10 +228,17 @@ impl Client {
             return;
         }
         let message = encode_whole(&ClientMessage::MapRequest { id: 0, held });
+        self.may_ask = true;
         server.asking = match self.endpoint.send(now, link, Class::Client, message) {
             Ok(()) => Asking::Asked(now + ASK_SILENT_AGAIN),
             Err(_) => Asking::At(now + ASK_AGAIN),
         };
+    }
+
+    /// When the next map request to any daemon is due.
+    #[cold]
+    pub(super) fn next_map_request(&self) -> Option<Instant> {
+        self.servers.values().filter_map(Server::asks_at).min()
     }
 
     pub(super) fn ask_what_is_due(&mut self, now: Instant) {

@@ -4,8 +4,6 @@
 //! deadline is found in a bitmap. A heap with lazy deletion was rejected: at a million answered operations a
 //! second it would hold seconds' worth of timers that nobody waits for any more.
 
-use std::time::Duration;
-
 use haystack_wire::Instant;
 
 /// Nanoseconds of one tick: about a millisecond, the granularity of the event loop's own timer.
@@ -101,7 +99,7 @@ impl Wheel {
 
     /// When the next timer is due.
     pub(super) fn next(&self) -> Option<Instant> {
-        self.next_tick().map(|tick| Instant::ZERO + Duration::from_nanos(tick.saturating_mul(TICK_NANOS)))
+        self.next_tick().map(|tick| Instant::from_nanos(tick.saturating_mul(TICK_NANOS)))
     }
 
     /// The first tick after `past` that has an armed timer. The search wraps around the wheel.
@@ -131,6 +129,7 @@ mod tests {
     use super::*;
     use haystack_wire::rng::Rng;
     use std::collections::BTreeMap;
+    use std::time::Duration;
 
     fn ticks(count: u64) -> Instant {
         Instant::from_nanos(count * TICK_NANOS)

@@ -28,7 +28,7 @@ impl Pacer {
     }
 
     fn leak(&mut self, now: Instant, rate: u64) {
-        let elapsed = micros(now.saturating_since(self.at)).min(ELAPSED_MAX);
+        let elapsed = (now.nanos_since(self.at) / 1000).min(ELAPSED_MAX);
         let leaked = elapsed * rate.min(RATE_MAX) / 1_000_000;
         if leaked >= self.backlog {
             (self.backlog, self.at) = (0, now);
@@ -38,6 +38,11 @@ impl Pacer {
             // a byte and could stall a slow path.
             self.at += Duration::from_micros((leaked * 1_000_000).div_ceil(rate));
         }
+    }
+
+    /// Empties the bucket, and then records a sent packet.
+    pub(in crate::link) const fn restart(&mut self, now: Instant, bytes: usize) {
+        (self.backlog, self.at) = (bytes as u64, now);
     }
 
     /// Records a sent packet.

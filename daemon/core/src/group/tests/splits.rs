@@ -100,7 +100,7 @@ impl Three {
         }
         for out in sink {
             let to = match &out {
-                Out::Broadcast { to, .. } => to.clone(),
+                Out::Broadcast { to, .. } => to.to_vec(),
                 Out::Bulk { to, .. } | Out::Heartbeat { to, .. } => vec![*to],
                 Out::Report(report) => {
                     self.reports.push(report.clone());

@@ -3,8 +3,12 @@
 use haystack_wire::cache::prefetch;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::GroupId;
+use smallvec::SmallVec;
 
 use crate::group::Group;
+
+/// Up to this many groups stay in the CPU cache, so prefetching them would only cost time.
+const CACHED_GROUPS: usize = 16;
 
 /// A set of group IDs that is filled and emptied in every loop iteration, and reuses its allocation.
 #[derive(Debug, Default)]
@@ -16,26 +20,37 @@ pub(super) struct Dirty {
 impl Dirty {
     /// Marks a group as dirty, and returns whether it was clean before.
     pub(super) fn insert(&mut self, id: GroupId) -> bool {
-        self.ids.binary_search_by(|other| id.cmp(other)).map_err(|at| self.ids.insert(at, id)).is_err()
+        self.position(id).map_err(|at| self.ids.insert(at, id)).is_err()
     }
 
     /// Marks a group that is about to get an input, and prefetches it once per loop iteration.
-    pub(super) fn visit(&mut self, id: GroupId, group: &Group) {
-        if self.insert(id) {
+    pub(super) fn visit(&mut self, groups: &GroupMap<Group>, id: GroupId) {
+        if let Some(group) = groups.get(&id)
+            && self.insert(id)
+            && groups.len() > CACHED_GROUPS
+        {
             prefetch(group);
             group.prefetch_parts();
         }
     }
 
-    /// Like [`Self::visit`] for several groups, whose cache misses then overlap.
-    pub(super) fn visit_all(&mut self, groups: &GroupMap<Group>, ids: impl Iterator<Item = GroupId> + Clone) {
-        let is_clean = |id: &GroupId| self.ids.binary_search_by(|other| id.cmp(other)).is_err();
-        ids.clone().filter(is_clean).filter_map(|id| groups.get(&id)).for_each(prefetch);
-        for (id, group) in ids.filter_map(|id| Some((id, groups.get(&id)?))) {
-            if self.insert(id) {
-                group.prefetch_parts();
-            }
+    /// Prefetches groups that are about to get inputs, so that their cache misses overlap.
+    pub(super) fn prefetch(&self, groups: &GroupMap<Group>, ids: impl Iterator<Item = GroupId>) {
+        if groups.len() <= CACHED_GROUPS {
+            return;
         }
+        // A dirty group was used in this loop iteration, and is still cached.
+        let clean = ids.filter(|id| self.position(*id).is_err()).filter_map(|id| groups.get(&id));
+        let clean: SmallVec<[&Group; 32]> = clean.inspect(|group| prefetch(*group)).collect();
+        clean.iter().for_each(|group| group.prefetch_parts());
+    }
+
+    fn position(&self, id: GroupId) -> Result<usize, usize> {
+        self.ids.binary_search_by(|other| id.cmp(other))
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.ids.is_empty()
     }
 
     pub(super) fn extend(&mut self, ids: impl IntoIterator<Item = GroupId>) {

@@ -124,8 +124,8 @@ impl Worker {
         }
         let was_blocked = journal.is_blocked();
         for logged in journal.handle_completion(now, completion, &mut self.groups) {
+            self.dirty.visit(&self.groups, logged.group);
             if let Some(group) = self.groups.get_mut(&logged.group) {
-                self.dirty.visit(logged.group, group);
                 group.handle_synced(now, logged.view, logged.vote, &mut self.outputs);
             }
         }
@@ -260,12 +260,7 @@ impl Worker {
 
     pub(super) fn unless_withheld(&mut self, output: Out) -> Option<Out> {
         match &output {
-            // Once the journal is closed, the node's votes may be out of date, so it sends no consensus messages.
-            Out::Broadcast { .. } | Out::Heartbeat { .. } | Out::View { .. }
-                if self.journal().is_some_and(Journal::is_closed) =>
-            {
-                None
-            }
+            Out::Broadcast { .. } | Out::Heartbeat { .. } | Out::View { .. } if self.is_muted() => None,
             Out::Report(report) if self.durability.recovering.contains(&report.group) => None,
             Out::View { message: ViewMessage::Begun { start, leader }, .. }
                 if self.durability.recovering.contains(&start.group) =>
@@ -278,6 +273,11 @@ impl Worker {
             }
             _ => Some(output),
         }
+    }
+
+    /// Whether the journal is closed. The node's votes may then be out of date, so it sends no consensus messages.
+    pub(super) fn is_muted(&self) -> bool {
+        self.journal().is_some_and(Journal::is_closed)
     }
 
     pub(super) fn store_retired(&mut self, group: GroupId) {

@@ -33,8 +33,10 @@ impl Worker {
     pub(super) fn check_integrity(&mut self, now: Instant) {
         for ViewStart { group, view, mut replicas, .. } in self.vacancies().cloned().collect::<Vec<_>>() {
             replicas.retain(|node| *node != self.me);
-            self.outputs
-                .push_back(Out::Broadcast { to: replicas, message: PeerMessage::Vacant { group, view } });
+            self.outputs.push_back(Out::Broadcast {
+                to: replicas.into(),
+                message: PeerMessage::Vacant { group, view },
+            });
         }
         if now >= self.integrity.next_audit && self.mode.level >= LEVEL_RESTORE {
             (self.integrity.next_audit, self.integrity.rounds) =

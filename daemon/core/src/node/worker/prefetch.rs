@@ -8,21 +8,25 @@ use super::Worker;
 use crate::store::Lookup;
 
 impl Worker {
-    pub(in crate::node) fn prefetch_messages(&mut self, messages: &[PeerMessage]) {
+    pub(in crate::node) fn prefetch_messages(&self, messages: &[PeerMessage]) {
         let messages = messages.iter().filter_map(|message| match message {
             PeerMessage::Broadcast { group, message, .. } => Some((*group, message)),
             _ => None,
         });
-        self.dirty.visit_all(&self.groups, messages.clone().map(|(group, _)| group));
-        let lookups = messages.filter_map(|(group, message)| match message {
-            BroadcastMessage::Accepted { len, .. } => Some(self.groups.get(&group)?.accepted_lookups(*len)),
+        self.dirty.prefetch(&self.groups, messages.clone().map(|(group, _)| group));
+        let accepted = messages.filter_map(|(group, message)| match message {
+            BroadcastMessage::Accepted { len, .. } => Some((self.groups.get(&group)?, *len)),
             _ => None,
         });
-        Lookup::prefetch_all(lookups.flatten());
+        // A single lookup has no other to overlap with.
+        let entries = accepted.clone().map(|(group, len)| len.saturating_since(group.broadcast().applied()));
+        if entries.fold(0, u64::saturating_add) > 1 {
+            Lookup::prefetch_all(accepted.flat_map(|(group, len)| group.accepted_lookups(len)));
+        }
     }
 
-    pub(super) fn prefetch_heartbeats(&mut self, heartbeats: &[GroupHeartbeat]) {
-        self.dirty.visit_all(&self.groups, heartbeats.iter().map(|heartbeat| heartbeat.group));
+    pub(super) fn prefetch_heartbeats(&self, heartbeats: &[GroupHeartbeat]) {
+        self.dirty.prefetch(&self.groups, heartbeats.iter().map(|heartbeat| heartbeat.group));
         let answers =
             heartbeats.iter().filter(|heartbeat| matches!(heartbeat.body, HeartbeatBody::Answer(_)));
         let groups = answers.filter_map(|answer| self.groups.get(&answer.group));

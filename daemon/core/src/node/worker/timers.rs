@@ -15,21 +15,34 @@ pub(super) struct GroupTimers {
     /// Each group's deadline. A fired timer keeps its entry as `None`, because it is usually set again at once.
     by_group: GroupMap<Option<Instant>>,
     by_time: BTreeSet<(Instant, GroupId)>,
+    /// The earliest deadline. It is cached because the driver asks in every loop iteration.
+    next: Option<Instant>,
 }
 
 impl GroupTimers {
     /// Sets or cancels a group's deadline, but never moves it later. Almost every message would postpone the deadline,
     /// and one spurious wake-up is cheaper than all those updates.
+    #[inline]
     pub(super) fn set(&mut self, group: GroupId, at: Option<Instant>) {
+        let current = self.by_group.get(&group).copied().flatten();
+        // Rounding `at` up gives an earlier deadline only if `at` is a whole grid step before the current one.
+        if current
+            .zip(at)
+            .is_none_or(|(current, at)| current.as_nanos().saturating_sub(at.as_nanos()) >= GRID_NANOS)
+        {
+            self.replace(group, at);
+        }
+    }
+
+    #[inline(never)]
+    fn replace(&mut self, group: GroupId, at: Option<Instant>) {
         let at = at.map(|at| Instant::from_nanos(at.as_nanos().next_multiple_of(GRID_NANOS)));
         let deadline = self.by_group.get_or_default(group);
-        if deadline.zip(at).is_some_and(|(before, at)| before <= at) {
-            return;
-        }
         if let Some(before) = std::mem::replace(deadline, at) {
             self.by_time.remove(&(before, group));
         }
         self.by_time.extend(at.map(|at| (at, group)));
+        self.next = self.by_time.first().map(|(at, _)| *at);
     }
 
     pub(super) fn remove(&mut self, group: GroupId) {
@@ -43,8 +56,8 @@ impl GroupTimers {
         Some(group)
     }
 
-    pub(super) fn next(&self) -> Option<Instant> {
-        self.by_time.first().map(|(at, _)| *at)
+    pub(super) const fn next(&self) -> Option<Instant> {
+        self.next
     }
 }
 
