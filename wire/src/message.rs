@@ -30,7 +30,7 @@ use broadcast::BroadcastMessage;
 use client::{Reply, Request};
 use copies::{Inventory, Reference};
 use directory::{DirectoryMessage, PartitionMap};
-use election::GroupHeartbeat;
+use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck};
 pub use format::COUNTER_LIMIT;
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use maintenance::{Maintenance, Profile};
@@ -63,6 +63,10 @@ pub enum PeerMessage {
     },
     /// The election and read heartbeats of all groups that the two nodes share. Class 0.
     Heartbeats(Vec<GroupHeartbeat>),
+    /// The read rounds that the sender has started in one loop iteration. Class 0.
+    CheckLeader(Vec<LeaderCheck>),
+    /// The checks of a [`Self::CheckLeader`] that the sender confirms. Class 0.
+    LeaderConfirmed(Vec<LeaderCheck>),
     /// Asks for a part of a frozen snapshot. Class 3.
     SnapshotPull {
         /// The replication group.
@@ -324,6 +328,8 @@ tagged!(PeerMessage {
     26 => Load(report: Boxed),
     27 => SetSplitting { mark: Mark, setting: Plain },
     28 => Oversized(partitions: Many::cut(OVERSIZED_MAX, 3, Plain)),
+    29 => CheckLeader(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
+    30 => LeaderConfirmed(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
 });
 
 tagged!(ClientMessage {

@@ -53,6 +53,8 @@
 //! leader's ballot, has answered that nonce *or a later one*, since those responses were sent after the read arrived.
 //! Counting an earlier nonce would allow stale reads. A nonce is a counter with a random start, plus two flag bits. The
 //! lowest bit asks for a reliable response, so that one lost datagram does not delay reads until the next round.
+//! The node usually shortens such a request to a [leader check](haystack_wire::message::election::LeaderCheck), which
+//! peers confirm without involving their election.
 //!
 //! # Leases
 //! With [`Config::lease`], the leader's heartbeats request a lease, during which the follower promises no other

@@ -65,6 +65,8 @@ mutations! {
         ReadUnconfirmed,
         /// Reads: a read is confirmed by a heartbeat round that started before the read arrived.
         ReadNonceReused,
+        /// Reads: a voter confirms a leader check although it has promised a newer ballot.
+        CheckIgnoresBallot,
         /// Reads: a new leader answers before it knows what its predecessors have decided.
         ReadBeforeFloor,
         /// Sessions: an operation that is in the log twice takes effect twice.

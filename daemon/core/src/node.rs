@@ -521,6 +521,13 @@ impl Node {
                 self.worker.handle_broadcast(now, from, group, view, message);
             }
             PeerMessage::Heartbeats(heartbeats) => self.worker.handle_heartbeats(now, from, &heartbeats),
+            PeerMessage::CheckLeader(mut checks) => {
+                checks.retain(|check| self.worker.confirms(from, check));
+                if !checks.is_empty() {
+                    self.transport.send_urgent(now, from, &PeerMessage::LeaderConfirmed(checks));
+                }
+            }
+            PeerMessage::LeaderConfirmed(checks) => self.worker.handle_confirmations(now, from, checks),
             PeerMessage::SnapshotPull { group, .. }
             | PeerMessage::SnapshotPiece { group, .. }
             | PeerMessage::SnapshotGone { group, .. }

@@ -15,6 +15,7 @@ use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::keys::Rights;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Request;
+use haystack_wire::message::election::LeaderCheck;
 
 use crate::check::reference::Applied;
 use crate::check::references::ReferenceLogs;
@@ -75,7 +76,10 @@ pub(crate) trait Harness {
                     to.into_iter().for_each(|to| self.send(at, to, Message::Broadcast(message.clone())));
                 }
                 Out::Bulk { to, message } => self.send(at, to, Message::Bulk(message)),
-                Out::Heartbeat { to, heartbeat, .. } => self.send(at, to, Message::Heartbeat(heartbeat)),
+                Out::Heartbeat { to, heartbeat, urgent } => {
+                    let check = LeaderCheck::replacing(&heartbeat, id(at)).filter(|_| urgent);
+                    self.send(at, to, check.map_or(Message::Heartbeat(heartbeat), Message::Check));
+                }
                 Out::Applied { group, index, kind, chain, digest, body } => {
                     self.host(at).1.applied(who, group, &Applied { index, kind, chain, digest, body })?;
                 }
@@ -86,6 +90,11 @@ pub(crate) trait Harness {
     }
 
     fn deliver(&mut self, Packet { from, to, message }: Packet) -> Check {
+        if let Message::Check(check) = message
+            && self.host(to).0.group.as_ref().is_some_and(|group| group.confirms(id(from), &check))
+        {
+            self.send(to, id(from), Message::Confirmation(check));
+        }
         self.iterate(to, |host, now, sink| host.handle_message(now, id(from), message, sink))
     }
 

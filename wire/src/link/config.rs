@@ -70,9 +70,16 @@ impl Features {
     pub const MAP_DELTAS: Self = Self(4);
     /// Accepts batches from peers.
     pub const PEER_BATCHES: Self = Self(8);
+    /// Accepts [leader checks](crate::message::election::LeaderCheck).
+    pub const LEADER_CHECKS: Self = Self(16);
     /// All features that this release supports.
-    pub const ALL: Self =
-        Self(Self::BATCHES.0 | Self::LAZY_ACKS.0 | Self::MAP_DELTAS.0 | Self::PEER_BATCHES.0);
+    pub const ALL: Self = Self(
+        Self::BATCHES.0
+            | Self::LAZY_ACKS.0
+            | Self::MAP_DELTAS.0
+            | Self::PEER_BATCHES.0
+            | Self::LEADER_CHECKS.0,
+    );
 
     /// The intersection with the features that the remote advertised.
     pub(super) fn shared(self, offered: Option<u64>) -> Self {

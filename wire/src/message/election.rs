@@ -2,9 +2,9 @@
 
 use bytes::BufMut;
 
-use super::format::{Fixed, Format, Plain, record};
+use super::format::{Counter, Fixed, Format, Plain, record};
 use crate::codec::{Decode, DecodeError, Encode, Reader};
-use crate::ids::{Ballot, GroupId, LogIndex, ViewId};
+use crate::ids::{Ballot, GroupId, LogIndex, NodeId, ViewId};
 
 /// Maximum encoded size of one group's heartbeat: a reply with three distinct ballots. A typical one takes about 45
 /// bytes.
@@ -21,6 +21,43 @@ pub struct GroupHeartbeat {
     pub view: ViewId,
     /// The body.
     pub body: HeartbeatBody,
+}
+
+/// Maximum leader checks in one message, which then takes about 8 KiB at the largest encoding.
+pub const LEADER_CHECKS_LIMIT: usize = 256;
+/// Minimum encoded size of a leader check.
+pub(super) const LEADER_CHECK_MIN: usize = 1 + 1 + 1 + 8;
+
+/// A leader's question whether a voter is still promised to the leader's ballot. It is the short form of a read round's
+/// heartbeat request. The voter confirms a check by sending it back, and changes no state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LeaderCheck {
+    /// The replication group.
+    pub group: GroupId,
+    /// The leader's view.
+    pub view: ViewId,
+    /// The number of the leader's ballot. Within a view, the number and the leader's ID identify the ballot.
+    pub n: u64,
+    /// The read round's nonce.
+    pub nonce: u64,
+}
+
+record!(LeaderCheck { group: Plain, view: Plain, n: Counter, nonce: Fixed });
+
+impl LeaderCheck {
+    /// The check that can replace `sender`'s heartbeat request of a read round. `None` if the request also asks for a
+    /// lease or reports another node's ballot.
+    pub fn replacing(heartbeat: &GroupHeartbeat, sender: NodeId) -> Option<Self> {
+        let HeartbeatBody::Ask(Heartbeat { nonce, ballot, lease: 0, .. }) = heartbeat.body else {
+            return None;
+        };
+        (ballot.node == sender).then_some(Self {
+            group: heartbeat.group,
+            view: heartbeat.view,
+            n: ballot.n,
+            nonce,
+        })
+    }
 }
 
 /// Maximum duration of a leader lease, in milliseconds.

@@ -196,6 +196,15 @@ impl Election {
         self.found(now, state);
     }
 
+    /// Counts a peer's confirmation of the read round with this nonce. The caller has verified that the peer confirmed
+    /// the ballot in which this replica leads. A confirmation does not count as an answer to an election round.
+    pub fn handle_confirmation(&mut self, from: NodeId, nonce: u64) {
+        match self.seq(nonce) {
+            Some(seq) => self.count_confirmation(from, seq),
+            None => self.stats.drop_unknown_nonce += 1,
+        }
+    }
+
     fn count_for_reads(&mut self, from: NodeId, seq: Seq, promised: Ballot, state: &State) {
         let Some(ballot) = state.leads() else { return };
         // Count only peers that are still promised to this ballot. Any other peer may have helped elect a newer leader.
@@ -203,6 +212,10 @@ impl Election {
             self.stats.drop_other_ballot += 1;
             return;
         }
+        self.count_confirmation(from, seq);
+    }
+
+    fn count_confirmation(&mut self, from: NodeId, seq: Seq) {
         if let Some(peer) = self.peers.get_mut(from) {
             peer.confirmed = peer.confirmed.max(seq);
         }

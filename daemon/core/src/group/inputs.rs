@@ -9,7 +9,7 @@ use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
 use haystack_wire::message::data::{Kind, Response};
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::time::earliest;
 
@@ -232,6 +232,22 @@ impl Group {
             _ => return Heard::Taken,
         }
         heard
+    }
+
+    /// Whether this replica confirms a check from `leader`.
+    pub fn confirms(&self, leader: NodeId, check: &LeaderCheck) -> bool {
+        self.replica.confirms(leader, check)
+    }
+
+    /// Whether reads still wait for confirmations of `check`. Those that arrive after a majority's can be dropped.
+    pub fn awaits_confirmation(&self, check: &LeaderCheck) -> bool {
+        self.requests.read_nonce() == Some(check.nonce)
+    }
+
+    /// Handles a voter's confirmation of this leader's check.
+    pub fn on_confirmation(&mut self, now: Instant, from: NodeId, check: &LeaderCheck, sink: &mut Sink) {
+        self.replica.handle_confirmation(from, check);
+        self.pump(now, sink);
     }
 
     /// Ends the election's quiescence because `node` has gone silent. Returns false if the election was not quiescent

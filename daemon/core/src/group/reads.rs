@@ -130,6 +130,11 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
+    /// The nonce of the round in progress.
+    pub(super) fn nonce(&self) -> Option<u64> {
+        self.round.as_ref().map(|round| round.nonce)
+    }
+
     /// The reads that the current round covers.
     pub(super) const fn asked(&self) -> &VecDeque<Read> {
         &self.asked

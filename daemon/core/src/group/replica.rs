@@ -10,7 +10,7 @@ use haystack_wire::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, NodeId, Vi
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::{BroadcastMessage, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, RouteHint};
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 use haystack_wire::message::view::{Division, StopSign, ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
@@ -369,6 +369,24 @@ impl Replica {
     pub(super) fn read_round(&mut self, now: Instant) -> Option<u64> {
         let state = self.state(now);
         Some(self.election.as_mut()?.read_round(now, &state))
+    }
+
+    /// Whether this replica votes in the check's view, and its latest promise is the ballot that `leader` checks.
+    pub(super) fn confirms(&self, leader: NodeId, check: &LeaderCheck) -> bool {
+        let promised = self.broadcast.promised();
+        let is_promised =
+            (promised.node, promised.n) == (leader, check.n) || mutated!(self, CheckIgnoresBallot);
+        check.view == self.view() && self.votes() && !self.halted && is_promised
+    }
+
+    pub(super) fn handle_confirmation(&mut self, from: NodeId, check: &LeaderCheck) {
+        // The leader counts itself towards the majority, so it must pass its own check too.
+        if self.leads()
+            && self.confirms(self.me, check)
+            && let Some(election) = &mut self.election
+        {
+            election.handle_confirmation(from, check.nonce);
+        }
     }
 
     pub(super) fn has_output(&self) -> bool {

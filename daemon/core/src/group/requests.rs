@@ -116,6 +116,10 @@ impl Requests {
         self.watchers.slots()
     }
 
+    pub(super) fn read_nonce(&self) -> Option<u64> {
+        self.reads.nonce()
+    }
+
     pub(super) const fn reads_in_round(&self) -> &VecDeque<Read> {
         self.reads.asked()
     }

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::frame::Class;
-use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, Slot};
+use haystack_wire::ids::{Boot, Epoch, GroupId, HistoryId, Slot, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::link::{self, EndpointConfig, LinkEvent};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent};
 use haystack_wire::message::directory::{DirectoryMessage, NodeInfo, NodeState};
+use haystack_wire::message::election::LeaderCheck;
 use haystack_wire::message::membership::{Accused, Beacon, Gossip, GossipBody, MemberState, Update};
 
 use super::*;
@@ -216,6 +217,26 @@ fn three_nodes_bootstrap_and_report_readiness_changes() {
     assert_eq!(ready, Some(&Event::NotReady(Unready::NoLeader)), "{:?}", sim.events[0]);
     assert!(sim.node(0).status(sim.now).groups.iter().all(|group| group.leader.is_none()));
     assert_eq!(sim.up(), [true, false, false]);
+}
+
+#[test]
+fn voter_confirms_only_the_view_and_ballot_that_it_has_promised() {
+    let mut sim = NodeSim::new(3);
+    sim.pass(Duration::from_secs(2));
+    let group = GroupId(1);
+    let follower = sim.live().find(|node| !node.worker.group(group).unwrap().leads()).unwrap();
+    let Ballot { n, node: leader, .. } = follower.worker.group(group).unwrap().leader().unwrap();
+    let check = LeaderCheck { group, view: ViewId(0), n, nonce: 1 };
+    assert!(follower.worker.confirms(leader, &check));
+    assert!(!follower.worker.confirms(NodeId([9; 16]), &check));
+    for wrong in [
+        LeaderCheck { n: n - 1, ..check },
+        LeaderCheck { n: n + 1, ..check },
+        LeaderCheck { view: ViewId(1), ..check },
+        LeaderCheck { group: GroupId(9), ..check },
+    ] {
+        assert!(!follower.worker.confirms(leader, &wrong), "{wrong:?}");
+    }
 }
 
 #[test]

@@ -18,12 +18,13 @@ use haystack_wire::frame::Class;
 use haystack_wire::ids::{GroupId, LinkEnd, NodeId};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{
-    DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Limits, LinkEvent, LinkId, Remote, SendError, Transmit,
+    DATAGRAM_MAX_BYTES, Endpoint, EndpointConfig, Features, Limits, LinkEvent, LinkId, Remote, SendError,
+    Transmit,
 };
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::copies::{Inquiry, Reference};
-use haystack_wire::message::election::GroupHeartbeat;
+use haystack_wire::message::election::{GroupHeartbeat, LEADER_CHECKS_LIMIT, LeaderCheck};
 use haystack_wire::message::membership::Gossip;
 use haystack_wire::rng::Rng;
 use haystack_wire::seal::SealError;
@@ -88,6 +89,8 @@ pub(super) struct Transport {
     heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
     /// Heartbeats that a client waits for. They are sent reliably.
     urgent_heartbeats: BTreeMap<NodeId, Vec<GroupHeartbeat>>,
+    /// The `CheckLeader` messages to send at the end of the loop iteration, with their receivers.
+    checks: Vec<(NodeId, Vec<LeaderCheck>)>,
     /// Groups whose messages a full link refused, by peer.
     blocked: BTreeMap<NodeId, BTreeSet<GroupId>>,
     chunk: BytesMut,
@@ -117,6 +120,7 @@ impl Transport {
             vetted: BTreeSet::new(),
             heartbeats: BTreeMap::new(),
             urgent_heartbeats: BTreeMap::new(),
+            checks: Vec::new(),
             blocked: BTreeMap::new(),
             chunk: BytesMut::new(),
             encoded: Vec::new(),
@@ -200,6 +204,9 @@ impl Transport {
 
     #[inline]
     pub(super) fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        if !self.checks.is_empty() {
+            self.flush_checks(now);
+        }
         if !self.urgent_heartbeats.is_empty() || !self.heartbeats.is_empty() {
             self.flush_heartbeats(now);
         }
@@ -343,8 +350,43 @@ impl Transport {
     }
 
     pub(super) fn queue_heartbeat(&mut self, to: NodeId, heartbeat: &GroupHeartbeat, urgent: bool) {
+        if urgent
+            && LeaderCheck::replacing(heartbeat, self.me).is_some_and(|check| self.queue_check(to, check))
+        {
+            return;
+        }
         let queues = if urgent { &mut self.urgent_heartbeats } else { &mut self.heartbeats };
         queues.entry(to).or_default().push(*heartbeat);
+    }
+
+    /// Queues a leader check. Returns false if the peer's release does not know leader checks.
+    fn queue_check(&mut self, to: NodeId, check: LeaderCheck) -> bool {
+        /// The initial capacity of a message, which avoids growing it in most loop iterations.
+        const USUAL_CHECKS: usize = 32;
+        let open =
+            self.checks.iter_mut().find(|(peer, checks)| *peer == to && checks.len() < LEADER_CHECKS_LIMIT);
+        if let Some((_, checks)) = open {
+            checks.push(check);
+        } else if self
+            .link_to(to)
+            .is_some_and(|link| self.endpoint.has_feature(link, Features::LEADER_CHECKS))
+        {
+            let mut checks = Vec::with_capacity(USUAL_CHECKS);
+            checks.push(check);
+            self.checks.push((to, checks));
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Sends a message that reads wait for, reliably and at the highest priority.
+    pub(super) fn send_urgent(&mut self, now: Instant, to: NodeId, message: &PeerMessage) {
+        let bytes = self.encode(message);
+        let copies = self.faults.copies(to, || bytes.clone());
+        for bytes in std::iter::repeat_n(bytes, copies) {
+            let _ = self.reliable(now, to, Class::Membership, bytes);
+        }
     }
 
     /// Sends a message reliably. Returns false if the link did not accept it.
@@ -475,6 +517,13 @@ impl Transport {
     }
 
     #[inline(never)]
+    fn flush_checks(&mut self, now: Instant) {
+        while let Some((to, checks)) = self.checks.pop() {
+            self.send_urgent(now, to, &PeerMessage::CheckLeader(checks));
+        }
+    }
+
+    #[inline(never)]
     fn flush_heartbeats(&mut self, now: Instant) {
         for urgent in [true, false] {
             let queues =
@@ -484,12 +533,11 @@ impl Transport {
                 let mut rest = heartbeats.into_iter();
                 while !rest.as_slice().is_empty() {
                     let count = fitting(rest.as_slice(), room);
-                    let bytes = self.encode(&PeerMessage::Heartbeats(rest.by_ref().take(count).collect()));
+                    let message = PeerMessage::Heartbeats(rest.by_ref().take(count).collect());
                     if urgent {
-                        for _ in 0..self.faults.copies(to, || bytes.clone()) {
-                            let _ = self.reliable(now, to, Class::Membership, bytes.clone());
-                        }
+                        self.send_urgent(now, to, &message);
                     } else {
+                        let bytes = self.encode(&message);
                         self.unreliable(now, to, bytes);
                     }
                 }

@@ -38,7 +38,7 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::GroupHeartbeat;
+use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::turn::{Envelope, TurnRequest};
@@ -253,6 +253,22 @@ impl Worker {
             self.dirty.insert(heartbeat.group);
             if heard != Heard::Taken {
                 self.on_view_mismatch(from, heartbeat.group, heard);
+            }
+        }
+    }
+
+    /// Whether the local replica confirms a check from `leader`.
+    pub(super) fn confirms(&self, leader: NodeId, check: &LeaderCheck) -> bool {
+        !self.is_muted() && self.group(check.group).is_some_and(|group| group.confirms(leader, check))
+    }
+
+    pub(super) fn handle_confirmations(&mut self, now: Instant, from: NodeId, mut checks: Vec<LeaderCheck>) {
+        checks.retain(|check| self.group(check.group).is_some_and(|group| group.awaits_confirmation(check)));
+        self.prefetch_confirmed(&checks);
+        for check in &checks {
+            if let Some(group) = self.groups.get_mut(&check.group) {
+                group.on_confirmation(now, from, check, &mut self.outputs);
+                self.dirty.insert(check.group);
             }
         }
     }

@@ -205,7 +205,12 @@ pub(super) fn a_source_that_falls_silent(mutations: Mutations) -> Check {
 pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.write(0, 1)?;
-    script.filter(|packet| hold_if(packet.to == 0 && is_heartbeat_reply(packet)));
+    script.filter(|packet| {
+        hold_if(
+            packet.to == 0
+                && (is_heartbeat_reply(packet) || matches!(packet.message, Message::Confirmation(_))),
+        )
+    });
     script.read(0)?;
     ensure!(script.held() >= 2, Live, "no read round has begun");
     script.clear_filter();
@@ -215,6 +220,21 @@ pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
     ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
     script.read(0)?;
     script.release()?;
+    script.end()
+}
+
+/// Voters that have elected a new leader must not confirm the checks of the previous leader.
+pub(super) fn a_leader_check_after_an_election(mutations: Mutations) -> Check {
+    let mut script = Script::new(3, small(), mutations)?;
+    script.write(0, 1)?;
+    script.link_only(&[1, 2]);
+    script.elect(1)?;
+    script.write(1, 1)?;
+    ensure!(script.is_answered(), Live, "the write was not decided despite a connected majority");
+    ensure!(script.group(0).leads(), Live, "the previous leader has already stepped down");
+    script.link_only(&[0, 1, 2]);
+    script.filter(|packet| lose_if(packet.to == 0 && !matches!(packet.message, Message::Confirmation(_))));
+    script.read(0)?;
     script.end()
 }
 

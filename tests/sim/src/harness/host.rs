@@ -9,7 +9,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Ballot, NodeId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::rng::Rng;
 
@@ -22,6 +22,8 @@ pub(crate) enum Message {
     Broadcast(PeerMessage),
     Bulk(PeerMessage),
     Heartbeat(GroupHeartbeat),
+    Check(LeaderCheck),
+    Confirmation(LeaderCheck),
     View(ViewMessage),
 }
 
@@ -89,7 +91,8 @@ impl Host {
             (Message::Bulk(message), Some(group)) => drop(group.on_bulk(now, from, message, sink)),
             (Message::Heartbeat(heartbeat), _) => self.on_heartbeat(now, from, &heartbeat, sink),
             (Message::View(message), _) => self.on_view(now, from, message, sink),
-            (Message::Broadcast(_) | Message::Bulk(_), _) => {}
+            (Message::Confirmation(check), Some(group)) => group.on_confirmation(now, from, &check, sink),
+            (Message::Broadcast(_) | Message::Bulk(_) | Message::Check(_) | Message::Confirmation(_), _) => {}
         }
     }
 

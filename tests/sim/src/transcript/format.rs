@@ -11,7 +11,7 @@ use haystack_wire::ids::{Ballot, GroupId, NodeId};
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::RequestBody;
 use haystack_wire::message::directory::DirectoryMessage;
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 use haystack_wire::message::view::{ViewMessage, ViewStart};
 use haystack_wire::message::{ClientMessage, PeerMessage, ServerMessage};
 
@@ -137,6 +137,12 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
         return words.into_iter().flatten().flat_map(|words| one(Topic::Clients, None, words)).collect();
     }
     let of_group = |topic, group, words: String| one(topic, Some(group), words);
+    let of_checks = |name: &str, checks: Vec<LeaderCheck>| {
+        let line = |LeaderCheck { group, view, n, .. }| {
+            of_group(Topic::Election, group, format!("{group}.{view} {name} {n}"))
+        };
+        checks.into_iter().flat_map(line).collect()
+    };
     match read(payload) {
         Some(PeerMessage::Broadcast { group, view, message }) => {
             of_group(Topic::Broadcast, group, format!("{group}.{view} {}", broadcast(&message, names)))
@@ -148,6 +154,8 @@ fn message(payload: &[u8], between_daemons: bool, names: &Names) -> Vec<Line> {
             });
             line.collect()
         }
+        Some(PeerMessage::CheckLeader(checks)) => of_checks("CheckLeader", checks),
+        Some(PeerMessage::LeaderConfirmed(checks)) => of_checks("LeaderConfirmed", checks),
         Some(PeerMessage::SnapshotPull { group, snapshot, .. }) => {
             of_group(Topic::Broadcast, group, format!("{group} SnapshotPull at {}", snapshot.index))
         }

@@ -22,7 +22,9 @@ use crate::message::admin::{
 use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
-use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MAX};
+use crate::message::election::{
+    GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MAX, LeaderCheck,
+};
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
@@ -433,12 +435,20 @@ fn part() -> BoxedStrategy<Part> {
     .boxed()
 }
 
+fn leader_check() -> BoxedStrategy<LeaderCheck> {
+    (group(), view(), counter(), any::<u64>())
+        .prop_map(|(group, view, n, nonce)| LeaderCheck { group, view, n, nonce })
+        .boxed()
+}
+
 pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
     use PeerMessage::*;
     let token = || any::<u64>().prop_map(ForwardToken);
     prop_oneof![
         4 => (group(), view(), broadcast()).prop_map(|(group, view, message)| Broadcast { group, view, message }),
         2 => vec(group_heartbeat(), 0..9).prop_map(Heartbeats),
+        1 => vec(leader_check(), 0..9).prop_map(CheckLeader),
+        1 => vec(leader_check(), 0..9).prop_map(LeaderConfirmed),
         1 => (group(), snapshot(), amount(), part(), amount()).prop_map(
             |(group, snapshot, mark, part, have)| SnapshotPull { group, snapshot, mark, part, have }
         ),

@@ -26,7 +26,7 @@ use crate::message::backup::BackupReply;
 use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
-use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody};
+use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck};
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
@@ -36,6 +36,8 @@ pub(super) use directory::full_map;
 use directory::{MAP, directories, info, map};
 
 pub(super) const GROUP: GroupId = GroupId(5);
+const LEADER_CHECK: LeaderCheck =
+    LeaderCheck { group: GROUP, view: VIEW, n: 300, nonce: 0x0102_0304_0506_0708 };
 const VIEW: ViewId = ViewId(2);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(0x1fff) };
 const A: NodeId = NodeId([0xaa; 16]);
@@ -320,6 +322,8 @@ fn peers() -> Vec<(PeerMessage, String)> {
     let records = |until| Part::Records { from: text("hay"), until };
     let mut peers = vec![
         (PeerMessage::Heartbeats(vec![]), "02 00".to_owned()),
+        (PeerMessage::CheckLeader(vec![LEADER_CHECK]), "1d 01 05 02 412c 0102030405060708".to_owned()),
+        (PeerMessage::LeaderConfirmed(vec![LEADER_CHECK]), "1e 01 05 02 412c 0102030405060708".to_owned()),
         (pull(Part::Contents), "03 05 43e8 d1*16 c1*8 404d 01 09".to_owned()),
         (pull(Part::Sessions { after, skip: 3 }), "03 05 43e8 d1*16 c1*8 404d 02 01 05 09 03 09".to_owned()),
         (pull(records(Some(text("z")))), "03 05 43e8 d1*16 c1*8 404d 03 03 'hay' 01 01 'z' 09".to_owned()),
@@ -465,5 +469,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 28);
+    has_all_kinds(&samples, 0, 30);
 }

@@ -1,6 +1,5 @@
 use haystack_wire::ids::{Ballot, Boot, LogIndex, ViewId};
-use haystack_wire::link::Features;
-use haystack_wire::message::election::{HEARTBEAT_MAX, HeartbeatAck, HeartbeatBody};
+use haystack_wire::message::election::{HEARTBEAT_MAX, Heartbeat, HeartbeatAck, HeartbeatBody};
 use haystack_wire::message::membership::{Beacon, GossipBody};
 
 use super::*;
@@ -116,6 +115,42 @@ fn short_replication_messages_share_a_batch_in_order_if_the_peer_reads_batches()
         let sent =
             all.clone().map(|message| PeerMessage::Broadcast { group: GROUP, view: ViewId(1), message });
         assert_eq!(batches.concat(), sent);
+    }
+}
+
+/// The messages that a peer with `features` receives when `groups` groups each start a read round.
+fn read_rounds(features: Features, lease: u16, groups: usize) -> Vec<PeerMessage> {
+    let (mut local, mut peer, _) = linked_to_peer_with(features);
+    let ballot = Ballot { node: local.me, ..BALLOT };
+    let body =
+        HeartbeatBody::Ask(Heartbeat { nonce: 1, ballot, len: LogIndex(0), decided: LogIndex(0), lease });
+    for group in (1..).map(GroupId).take(groups) {
+        local.queue_heartbeat(PEER, &GroupHeartbeat { group, view: ViewId(1), body }, true);
+    }
+    deliver(&mut local, &mut peer);
+    let mut messages = Vec::new();
+    while let Some(Incoming::Peer { bytes, .. }) = peer.poll_incoming() {
+        messages.push(decode_whole(&bytes, "message").unwrap());
+    }
+    messages
+}
+
+#[test]
+fn read_rounds_share_leader_check_messages_up_to_the_limit() {
+    let count = |message| match message {
+        PeerMessage::CheckLeader(checks) => checks.len(),
+        other => panic!("{other:?}"),
+    };
+    let counts: BTreeSet<_> =
+        read_rounds(Features::ALL, 0, LEADER_CHECKS_LIMIT + 3).into_iter().map(count).collect();
+    assert_eq!(counts, [3, LEADER_CHECKS_LIMIT].into());
+}
+
+#[test]
+fn read_rounds_use_heartbeats_for_older_peers_and_for_lease_requests() {
+    for (features, lease) in [(Features::PEER_BATCHES, 0), (Features::ALL, 500)] {
+        let messages = read_rounds(features, lease, 3);
+        assert!(matches!(&messages[..], [PeerMessage::Heartbeats(all)] if all.len() == 3), "{messages:?}");
     }
 }
 

@@ -2,7 +2,7 @@
 
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::BroadcastMessage;
-use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
+use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 
 use super::Worker;
 use crate::store::Lookup;
@@ -23,6 +23,12 @@ impl Worker {
         if entries.fold(0, u64::saturating_add) > 1 {
             Lookup::prefetch_all(accepted.flat_map(|(group, len)| group.accepted_lookups(len)));
         }
+    }
+
+    /// Prefetches the records of confirmed reads. Their groups are still cached from the start of the round.
+    pub(super) fn prefetch_confirmed(&self, checks: &[LeaderCheck]) {
+        let groups = checks.iter().filter_map(|check| self.groups.get(&check.group));
+        Lookup::prefetch_all(groups.flat_map(|group| group.confirmed_lookups()));
     }
 
     pub(super) fn prefetch_heartbeats(&self, heartbeats: &[GroupHeartbeat]) {
