@@ -25,18 +25,27 @@ pub(crate) struct Arena {
 
 impl Arena {
     /// A copy of `message`.
+    #[inline(always)]
     pub(crate) fn copy(&mut self, message: &[u8]) -> Bytes {
         let len = message.len();
         if len >= LONG {
             return Bytes::copy_from_slice(message);
         }
-        // Reuse the chunk if no message pins it, or else fill its remainder. Failing both, allocate a larger one.
+        // Within the first kilobyte of a chunk, going back to its start would gain nothing.
+        if self.size == 0 || self.size + len > self.chunk.capacity() + CHUNK_MIN {
+            self.make_room(len);
+        }
+        self.chunk.extend_from_slice(message);
+        self.chunk.split().freeze()
+    }
+
+    /// Reuses the chunk if no message pins it, or else keeps its remainder. Failing both, allocates a larger one.
+    #[inline(never)]
+    fn make_room(&mut self, len: usize) {
         if !self.chunk.try_reclaim(self.size.max(len)) && self.chunk.capacity() < len {
             self.size = (2 * self.size).clamp(CHUNK_MIN.max(len), CHUNK_MAX);
             self.chunk = BytesMut::with_capacity(self.size);
         }
-        self.chunk.extend_from_slice(message);
-        self.chunk.split().freeze()
     }
 }
 

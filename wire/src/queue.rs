@@ -7,6 +7,10 @@ use std::collections::VecDeque;
 pub trait Queue<T> {
     /// Pops the first element, and rewinds to the start of the buffer if it was the last.
     fn pop_oldest(&mut self) -> Option<T>;
+
+    /// Like [`Self::pop_oldest`], but rewinds only when it returns `None`. This saves a copy of each element, and suits
+    /// a queue that is always polled until it is empty.
+    fn pop_or_rewind(&mut self) -> Option<T>;
 }
 
 impl<T> Queue<T> for VecDeque<T> {
@@ -16,6 +20,14 @@ impl<T> Queue<T> for VecDeque<T> {
             self.clear();
         }
         Some(oldest)
+    }
+
+    #[inline]
+    fn pop_or_rewind(&mut self) -> Option<T> {
+        if self.is_empty() {
+            self.clear();
+        }
+        self.pop_front()
     }
 }
 

@@ -249,7 +249,7 @@ impl Sealer {
     ///
     /// # Errors
     /// If it is not authentic, or not of this association and direction.
-    #[inline]
+    #[inline(always)]
     pub fn open<'a>(&self, datagram: &'a mut [u8]) -> Result<Opened<'a>, DropReason> {
         let Peeked::Short { packet_number, .. } = peek(datagram)? else { return Err(DropReason::Kind) };
         if datagram.len() < self.overhead() {
@@ -290,7 +290,7 @@ fn checksum(pseudo_header: &Hasher, bytes: &[u8]) -> u32 {
 }
 
 /// Verifies the CRC and returns the datagram without it.
-#[inline]
+#[inline(always)]
 fn verify_crc<'a>(pseudo_header: &Hasher, datagram: &'a [u8]) -> Result<&'a [u8], DropReason> {
     let (covered, crc) = datagram.split_last_chunk::<CRC_BYTES>().ok_or(DropReason::Short)?;
     if checksum(pseudo_header, covered) == u32::from_be_bytes(*crc) {

@@ -440,7 +440,7 @@ impl Broadcast {
 
     /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_oldest()
+        self.outputs.pop_or_rewind()
     }
 
     fn peer(&self, node: NodeId) -> Option<usize> {

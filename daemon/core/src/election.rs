@@ -503,7 +503,7 @@ impl Election {
 
     /// The next action for the caller.
     pub fn poll_output(&mut self) -> Option<Output> {
-        self.outputs.pop_oldest()
+        self.outputs.pop_or_rewind()
     }
 
     /// The highest decided index that any peer has reported.

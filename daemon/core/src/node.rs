@@ -511,15 +511,22 @@ impl Node {
             self.transport.count_malformed();
         }
         self.worker.prefetch_messages(&messages);
-        messages.drain(..).for_each(|message| self.on_peer_message(now, link, from, message));
+        for message in messages.drain(..) {
+            match message {
+                PeerMessage::Broadcast { group, view, message } => {
+                    self.worker.handle_broadcast(now, from, group, view, message)
+                }
+                other => self.on_peer_message(now, link, from, other),
+            }
+            self.drain_worker(now);
+        }
         self.batch = messages;
     }
 
+    /// Handles any message but a `Broadcast`.
+    #[inline(never)]
     fn on_peer_message(&mut self, now: Instant, link: LinkId, from: NodeId, message: PeerMessage) {
         match message {
-            PeerMessage::Broadcast { group, view, message } => {
-                self.worker.handle_broadcast(now, from, group, view, message);
-            }
             PeerMessage::Heartbeats(heartbeats) => self.worker.handle_heartbeats(now, from, &heartbeats),
             PeerMessage::CheckLeader(mut checks) => {
                 checks.retain(|check| self.worker.confirms(from, check));
@@ -550,7 +557,6 @@ impl Node {
             }
             other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
         }
-        self.drain_worker(now);
     }
 
     #[inline(never)]

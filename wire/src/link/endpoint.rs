@@ -218,6 +218,7 @@ impl Endpoint {
     }
 
     /// Processes a short datagram whose connection ID belongs to link `id`.
+    #[inline(never)]
     pub(super) fn handle_short(&mut self, now: Instant, from: SocketAddr, id: LinkId, datagram: &mut [u8]) {
         let len = datagram.len();
         let Some(role) = self.link(id).inspect(|link| link.prefetch()).map(|link| link.role) else { return };

@@ -65,6 +65,7 @@ pub(super) fn session_of(random_b: &[u8; 16]) -> u64 {
 
 impl Endpoint {
     /// Authenticates and dispatches a long-header datagram.
+    #[inline(never)]
     pub(super) fn handle_long(
         &mut self,
         now: Instant,

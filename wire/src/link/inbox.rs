@@ -266,6 +266,7 @@ impl RecvClass {
     }
 
     /// Frees the credit of a polled message. Returns whether a credit update is due.
+    #[inline(always)]
     pub(super) fn on_consumed(&mut self, len: usize) -> bool {
         self.consumed.bytes += len as u64;
         self.consumed.messages += 1;

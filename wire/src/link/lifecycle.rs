@@ -136,14 +136,17 @@ impl Endpoint {
             self.paced_until = self.paced_until.max(until);
         }
         let Some(at) = link.next_timeout(&self.config.limits) else { return };
-        match link.deadline {
-            Some(known) if known <= at => return,
-            Some(known) => {
-                self.timers.remove(&(known, Timer::Link(id)));
-            }
-            None => {}
+        if link.deadline.is_none_or(|known| at < known) {
+            let known = link.deadline.replace(at);
+            self.move_timer(id, known, at);
         }
-        link.deadline = Some(at);
+    }
+
+    #[inline(never)]
+    fn move_timer(&mut self, id: LinkId, known: Option<Instant>, at: Instant) {
+        if let Some(known) = known {
+            self.timers.remove(&(known, Timer::Link(id)));
+        }
         self.timers.insert((at, Timer::Link(id)));
     }
 

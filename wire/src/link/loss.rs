@@ -219,7 +219,7 @@ impl Sent {
     }
 
     /// Records a sent packet under the number [`Sent::next`]. `runs` describes the message data that it carried.
-    #[inline]
+    #[inline(always)]
     pub(super) fn push(&mut self, now: Instant, packet: Outgoing, runs: &[Run]) {
         while self.packets.len() >= SETTLED_OLD_MAX
             && let Some(first) = self.packets.front()
@@ -328,6 +328,7 @@ impl Sent {
     }
 
     /// Marks the packets `fresh` as acknowledged. Returns the last that was in flight.
+    #[inline(always)]
     fn on_acked(
         &mut self,
         now: Instant,
@@ -483,7 +484,7 @@ impl Sent {
     }
 
     /// The probe timeout with its backoff.
-    #[inline]
+    #[inline(always)]
     pub(super) fn backed_off(&self, rtt: &Rtt) -> Duration {
         let base = rtt.probe_timeout();
         if self.timeouts == 0 {
@@ -521,7 +522,7 @@ impl Sent {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn pop_front(&mut self) {
         if let Some(packet) = self.packets.pop_oldest() {
             self.base += 1;

@@ -113,6 +113,7 @@ impl Received {
     }
 
     /// Schedules an ACK within `hold` for an ack-eliciting packet with `bytes` of frames.
+    #[inline(always)]
     pub(super) fn elicit(&mut self, now: Instant, hold: Duration, bytes: usize) {
         self.eliciting += 1;
         self.eliciting_bytes += bytes;

@@ -218,7 +218,7 @@ impl SendClass {
     }
 
     /// How many bytes of the next new message may be sent; `None` if there is none, or no credit.
-    #[inline]
+    #[inline(always)]
     fn allowed(&self) -> Option<usize> {
         if self.next == self.end || self.next >= self.credit.messages {
             return None;
@@ -238,9 +238,9 @@ impl SendClass {
         self.next == self.end && self.resend.is_empty()
     }
 
-    /// Whether something can be sent now.
-    pub(super) fn is_ready(&self) -> bool {
-        !self.resend.is_empty() || self.allowed().is_some()
+    /// Whether data waits for retransmission, which needs no credit.
+    pub(super) fn has_lost(&self) -> bool {
+        !self.resend.is_empty()
     }
 
     /// Whether unsent messages are waiting for more credit from the receiver.
@@ -250,6 +250,7 @@ impl SendClass {
 
     /// Appends one message frame of at most `room` bytes, preferring retransmissions. `datagram` is the capacity of an
     /// empty datagram, used to decide whether to fragment a message or leave it for the next datagram.
+    #[inline(always)]
     pub(super) fn fill(
         &mut self,
         out: &mut Vec<u8>,
@@ -257,6 +258,25 @@ impl SendClass {
         datagram: usize,
         runs: &mut Vec<Run>,
     ) -> Filled {
+        // Usually nothing was lost, and both the credit and the datagram have room for the whole next message.
+        if self.resend.is_empty()
+            && let Some(message) = self.queue.get((self.next - self.base) as usize)
+            && let payload = message.bytes.len()
+            && self.allowed() == Some(payload)
+            && message_len(Part::Whole, payload, Extent::Delimited) <= room
+        {
+            put_message(out, self.class, self.next, Part::Whole, &message.bytes, Extent::Delimited);
+            note_whole(runs, self.class, self.next);
+            self.sent_bytes += payload as u64;
+            self.next += 1;
+            return Filled::Frame { full: false, payload };
+        }
+        self.fill_any(out, room, datagram, runs)
+    }
+
+    /// The general case of [`Self::fill`], which also handles retransmissions and fragments.
+    #[inline(never)]
+    fn fill_any(&mut self, out: &mut Vec<u8>, room: usize, datagram: usize, runs: &mut Vec<Run>) -> Filled {
         while let Some(run) = self.resend.front().copied() {
             let Some((sequence, offset, end)) = self.missing(run) else {
                 self.resend.pop_front();
@@ -398,7 +418,7 @@ impl SendClass {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn on_message_arrived(&mut self, sequence: u64) {
         let message = &mut self.queue[(sequence - self.base) as usize];
         if !message.acked {
@@ -449,6 +469,7 @@ impl SendClass {
     }
 }
 
+#[inline(always)]
 fn note_whole(runs: &mut Vec<Run>, class: Class, sequence: u64) {
     if let Some(Run::Whole { class: last, first, count }) = runs.last_mut()
         && *last == class

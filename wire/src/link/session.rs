@@ -275,10 +275,10 @@ impl Link {
         self.confirmed = true;
         let mut eliciting = false;
         for frame in decode_frames(opened.frames) {
-            let frame = match frame {
+            let frame = match &frame {
                 Ok(frame) => frame,
                 Err(error) => {
-                    context.stats.dropped[DropReason::from(error).index()] += 1;
+                    context.stats.dropped[DropReason::from(*error).index()] += 1;
                     return Err(Ended(DownReason::Violation));
                 }
             };
@@ -287,7 +287,7 @@ impl Link {
             }
             // Fair-loss messages do not elicit an ACK; they are only acknowledged along with other traffic.
             eliciting |= frame.is_ack_eliciting() && !matches!(frame, Frame::Datagram(_));
-            match frame {
+            match *frame {
                 Frame::PathChallenge(data) => heard.challenge = Some(data),
                 Frame::PathResponse(data) => heard.response = Some(data),
                 _ => self.handle_frame(now, frame, context)?,
@@ -329,12 +329,12 @@ impl Link {
     fn handle_frame(
         &mut self,
         now: Instant,
-        frame: Frame<'_>,
+        frame: &Frame<'_>,
         context: &mut Context<'_>,
     ) -> Result<(), Ended> {
-        match frame {
+        match *frame {
             Frame::Pad | Frame::Ping | Frame::PathChallenge(_) | Frame::PathResponse(_) => {}
-            Frame::Ack { largest, delay_us, ranges } => {
+            Frame::Ack { largest, delay_us, ref ranges } => {
                 if let Some(path) = self.path.as_deref_mut()
                     && path.mtu.on_ack(now, ranges.iter())
                 {

@@ -145,8 +145,9 @@ impl Link {
         let mut queued = self.classes_where(|class| !self.send[class].is_idle());
         while queued != 0 {
             let at = queued.trailing_zeros() as usize;
-            demand.ready |= u8::from(self.send[at].is_ready()) << at;
-            demand.blocked |= u8::from(self.send[at].is_blocked()) << at;
+            let is_blocked = self.send[at].is_blocked();
+            demand.ready |= u8::from(!is_blocked || self.send[at].has_lost()) << at;
+            demand.blocked |= u8::from(is_blocked) << at;
             queued &= !(1 << at);
         }
         demand

@@ -62,6 +62,7 @@ impl Group {
         }
     }
 
+    #[inline(never)]
     fn route_outputs(&mut self, now: Instant, sink: &mut Sink) {
         loop {
             if let Some(output) = self.replica.poll_election() {

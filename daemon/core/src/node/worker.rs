@@ -392,10 +392,14 @@ impl Worker {
         if self.is_muted() {
             return;
         }
-        match self.outputs.iter().position(|output| !send(output)) {
-            Some(sent) => drop(self.outputs.drain(..sent)),
-            None => self.outputs.clear(),
+        let mut sent = 0;
+        while let Some(output) = self.outputs.get(sent) {
+            if !send(output) {
+                return drop(self.outputs.drain(..sent));
+            }
+            sent += 1;
         }
+        self.outputs.clear();
     }
 
     /// Takes the replicas' next output. Also returns `None` if that output is withheld, so use [`Self::has_output`] to

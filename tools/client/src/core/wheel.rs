@@ -129,7 +129,6 @@ mod tests {
     use super::*;
     use haystack_wire::rng::Rng;
     use std::collections::BTreeMap;
-    use std::time::Duration;
 
     fn ticks(count: u64) -> Instant {
         Instant::from_nanos(count * TICK_NANOS)
