@@ -110,7 +110,7 @@ pub(super) struct Turn {
     pub(super) class: usize,
     /// Whether the current class has yet to receive its quantum in this round.
     pub(super) fresh: bool,
-    pub(super) deficit: [i64; Class::COUNT],
+    pub(super) deficit: [i32; Class::COUNT],
 }
 
 /// The identity and role of the remote process.

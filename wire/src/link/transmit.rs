@@ -12,7 +12,7 @@ use crate::time::{Duration, Instant};
 
 /// The deficit round robin quantum of each class, in bytes. Classes 1 to 3 share bandwidth in the ratio 8:3:1
 /// (docs/internals/links.md#flow-control).
-const QUANTUM_BYTES: [i64; Class::COUNT] = [0, 8 << 10, 3 << 10, 1 << 10];
+const QUANTUM_BYTES: [i32; Class::COUNT] = [0, 8 << 10, 3 << 10, 1 << 10];
 /// After this much silence, a PING accompanies fair-loss messages. A restart of the remote would otherwise go
 /// unnoticed.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -279,7 +279,7 @@ impl Link {
                 match self.send[class].fill(out, room - frame, datagram, runs) {
                     Filled::Frame { full, payload } => {
                         last = Some(Last { frame, payload });
-                        self.turn.deficit[class] -= (out.len() - frame) as i64;
+                        self.turn.deficit[class] -= (out.len() - frame) as i32;
                         if full {
                             return last;
                         }
