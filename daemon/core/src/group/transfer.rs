@@ -85,8 +85,11 @@ impl Transfer {
     }
 
     /// Queues part of a state to be freed incrementally.
+    #[inline]
     pub(super) fn free_later(&mut self, remains: Option<Remains>) {
-        self.remains.extend(remains);
+        if let Some(remains) = remains {
+            self.remains.push(remains);
+        }
     }
 
     /// All data that remains to be freed when the replica is removed.
