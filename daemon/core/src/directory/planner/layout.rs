@@ -132,7 +132,12 @@ impl Layout<'_> {
     pub(super) fn beats(&self, other: &Self, tolerance: Tolerance) -> bool {
         let (new, old) = (self.sorted_fills(), other.sorted_fills());
         let least = tolerance.gain * old.iter().sum::<f64>() / old.len() as f64;
-        self.cost() < other.cost() && new.iter().zip(&old).any(|(new, old)| (new - old).abs() > least)
+        let changes = || new.iter().zip(&old).map(|(new, old)| (new - old).abs());
+        // Two very different layouts can cost the same, and noise would then decide between them. The saving must
+        // therefore grow with the change, as it does for a single step.
+        let capacity = self.capacities.iter().copied().fold(f64::INFINITY, f64::min);
+        let saving_min = tolerance.step * capacity * changes().map(|change| change * change).sum::<f64>();
+        self.cost() + saving_min < other.cost() && changes().any(|change| change > least)
     }
 }
 
