@@ -42,6 +42,8 @@ pub(super) struct Rebalancer {
     awaits_splits_until: Instant,
     next_weighing: Instant,
     next_search: Instant,
+    /// Whether counts and weights have replaced each other since a placement was last accepted.
+    has_new_measure: bool,
     usage: Usage,
     /// The usage when a search last found nothing to improve.
     accepted: Option<Usage>,
@@ -64,6 +66,9 @@ impl Rebalancer {
     /// The search to run when one is due. An accepted placement is not searched again until its usage drifts, because
     /// noise would eventually carry some marginal move over the threshold.
     fn wanted_search(&self) -> Search {
+        if self.has_new_measure {
+            return Search::Thorough;
+        }
         let is_accepted = self.accepted.as_ref().is_some_and(|accepted| !self.usage.has_drifted(accepted));
         let least = if is_accepted && !mutated!(self.balancing, NoHysteresis) {
             Search::Skip
@@ -109,7 +114,16 @@ impl Rebalancer {
         }
         if now >= self.next_weighing || now < self.awaits_reports_until {
             self.next_weighing = now + WEIGHING_PERIOD;
-            self.balancing.weights = self.estimator.update(now, map, loads);
+            let weights = self.estimator.update(now, map, loads);
+            // A placement that was accepted by counts has no margin yet under the new weights.
+            let before = &self.balancing.weights;
+            if self.accepted.is_some()
+                && (weights.bytes.len() != before.bytes.len()
+                    || weights.operations.len() != before.operations.len())
+            {
+                self.has_new_measure = true;
+            }
+            self.balancing.weights = weights;
         }
         self.usage = Usage::new(map, &self.balancing.weights);
         if self.balancing.pinned != *pinned {
@@ -131,6 +145,7 @@ impl Rebalancer {
         if !intent.open.is_empty() {
             self.balancing.search = Search::Thorough;
         } else if intent.is_balanced {
+            self.has_new_measure = false;
             self.accepted = were_all_free.then(|| self.usage.clone());
             (self.balancing.search, self.next_search) = (Search::Skip, now + SEARCH_PERIOD);
         }
