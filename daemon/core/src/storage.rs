@@ -14,6 +14,7 @@ mod layout;
 mod manifest;
 mod open;
 mod operator;
+mod pipeline;
 mod quarantine;
 mod replay;
 mod scan;
@@ -23,7 +24,7 @@ mod wal;
 
 pub use catalog::Metadata;
 pub use checkpoint::read_checkpoint;
-pub use disk::{Disk, Error, Shard, Times};
+pub use disk::{Disk, Error, Times};
 pub use job::{Completion, Job, Lane};
 pub(crate) use journal::Journal;
 pub use journal::{Exit, StorageMetrics};

@@ -75,6 +75,7 @@ mod history;
 mod locks;
 mod overlays;
 mod pending;
+mod prefetch;
 mod read;
 mod records;
 mod removals;
@@ -101,6 +102,7 @@ pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};
 pub use history::Coverage;
 pub use pending::{Admission, Pending};
 pub use read::{Listing, Obstacle, PAGE_LIMIT, Page};
+pub(crate) use restore::PieceDigest;
 pub use restore::{Restore, RestoreError};
 pub use subscriptions::ByPattern;
 pub use tree::Lookup;
@@ -114,8 +116,8 @@ use subscriptions::Subscriptions;
 use tables::Table;
 use tree::Shape;
 
-/// Memory per record beyond its key and value: header, slot, inner nodes and slack. Measured with 116-byte records
-/// inserted in random order; sequential inserts need less.
+/// Memory charged per record beyond its key and value: header, padding, slot and inner nodes. A record of 116 bytes needs
+/// about half of this.
 pub const RECORD_OVERHEAD: u64 = 34;
 /// Memory per session without its replies: its entries in a hash map and an ordered set.
 pub const SESSION_OVERHEAD: u64 = 160;

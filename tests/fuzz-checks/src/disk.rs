@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::LazyLock;
 
-use haystack_core::storage::{DATA, Disk, Shard};
+use haystack_core::storage::{DATA, Disk};
 
 /// Files and directories by path. Every write is durable at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -121,7 +121,7 @@ impl Disk for MemoryDisk {
         Ok(1 << 40)
     }
 
-    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync)) {
-        (0..2).for_each(|index| task(self, Shard { index, count: 2 }));
+    fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync)) {
+        task(self);
     }
 }

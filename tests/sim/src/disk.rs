@@ -2,7 +2,7 @@
 
 use std::io;
 
-use haystack_core::storage::{self, Shard, Times};
+use haystack_core::storage::{self, Times};
 use haystack_kit::Disk;
 
 /// Implements the storage engine's disk interface on a simulated disk.
@@ -63,10 +63,7 @@ impl storage::Disk for Files<'_> {
         Ok(self.0.free_bytes())
     }
 
-    /// Runs `task` on one to three shards in turn. The count varies with the disk usage, so that all three cases are
-    /// tested.
-    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn storage::Disk, Shard) + Sync)) {
-        let count = [1, 1, 1, 1, 1, 2, 3][self.0.used_bytes() as usize % 7];
-        (0..count).for_each(|index| task(self, Shard { index, count }));
+    fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn storage::Disk) + Sync)) {
+        task(self);
     }
 }

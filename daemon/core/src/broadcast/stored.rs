@@ -68,19 +68,20 @@ impl StoredLog {
         self.decided = self.decided.max(index.min(self.log.len()));
     }
 
-    /// The weight of the decided entries that are not applied.
-    pub fn backlog(&self) -> u64 {
-        self.log.weight_between(self.applied, self.decided)
+    /// The decided entries that are not applied.
+    pub fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Entry<&[u8]>)> {
+        (self.applied.0..self.decided.0)
+            .map(LogIndex)
+            .map_while(|index| Some((index, self.log.entry(index)?)))
     }
 
-    /// Passes decided entries to `apply` until it returns false. Then compacts the applied entries, keeping the last
-    /// `tail` bytes (by weight) for lagging followers.
-    pub fn apply(&mut self, tail: u64, mut apply: impl FnMut(LogIndex, Entry<&[u8]>) -> bool) {
-        while self.applied < self.decided
-            && self.log.entry(self.applied).is_some_and(|entry| apply(self.applied, entry))
-        {
-            self.applied += 1;
-        }
+    /// Marks the first `count` [unapplied](Self::unapplied) entries as applied.
+    pub fn mark_applied(&mut self, count: usize) {
+        self.applied += count as u64;
+    }
+
+    /// Compacts the applied entries, keeping the last `tail` bytes (by weight) for lagging followers.
+    pub fn compact(&mut self, tail: u64) {
         let (applied, end) = (self.applied, self.log.weight_below(self.applied));
         self.log.compact_while(|index, weights| index < applied && end - weights.end >= tail);
     }

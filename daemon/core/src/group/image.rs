@@ -2,14 +2,15 @@
 
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::GroupId;
-use haystack_wire::message::broadcast::EntryKind;
+use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::view::{Division, StopSign, ViewStart};
 
 use super::Machine;
+use super::prefetch::ENTRIES_AHEAD;
 use crate::broadcast::StoredLog;
 use crate::directory::machine::Rejection;
-use crate::store::Store;
+use crate::store::{Lookup, Store};
 
 /// The part of a replica that survives a restart.
 #[derive(Debug)]
@@ -35,7 +36,8 @@ impl Image {
     /// entries stay in the log. Stops at an unknown command or the current view's stop-sign, which the replica handles
     /// once it is running.
     pub fn apply(&mut self, tail: u64, mut split: impl FnMut(GroupId, Store)) {
-        self.log.apply(tail, |index, entry| match (entry.kind, &mut self.machine) {
+        let mut apply = |machine: &mut Machine, (index, entry): (_, Entry<&[u8]>)| match (entry.kind, machine)
+        {
             (EntryKind::Command, Machine::Data(store)) => {
                 !matches!(store.apply(index, entry.body), Outcome::Refused(Refusal::Malformed))
             }
@@ -53,6 +55,18 @@ impl Image {
                 }
                 true
             }
-        });
+        };
+        loop {
+            let ahead = || self.log.unapplied().take(ENTRIES_AHEAD as usize);
+            if let Some(store) = self.machine.store() {
+                Lookup::prefetch_all(store.write_lookups(ahead().map(|(_, entry)| entry.body)));
+            }
+            let count = ahead().take_while(|entry| apply(&mut self.machine, *entry)).count();
+            self.log.mark_applied(count);
+            if count < ENTRIES_AHEAD as usize {
+                break;
+            }
+        }
+        self.log.compact(tail);
     }
 }

@@ -14,7 +14,7 @@ use crate::store::Lookup;
 /// The longest batch of lookups that the worker prefetches for a leader. The leader prefetches longer ones itself.
 const SHORT: usize = 8;
 /// Entries that are prefetched before the first of them is applied. Their memory must fit the first-level cache.
-const ENTRIES_AHEAD: u64 = 16;
+pub(super) const ENTRIES_AHEAD: u64 = 16;
 
 pub(super) fn accepted_lookups(replica: &Replica, len: LogIndex) -> impl Iterator<Item = Lookup<'_>> {
     let first = replica.broadcast.applied();
@@ -56,6 +56,10 @@ fn read_lookups<'a>(
 ) -> impl Iterator<Item = Lookup<'a>> {
     reads.filter_map(|read| match &read.target {
         Target::Get(key) => Some(replica.store()?.read_lookup(key)),
+        // A read of several keys prefetches them when it is answered.
+        Target::Items(keys) | Target::Observe(keys) if keys.len() == 1 => {
+            Some(replica.store()?.read_lookup(&keys[0].key))
+        }
         _ => None,
     })
 }

@@ -44,11 +44,13 @@ pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) 
             }
         }
         Target::Items(keys) => {
+            store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
             let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Items { at, items })
         }
         Target::Observe(keys) => {
+            store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
             let keys =
                 keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect();

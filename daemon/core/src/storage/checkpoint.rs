@@ -1,15 +1,24 @@
 //! Checkpoint files: a header with the state's position and digest, then the state in pieces.
 
+use bytes::Bytes;
 use haystack_wire::message::SnapshotId;
+use haystack_wire::message::snapshot::Part;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::storage::CheckpointFrame;
 
 use super::disk::{Disk, Error};
 use super::envelope::{self, Magic};
+use super::pipeline::{self, Consumer};
 use crate::group::{Collected, Machine, Shape};
-use crate::store::{FrozenId, Limits};
+use crate::store::{FrozenId, Limits, PieceDigest};
 
 pub(super) const MAGIC: &Magic = b"haystack-ckpt-1\n";
+
+/// Bytes of a file that are handed to its builder at once.
+const BATCH_BYTES: u64 = 256 << 10;
+
+/// The outcome of reading a checkpoint.
+pub(super) type Loaded = Result<(SnapshotId, Machine), Error>;
 
 /// Reads a checkpoint, and verifies its digest.
 ///
@@ -20,23 +29,108 @@ pub fn read_checkpoint(
     path: &str,
     limits: Limits,
 ) -> Result<(SnapshotId, Machine), Error> {
+    read_checkpoints(disk, &[path.to_owned()], limits).remove(0)
+}
+
+/// Like [`read_checkpoint`], for several files in parallel. Even a single file keeps two threads busy: one reads and hashes
+/// the records, and the other builds the tree.
+pub(super) fn read_checkpoints(disk: &mut dyn Disk, paths: &[String], limits: Limits) -> Vec<Loaded> {
+    let mut builders: Vec<Builder> = paths.iter().map(|_| Builder::default()).collect();
+    let snapshots = pipeline::run(disk, &mut builders, paths.len(), |disk, number, pipeline| {
+        read_frames(disk, &paths[number], limits, |step| pipeline.send(number, step))
+    });
+    let files = builders.into_iter().zip(snapshots).zip(paths);
+    files.map(|((builder, snapshot), path)| Ok((snapshot?, builder.finish(path)?))).collect()
+}
+
+fn read_frames(
+    disk: &mut dyn Disk,
+    path: &str,
+    limits: Limits,
+    send: impl Fn(Step),
+) -> Result<SnapshotId, Error> {
     let (size, mut offset) = (disk.size(path).map_err(Error::reading(path))?, 0);
     let CheckpointFrame::Header { view: ViewStart { group, slots, .. }, snapshot } =
         envelope::read(disk, path, MAGIC, &mut offset)?
     else {
         return Err(Error::damaged(path, "it has no header"));
     };
-    let mut state = Collected::new(
-        &Shape { group, slots, limits },
-        FrozenId { index: snapshot.index, digest: snapshot.digest },
-    );
+    let id = FrozenId { index: snapshot.index, digest: snapshot.digest };
+    send(Step::Begin(Collected::new(&Shape { group, slots, limits }, id)));
     while offset < size {
-        match envelope::read(disk, path, MAGIC, &mut offset)? {
-            CheckpointFrame::Piece { part, more, bytes } if state.push(&part, &bytes, more).is_ok() => {}
-            _ => return Err(Error::damaged(path, format_args!("invalid piece before byte {offset}"))),
+        let (mut pieces, end) = (Vec::new(), size.min(offset + BATCH_BYTES));
+        while offset < end {
+            let CheckpointFrame::Piece { part, more, bytes } =
+                envelope::read(disk, path, MAGIC, &mut offset)?
+            else {
+                return Err(invalid_piece(path, offset));
+            };
+            pieces.push(Piece { digest: PieceDigest::of(&part, &bytes), part, more, bytes, end: offset });
+        }
+        send(Step::Pieces(pieces));
+    }
+    Ok(snapshot)
+}
+
+fn invalid_piece(path: &str, end: u64) -> Error {
+    Error::damaged(path, format_args!("invalid piece before byte {end}"))
+}
+
+enum Step {
+    Begin(Collected),
+    Pieces(Vec<Piece>),
+}
+
+struct Piece {
+    part: Part,
+    more: bool,
+    bytes: Bytes,
+    digest: PieceDigest,
+    /// The file offset after the piece.
+    end: u64,
+}
+
+/// Rebuilds the state machine of one checkpoint.
+#[derive(Default)]
+enum Builder {
+    #[default]
+    Empty,
+    Building(Collected),
+    /// The piece before this file offset was rejected.
+    Failed(u64),
+}
+
+impl Consumer for Builder {
+    type Item = Step;
+
+    fn consume(&mut self, step: Step) {
+        match step {
+            Step::Begin(state) => *self = Self::Building(state),
+            Step::Pieces(pieces) => pieces.iter().for_each(|piece| self.push(piece)),
         }
     }
-    let machine =
-        state.finish().map_err(|_| Error::damaged(path, "it is truncated, or does not match its digest"))?;
-    Ok((snapshot, machine))
+}
+
+impl Builder {
+    fn push(&mut self, Piece { part, more, bytes, digest, end }: &Piece) {
+        let is_valid = match self {
+            Self::Building(Collected::Data(restore)) => {
+                restore.push_hashed(part, bytes, *more, *digest).is_ok()
+            }
+            Self::Building(directory) => directory.push(part, bytes, *more).is_ok(),
+            Self::Empty | Self::Failed(_) => return,
+        };
+        if !is_valid {
+            *self = Self::Failed(*end);
+        }
+    }
+
+    fn finish(self, path: &str) -> Result<Machine, Error> {
+        let machine = match self {
+            Self::Empty => None,
+            Self::Building(state) => state.finish().ok(),
+            Self::Failed(end) => return Err(invalid_piece(path, end)),
+        };
+        machine.ok_or_else(|| Error::damaged(path, "it is truncated, or does not match its digest"))
+    }
 }

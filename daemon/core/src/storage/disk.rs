@@ -39,9 +39,9 @@ pub trait Disk {
     }
     /// The bytes available on the file system.
     fn free_bytes(&mut self) -> io::Result<u64>;
-    /// Calls `task` once per shard, possibly in parallel. The implementation chooses the number of shards. `task` must
-    /// not write to the disk.
-    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync));
+    /// Calls `task` once on each thread that is available for reading, and at least once. Returns when all calls have
+    /// returned. `task` must not write to the disk.
+    fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync));
 }
 
 /// A file's timestamps, in nanoseconds since the Unix epoch.
@@ -51,15 +51,6 @@ pub struct Times {
     pub born: u64,
     /// When the contents were last changed. Unlike `born`, this time can be preserved by copying tools.
     pub modified: u64,
-}
-
-/// One of `count` parts of a replay.
-#[derive(Clone, Copy, Debug)]
-pub struct Shard {
-    /// The shard's number, counted from 0.
-    pub index: usize,
-    /// The total number of shards, at least 1.
-    pub count: usize,
 }
 
 /// Why storage cannot be used.

@@ -1,20 +1,22 @@
 //! Rebuilds the replicas from checkpoints and the log, without writing.
 //!
-//! A first pass over the log finds the base of each live stream. A second one replays those streams, in as many shards as the
-//! disk offers threads. Neither holds more than a segment and a transaction in memory.
+//! A first pass over the log finds the base of each live stream. Then the checkpoints are loaded, and a second pass replays
+//! the streams. Each step runs in a [`pipeline`], and uses several threads even for a single replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError};
 
+use bytes::BytesMut;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::broadcast::Entries;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::storage::{Manifest, Origin, Record};
 
 use super::catalog::{Catalog, Metadata};
-use super::checkpoint::read_checkpoint;
+use super::checkpoint::{Loaded, read_checkpoints};
 use super::disk::{Disk, Error};
+use super::pipeline::{self, Consumer};
 use super::scan::{Log, Tail};
 use super::{layout, manifest};
 use crate::broadcast::StoredLog;
@@ -22,9 +24,14 @@ use crate::config::Config;
 use crate::group::{Image, Machine, Shape};
 use crate::store::Store;
 
-/// Bytes of decided entries that replay buffers, across all replicas, before applying them. Applying many to one store
-/// at a time uses the CPU cache better.
-const BACKLOG_BYTES: u64 = 128 << 20;
+/// Bytes of records that are replayed together. Applying many entries to one store at a time uses the CPU cache better.
+const BATCH_BYTES: u64 = 512 << 10;
+/// Bytes of records that may wait in incomplete batches, across all replicas.
+const BACKLOG_BYTES: u64 = 8 << 20;
+/// The first pass reads the log in up to this many parts. Each part also reads the first segment of the next one.
+const PARTS_MAX: usize = 4;
+/// The most bytes of a buffer that holds the entries of several records.
+const BUFFER_BYTES: usize = 32 << 10;
 
 /// What a data directory holds.
 #[derive(Debug)]
@@ -98,10 +105,7 @@ pub(super) fn replay(
         }
         other => other,
     };
-    let tail = tolerate(log.scan(disk, &mut |_, batch, record| {
-        catalog.apply(batch, record);
-        Ok(())
-    }))?;
+    let tail = tolerate(read_catalog(disk, log, &mut catalog))?;
     if catalog.metadata.peers.mode.level > config.feature_level {
         return Err(Error::Newer { path: dir.to_owned() });
     }
@@ -112,36 +116,19 @@ pub(super) fn replay(
     catalog.last_number =
         manifest.extents.iter().map(|extent| extent.file).fold(catalog.last_number, u64::max);
 
-    // A group created by a split gets its state from its parent, so both must be replayed in the same shard.
-    let root = |stream: &u64| catalog.ancestry(*stream).last();
-    let roots: BTreeSet<Option<u64>> = catalog.bases.keys().map(root).collect();
-    let shards = Mutex::new(BTreeMap::new());
-    disk.for_each_shard(&|disk, shard| {
-        let own: BTreeSet<&Option<u64>> = roots.iter().skip(shard.index).step_by(shard.count).collect();
-        let bases = catalog
-            .bases
-            .iter()
-            .filter(|(stream, _)| own.contains(&root(stream)))
-            .map(|(_, base)| base.number)
-            .collect();
-        let backlog = BACKLOG_BYTES.min(config.memory_limit / 8) / catalog.bases.len().max(1) as u64;
-        let mut replay = Replay {
-            dir,
-            config,
-            catalog: &catalog,
-            bases,
-            backlog,
-            streams: BTreeMap::new(),
-            halves: BTreeMap::new(),
-        };
-        let result = log.scan(disk, &mut |disk, _, record| replay.take(disk, record));
-        catalog.bases.keys().for_each(|stream| replay.apply(*stream));
-        shards.lock().unwrap_or_else(PoisonError::into_inner).insert(shard.index, (result, replay.streams));
+    let (mut families, numbers) = families(disk, dir, &catalog, config);
+    let scans = pipeline::run(disk, &mut families, 1, |disk, _, pipeline| {
+        distribute(disk, log, &catalog, &numbers, config, |family, records| pipeline.send(family, records))
     });
     let mut streams = BTreeMap::new();
-    for (result, mut shard) in shards.into_inner().unwrap_or_else(PoisonError::into_inner).into_values() {
-        tolerate(result)?;
-        streams.append(&mut shard);
+    for mut family in families {
+        if let Some(error) = family.error {
+            tolerate(Err(error))?;
+        }
+        streams.append(&mut family.streams);
+    }
+    for scan in scans {
+        tolerate(scan)?;
     }
 
     let mut contents = Contents {
@@ -165,14 +152,142 @@ pub(super) fn replay(
     Ok(Replayed { contents, catalog, tail, overruled })
 }
 
-/// The state of one shard in the second pass over the log, which rebuilds the replicas.
-struct Replay<'a> {
+/// The first pass, which reads parts of the log in parallel.
+fn read_catalog(disk: &mut dyn Disk, log: Log<'_>, catalog: &mut Catalog) -> Result<Tail, Error> {
+    let extents = log.manifest.extents.len();
+    let count = (extents / 2).clamp(1, PARTS_MAX);
+    let parts = pipeline::map(disk, count, |disk, number| {
+        let (part, mut records) = (number * extents / count..(number + 1) * extents / count, Vec::new());
+        let tail = log.scan_part(disk, part, &mut |batch, record| {
+            if !matches!(record, Record::Append { .. } | Record::Ballots { .. } | Record::View { .. }) {
+                records.push((batch, record));
+            }
+        })?;
+        Ok((records, tail))
+    });
+    let parts: Vec<_> = match parts.into_iter().collect() {
+        // Only a scan from the start can tell which records precede the first unreadable batch.
+        Err(Error::Damaged { .. }) => {
+            return log.scan(disk, &mut |batch, record| catalog.apply(batch, record));
+        }
+        parts => parts?,
+    };
+    let mut end = Tail::default();
+    for (records, tail) in parts {
+        records.into_iter().for_each(|(batch, record)| catalog.apply(batch, record));
+        end = tail;
+    }
+    Ok(end)
+}
+
+/// Divides the live streams into families, and loads their checkpoints. Also returns the number of each stream's family.
+fn families<'a>(
+    disk: &mut dyn Disk,
+    dir: &'a str,
+    catalog: &'a Catalog,
+    config: &'a Config,
+) -> (Vec<Family<'a>>, BTreeMap<u64, usize>) {
+    let (mut families, mut numbers) = (Vec::new(), BTreeMap::new());
+    let (mut checkpointed, mut paths) = (Vec::new(), Vec::new());
+    for (&stream, base) in &catalog.bases {
+        let root = catalog.ancestry(stream).last().unwrap_or(stream);
+        let number = *numbers.entry(root).or_insert(families.len());
+        if number == families.len() {
+            families.push(Family::new(dir, catalog, config));
+        }
+        numbers.insert(stream, number);
+        families[number].bases.insert(base.number);
+        if let Origin::Checkpoint { file } = base.origin {
+            checkpointed.push((number, file));
+            paths.push(layout::checkpoint(dir, file));
+        }
+    }
+    for ((number, file), loaded) in
+        checkpointed.into_iter().zip(read_checkpoints(disk, &paths, config.store_limits()))
+    {
+        families[number].checkpoints.insert(file, loaded);
+    }
+    (families, numbers)
+}
+
+/// Reads the log, and sends the records of the live streams to their families in batches.
+fn distribute(
+    disk: &mut dyn Disk,
+    log: Log<'_>,
+    catalog: &Catalog,
+    families: &BTreeMap<u64, usize>,
+    config: &Config,
+    send: impl Fn(usize, Vec<Record>),
+) -> Result<Tail, Error> {
+    let limit = BATCH_BYTES.min(BACKLOG_BYTES.min(config.memory_limit / 8) / families.len().max(1) as u64);
+    let mut batches: Vec<Batch> = families.iter().map(|_| Batch::default()).collect();
+    // The family of each stream whose base has been read. Earlier records are obsolete.
+    let mut begun: BTreeMap<u64, usize> = BTreeMap::new();
+    let result = log.scan(disk, &mut |_, record| {
+        let family = match &record {
+            Record::Begin { stream, base, .. }
+                if catalog.bases.get(stream).is_some_and(|live| live.number == *base) =>
+            {
+                begun.extend(families.get_key_value(stream));
+                families.get(stream)
+            }
+            Record::Append { stream, .. } | Record::Ballots { stream, .. } | Record::View { stream, .. } => {
+                begun.get(stream)
+            }
+            _ => None,
+        };
+        let Some(&family) = family else { return };
+        let batch = &mut batches[family];
+        batch.push(record);
+        if batch.bytes >= limit {
+            batch.bytes = 0;
+            send(family, std::mem::take(&mut batch.records));
+        }
+    });
+    // The records before any damage are replayed too, so that an operator can salvage them.
+    for (family, batch) in batches.into_iter().enumerate().filter(|(_, batch)| batch.bytes > 0) {
+        send(family, batch.records);
+    }
+    result
+}
+
+/// Records that wait to be sent to one family.
+#[derive(Default)]
+struct Batch {
+    records: Vec<Record>,
+    bytes: u64,
+    /// Free space for the next entries.
+    buffer: BytesMut,
+}
+
+impl Batch {
+    fn push(&mut self, mut record: Record) {
+        // Copy the entries, so that a quiet replica does not pin the transactions of busy ones.
+        if let Record::Append { entries, .. } = &mut record {
+            let len = entries.bytes().len();
+            if self.buffer.capacity() < len {
+                self.buffer = BytesMut::with_capacity((8 * len).min(BUFFER_BYTES).max(len));
+            }
+            self.buffer.extend_from_slice(entries.bytes());
+            *entries = Entries::from_encoded(entries.len(), self.buffer.split().freeze());
+            self.bytes += len as u64;
+        }
+        self.bytes += size_of::<Record>() as u64;
+        self.records.push(record);
+    }
+}
+
+/// Replicas that must be rebuilt together, because a group created by a split gets its state from its parent.
+struct Family<'a> {
     dir: &'a str,
     config: &'a Config,
     catalog: &'a Catalog,
     /// The numbers of the bases to start from.
     bases: BTreeSet<u64>,
-    backlog: u64,
+    /// The checkpoints of those bases, by file number.
+    checkpoints: BTreeMap<u64, Loaded>,
+    /// The error that has ended the replay of this family.
+    error: Option<Error>,
     /// The replica of each stream. For a replica that cannot be rebuilt, holds the error and the latest view, which its
     /// tombstone needs.
     streams: BTreeMap<u64, Result<Image, (ViewStart, Error)>>,
@@ -180,11 +295,37 @@ struct Replay<'a> {
     halves: BTreeMap<(u64, GroupId), Store>,
 }
 
-impl Replay<'_> {
-    fn take(&mut self, disk: &mut dyn Disk, record: Record) -> Result<(), Error> {
+impl Consumer for Family<'_> {
+    type Item = Vec<Record>;
+
+    fn consume(&mut self, records: Vec<Record>) {
+        if self.error.is_none() {
+            self.error = records.into_iter().try_for_each(|record| self.take(record)).err();
+            for stream in Vec::from_iter(self.streams.keys().copied()) {
+                self.apply(stream);
+            }
+        }
+    }
+}
+
+impl<'a> Family<'a> {
+    const fn new(dir: &'a str, catalog: &'a Catalog, config: &'a Config) -> Self {
+        Self {
+            dir,
+            config,
+            catalog,
+            bases: BTreeSet::new(),
+            checkpoints: BTreeMap::new(),
+            error: None,
+            streams: BTreeMap::new(),
+            halves: BTreeMap::new(),
+        }
+    }
+
+    fn take(&mut self, record: Record) -> Result<(), Error> {
         match record {
             Record::Begin { stream, base, origin, view, snapshot } if self.bases.remove(&base) => {
-                let image = match self.load(disk, origin, &view, snapshot) {
+                let image = match self.load(origin, &view, snapshot) {
                     Ok(machine) => {
                         let checkpoint =
                             machine.store().filter(|_| matches!(origin, Origin::Checkpoint { .. }));
@@ -210,9 +351,6 @@ impl Replay<'_> {
                     ));
                 }
                 image.log.decide(decided);
-                if image.log.backlog() > self.backlog {
-                    self.apply(stream);
-                }
             }
             Record::Ballots { stream, promised, accepted_round } => {
                 if let Some(Ok(image)) = self.streams.get_mut(&stream) {
@@ -229,25 +367,17 @@ impl Replay<'_> {
         Ok(())
     }
 
-    fn load(
-        &mut self,
-        disk: &mut dyn Disk,
-        origin: Origin,
-        view: &ViewStart,
-        snapshot: SnapshotId,
-    ) -> Result<Machine, Error> {
+    fn load(&mut self, origin: Origin, view: &ViewStart, snapshot: SnapshotId) -> Result<Machine, Error> {
         let limits = self.config.store_limits();
         match origin {
             Origin::Empty => Ok(Shape { group: view.group, slots: view.slots, limits }.machine()),
-            Origin::Checkpoint { file } => {
-                let path = layout::checkpoint(self.dir, file);
-                let (found, machine) = read_checkpoint(disk, &path, limits)?;
-                if found == snapshot {
-                    Ok(machine)
-                } else {
-                    Err(Error::damaged(&path, "it is not the checkpoint that the log names"))
-                }
-            }
+            Origin::Checkpoint { file } => match self.checkpoints.remove(&file).transpose()? {
+                Some((found, machine)) if found == snapshot => Ok(machine),
+                _ => Err(Error::damaged(
+                    &layout::checkpoint(self.dir, file),
+                    "it is not the checkpoint that the log names",
+                )),
+            },
             Origin::Split { parent } => {
                 if let Some(Err((_, error))) = self.streams.get(&parent) {
                     return Err(error.clone());

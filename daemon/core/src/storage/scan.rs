@@ -1,5 +1,8 @@
 //! Reads the log, and distinguishes a torn final write from damage.
 
+use std::ops::Range;
+
+use bytes::Bytes;
 use haystack_wire::codec::{Decode as _, DecodeError, Reader};
 use haystack_wire::storage::{Extent, Manifest, Record};
 
@@ -35,21 +38,33 @@ pub(super) struct Log<'a> {
     pub(super) mutations: Mutations,
 }
 
-/// A callback that gets each log record and the number of its transaction's first batch.
-pub(super) type Visitor<'a> = dyn FnMut(&mut dyn Disk, u64, Record) -> Result<(), Error> + 'a;
+/// A callback that gets each log record and the number of its transaction's first batch. A record's entries share the buffer
+/// of their whole transaction.
+pub(super) type Visitor<'a> = dyn FnMut(u64, Record) + 'a;
 
 impl Log<'_> {
     /// Visits the records of all whole transactions, in order, up to the first batch that cannot be read.
     pub(super) fn scan(self, disk: &mut dyn Disk, visit: &mut Visitor<'_>) -> Result<Tail, Error> {
+        self.scan_part(disk, 0..self.manifest.extents.len(), visit)
+    }
+
+    /// Like [`Self::scan`], for the transactions that begin in a range of extents. The returned tail is the end of the log
+    /// only if the range includes the last extent.
+    pub(super) fn scan_part(
+        self,
+        disk: &mut dyn Disk,
+        part: Range<usize>,
+        visit: &mut Visitor<'_>,
+    ) -> Result<Tail, Error> {
         let extents = &self.manifest.extents;
         let mut bytes = Vec::new();
-        let mut transaction: Option<(u64, Vec<u8>)> = None;
+        let mut transaction: Option<(u64, Vec<Bytes>)> = None;
         let mut tail = Tail::default();
         // A segment that cannot be read whole is damaged, even if no batch is affected.
         let mut damage = None;
-        for (at, extent) in extents.iter().enumerate() {
+        'extents: for (at, extent) in extents.iter().enumerate().skip(part.start) {
             let path = layout::segment(self.dir, extent.file);
-            if at == 0 || extents[at - 1].file != extent.file {
+            if at == part.start || extents[at - 1].file != extent.file {
                 match read_segment(disk, &path, self.manifest.segment_bytes, &mut bytes) {
                     Err(error @ Error::Damaged { .. }) => damage = Some(error),
                     other => other?,
@@ -71,18 +86,24 @@ impl Log<'_> {
                         format!("batch {} at byte {} fails its checksum", tail.next_batch, tail.offset);
                     return Err(damage.filter(is_here).unwrap_or_else(|| Error::damaged(&path, cause)));
                 };
+                // Read beyond the part only to complete its last transaction.
+                if at >= part.end && (batch.header.begins || transaction.is_none()) {
+                    break 'extents;
+                }
                 if batch.header.begins {
                     transaction = Some((tail.next_batch, Vec::new()));
                 }
                 // The log may begin in the middle of an obsolete transaction. Skip batches until a new transaction
                 // begins.
-                if let Some((_, records)) = &mut transaction {
-                    records.extend_from_slice(&batch.payload);
+                if let Some((_, payloads)) = &mut transaction {
+                    payloads.push(batch.payload.clone());
                 }
-                if let Some((first, records)) = transaction.take_if(|_| batch.header.ends) {
-                    let mut reader = Reader::new(&records);
+                if let Some((first, payloads)) = transaction.take_if(|_| batch.header.ends) {
+                    let records =
+                        if let [only] = &payloads[..] { only.clone() } else { payloads.concat().into() };
+                    let mut reader = Reader::shared(&records);
                     while reader.remaining() > 0 {
-                        visit(disk, first, decode(&mut reader, &path)?)?;
+                        visit(first, decode(&mut reader, &path)?);
                     }
                 }
                 tail.advance(batch);

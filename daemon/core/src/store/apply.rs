@@ -1,7 +1,6 @@
 //! Applies decided entries. The results must depend only on the log.
 
 use bytes::Bytes;
-use haystack_wire::cache::prefetch;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
@@ -15,7 +14,7 @@ use super::digest::{Digest, KeyHash};
 use super::overlays::Overlays;
 use super::sessions::{Answer, CachedReply, Open, Session, Window, window};
 use super::tables::Table;
-use super::tree::{Change, Contents, Lookup, Record};
+use super::tree::{Change, Contents, Record};
 use crate::mutation::mutated;
 
 impl Store {
@@ -41,22 +40,6 @@ impl Store {
         };
         self.end_overrun();
         outcome
-    }
-
-    /// The tree lookups to prefetch before these commands are applied. Also prefetches their sessions.
-    pub fn write_lookups<'a>(
-        &'a self,
-        bodies: impl Iterator<Item = &'a [u8]>,
-    ) -> impl Iterator<Item = Lookup<'a>> {
-        // Skip prefetching while writes come in key order, since their leaves are already in the CPU cache.
-        bodies.take_while(|_| !self.records.is_sequential()).filter_map(BorrowedWrite::of).map(|write| {
-            self.sessions.get(write.session).into_iter().for_each(prefetch);
-            let value_len = match write.change {
-                BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. } => value.len(),
-                BorrowedChange::Delete { .. } => 0,
-            };
-            self.records.lookup(write.change.key(), value_len)
-        })
     }
 
     /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.

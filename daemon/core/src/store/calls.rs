@@ -8,8 +8,8 @@ use haystack_wire::ids::{Epoch, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
 use haystack_wire::message::data::{
-    Call, Change, Decision, Expiry, Failure, Kind, Locked, Remote, Response, TRANSACTION_BYTES_MAX,
-    Transaction, TransactionId, Update, Verdict,
+    Action, Call, Change, Decision, Expiry, Failure, Kind, Locked, Op, OpResult, Remote, Response,
+    TRANSACTION_BYTES_MAX, Transaction, TransactionId, UNCOMMITTED, Update, Verdict,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,6 +20,8 @@ use crate::mutation::mutated;
 
 /// Expired keys that an entry frees for each deadline that it sets.
 const FREED_PER_DEADLINE: usize = 2;
+/// The most operations for [`Store::commit_plain_puts`]. Their results are far below the size limit of a decision.
+const PLAIN_PUTS_MAX: usize = 4096;
 
 /// The keys of a transaction that other partitions have locked. They are ordered by hash first, because comparing
 /// keys would dominate the cost of a large transaction.
@@ -69,6 +71,14 @@ pub(super) fn decisions_of(
         )),
         _ => None,
     })
+}
+
+/// The value of a `Put` that sets no time to live.
+fn plain_value(op: &Op) -> Option<&[u8]> {
+    match &op.action {
+        Action::Put { value, expiry: Expiry::Keep | Expiry::Never } => Some(value),
+        _ => None,
+    }
 }
 
 fn too_large() -> Bytes {
@@ -193,6 +203,13 @@ impl Store {
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
     fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
+        let tested = transaction.conditions.iter().map(|condition| &condition.key);
+        self.prefetch_keys(tested.chain(transaction.then.iter().map(|op| &op.key)));
+        if remotes.is_empty()
+            && let Some(decision) = self.commit_plain_puts(transaction)
+        {
+            return decision;
+        }
         // Fast path for one local operation whose conditions, if any, are on its own key and hold. It needs one lookup
         // and no map of changes.
         if let [op] = &transaction.then[..]
@@ -224,6 +241,26 @@ impl Store {
             }
         }
         self.decide(&Decision { updates, verdict }, local)
+    }
+
+    /// The fast path for a local transaction that only sets keys, as a pipeline of Redis `SET` commands does. Such a
+    /// transaction cannot fail, so each operation is applied at once. Returns `None`, and changes nothing, for any other
+    /// transaction, or if the partition has deadlines, locks or watchers.
+    fn commit_plain_puts(&mut self, transaction: &Transaction) -> Option<Bytes> {
+        let ops = &transaction.then;
+        let written: usize = ops.iter().map(|op| plain_value(op).map(<[u8]>::len)).sum::<Option<_>>()?;
+        let is_small = ops.len() <= PLAIN_PUTS_MAX && written <= TRANSACTION_BYTES_MAX;
+        if !is_small || !transaction.conditions.is_empty() || self.is_timed() {
+            return None;
+        }
+        let own = self.current_version();
+        let results = ops.iter().map(|op| {
+            let previous = self.set_row(None, &op.key, plain_value(op));
+            OpResult::Done {
+                previous: previous.map(|version| if version == own { UNCOMMITTED } else { version }),
+            }
+        });
+        Some(encode_whole(&Decision { updates: Vec::new(), verdict: Verdict::Then(results.collect()) }))
     }
 
     /// Applies a decision's local changes and returns the encoded decision. An oversized decision changes nothing and
@@ -259,7 +296,7 @@ impl Store {
             Change::Expire(expiry) => self.set_expiry(key, *expiry),
             Change::Delete => {
                 self.set_expiry(key, Expiry::Never);
-                if self.set_row(None, key, None) {
+                if self.set_row(None, key, None).is_some() {
                     self.record(key, Happened::Deleted);
                 } else {
                     // The net change to an absent key is a deletion only if the transaction has set the key first.

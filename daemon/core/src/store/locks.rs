@@ -106,6 +106,7 @@ impl Store {
         if self.first_conflict(id, keys).is_some() {
             return Outcome::Refused(Refusal::Overloaded);
         }
+        self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
         let state = |wanted: &Wanted| Locked {
             lock: self.lock_of(id, &wanted.key).unwrap_or(self.current_version()),
             item: self.item(&wanted.key, wanted.needs_value, self.clock),
@@ -135,6 +136,7 @@ impl Store {
         if let Err(refusal) = self.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
             return self.refuse_slot(refusal);
         }
+        self.prefetch_keys(updates.iter().map(|update| &update.key));
         for Update { key, lock, change } in updates {
             if self
                 .unlock(id, key)

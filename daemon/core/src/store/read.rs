@@ -7,7 +7,7 @@ use haystack_wire::message::data::{Item, Listed, Observed};
 
 use super::Store;
 use super::tables::Table;
-use super::tree::{Lookup, Record};
+use super::tree::Record;
 use crate::mutation::mutated;
 
 /// Maximum bytes per page, about a millisecond of work. A single larger pair gets its own page.
@@ -59,13 +59,6 @@ impl Store {
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
         let record = self.records.get(key).filter(|_| !self.is_expired(key))?;
         Some(Versioned { value: record.share(), version: record.version })
-    }
-
-    /// The tree lookup to prefetch before `key` is read.
-    pub fn read_lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
-        /// Bytes of the value to prefetch. The hardware prefetcher handles the rest of a longer value.
-        const VALUE_BYTES: usize = 100;
-        self.records.lookup(key, VALUE_BYTES)
     }
 
     /// Like [`Self::get`], but also returns the key's remaining time to live at `time`.

@@ -106,14 +106,14 @@ impl Records {
         }
     }
 
-    /// Whether recent writes came in key order, so that their leaves are already in the CPU cache.
+    /// Whether recent writes touched adjacent memory, which is already in the CPU cache.
     pub(super) const fn is_sequential(&self) -> bool {
         self.tree.is_sequential()
     }
 
     /// Prepares a prefetch. Ignores a split in preparation, which at worst prefetches the wrong memory.
-    pub(super) fn lookup<'a>(&'a self, key: &'a [u8], value_len: usize) -> Lookup<'a> {
-        self.tree.lookup(key, value_len)
+    pub(super) fn lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
+        self.tree.lookup(key)
     }
 
     /// Applies the change that `decide` returns for the record under `key`. `decide` must update the digest.

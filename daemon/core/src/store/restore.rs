@@ -19,7 +19,7 @@ use super::removals::Removals;
 use super::sessions::{Answer, CachedReply, Session};
 use super::subscriptions::Subscriptions;
 use super::tables::{ROW_EXTRA_MAX, Table};
-use super::tree::{self, Change, Contents, Run, Tree};
+use super::tree::{self, Change, Contents, Heap, Run, Shape, Tree};
 use super::{Limits, Remains, Store};
 
 /// Why a snapshot was rejected.
@@ -57,6 +57,7 @@ pub struct Restore {
     replies: u64,
     /// The records received so far, one run per part, keyed by the part's lower key bound.
     runs: BTreeMap<Bytes, Run>,
+    heap: Heap,
     received: u64,
     /// The first error, which all later calls return.
     failed: Option<RestoreError>,
@@ -78,6 +79,7 @@ impl Restore {
             last_session: None,
             replies: 0,
             runs: BTreeMap::new(),
+            heap: Heap::new(group, Shape::DEFAULT),
             received: 0,
             failed: None,
         }
@@ -100,6 +102,17 @@ impl Restore {
     /// # Errors
     /// If the piece is invalid for this group. All later calls, and [`Self::finish`], then fail the same way.
     pub fn push(&mut self, part: &Part, bytes: &[u8], left: bool) -> Result<Vec<Part>, RestoreError> {
+        self.push_hashed(part, bytes, left, PieceDigest::of(part, bytes))
+    }
+
+    /// Like [`Self::push`], for a piece whose digest another thread has computed.
+    pub(crate) fn push_hashed(
+        &mut self,
+        part: &Part,
+        bytes: &[u8],
+        left: bool,
+        digest: PieceDigest,
+    ) -> Result<Vec<Part>, RestoreError> {
         if let Some(error) = self.failed {
             return Err(error);
         }
@@ -109,6 +122,7 @@ impl Restore {
             Part::Contents => self.contents(&mut reader),
             Part::Sessions { .. } => self.take_sessions(&mut reader).map(|()| Vec::new()),
             Part::Records { from, until } => {
+                self.store.digest = self.store.digest.with(digest.0);
                 self.take_records(&mut reader, from, until.as_ref(), left).map(|()| Vec::new())
             }
             Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
@@ -136,9 +150,9 @@ impl Restore {
         // begins.
         let ends: Vec<Bytes> = runs.keys().skip(1).cloned().collect();
         for (run, end) in runs.values_mut().zip(&ends) {
-            run.end(Some(end));
+            run.end(&self.heap, Some(end));
         }
-        self.store.records = Records::of(Tree::join(self.store.group, runs.into_values()));
+        self.store.records = Records::of(Tree::join(self.heap, runs.into_values()));
         self.store.count_reserved();
         Ok(self.store)
     }
@@ -147,7 +161,7 @@ impl Restore {
     pub fn into_remains(self) -> Remains {
         let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
         let record_size = self.received / self.runs.values().map(Run::len).sum::<u64>().max(1);
-        Remains { nodes: tree::Remains::of_runs(self.runs.into_values()).and(tables), record_size }
+        Remains { nodes: tree::Remains::of_runs(self.heap, self.runs.into_values()).and(tables), record_size }
     }
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {
@@ -194,7 +208,7 @@ impl Restore {
         self.runs = starts
             .into_iter()
             .map(|from| {
-                let run = Run::new(group, (!from.is_empty()).then_some(&*from));
+                let run = Run::new((!from.is_empty()).then_some(&*from));
                 (from, run)
             })
             .collect();
@@ -226,14 +240,19 @@ impl Restore {
         let Some((_, run)) = self.runs.range_mut::<Bytes, _>(..=from).next_back() else {
             return Err(RestoreError::Malformed("part precedes the table of contents"));
         };
-        let (store, before) = (&mut self.store, run.len());
+        let before = run.len();
         while reader.remaining() > 0 {
-            record(reader, store, self.id.index, run, until)?;
+            let (key, version, value) = read_record(reader, &self.store, self.id.index, None)?;
+            if until.is_some_and(|until| key >= &**until)
+                || run.push(&mut self.heap, key, version, Contents::Copy(value)).is_err()
+            {
+                return Err(RestoreError::Malformed("keys not in order"));
+            }
         }
         let came = run.len() - before;
         self.records = self.records.checked_sub(came).ok_or(RestoreError::Malformed("too many records"))?;
         if !left {
-            run.end(until.map(|until| &**until));
+            run.end(&self.heap, until.map(|until| &**until));
         }
         Ok(())
     }
@@ -335,11 +354,7 @@ fn read_record<'a>(
     applied: LogIndex,
     table: Option<Table>,
 ) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
-    let extra = table.map_or(0, |_| ROW_EXTRA_MAX);
-    let key_len = reader.size(KEY_LIMIT + extra, "key")?;
-    let version = Version::decode(reader)?;
-    let value_len = reader.size(VALUE_LIMIT + extra, "value")?;
-    let (key, value) = (reader.take(key_len, "key")?, reader.take(value_len, "value")?);
+    let (key, version, value) = decode_record(reader, table.map_or(0, |_| ROW_EXTRA_MAX))?;
     if version.group == store.group && version.index >= applied {
         return Err(RestoreError::Malformed("version is newer than the snapshot"));
     }
@@ -349,18 +364,31 @@ fn read_record<'a>(
     Ok((key, version, value))
 }
 
-/// Decodes one record, adds it to `store`'s digest and appends it to `run`.
-fn record(
-    reader: &mut Reader<'_>,
-    store: &mut Store,
-    applied: LogIndex,
-    run: &mut Run,
-    until: Option<&Bytes>,
-) -> Result<(), RestoreError> {
-    let (key, version, value) = read_record(reader, store, applied, None)?;
-    if until.is_some_and(|until| key >= &**until) || run.push(key, version, Contents::Copy(value)).is_err() {
-        return Err(RestoreError::Malformed("keys not in order"));
+/// Decodes a key, a version and a value. The key and the value may each exceed their limit by `extra` bytes.
+#[inline]
+fn decode_record<'a>(
+    reader: &mut Reader<'a>,
+    extra: usize,
+) -> Result<(&'a [u8], Version, &'a [u8]), DecodeError> {
+    let key_len = reader.size(KEY_LIMIT + extra, "key")?;
+    let version = Version::decode(reader)?;
+    let value_len = reader.size(VALUE_LIMIT + extra, "value")?;
+    Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?))
+}
+
+/// The digest of the user's records in one piece of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PieceDigest(Digest);
+
+impl PieceDigest {
+    /// Hashes a piece up to the first record that cannot be decoded. [`Restore`] rejects a piece with such a record.
+    pub(crate) fn of(part: &Part, bytes: &[u8]) -> Self {
+        let (mut reader, mut digest) = (Reader::new(bytes), Digest::NOTHING);
+        if matches!(part, Part::Records { .. }) {
+            while let Ok((key, version, value)) = decode_record(&mut reader, 0) {
+                digest.add_record(KeyHash::new(key), value, version);
+            }
+        }
+        Self(digest)
     }
-    store.digest.add_record(KeyHash::new(key), value, version);
-    Ok(())
 }

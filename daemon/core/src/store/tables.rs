@@ -67,8 +67,13 @@ impl Store {
         Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
     }
 
-    /// Sets or removes a row of `table`, or a user's record if `table` is `None`. Returns whether it existed before.
-    pub(super) fn set_row(&mut self, table: Option<Table>, key: &[u8], value: Option<&[u8]>) -> bool {
+    /// Sets or removes a row of `table`, or a user's record if `table` is `None`. Returns its previous version.
+    pub(super) fn set_row(
+        &mut self,
+        table: Option<Table>,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Option<Version> {
         let mut change = Changing {
             table,
             key: KeyHash::new(key),
@@ -77,13 +82,13 @@ impl Store {
         };
         let rows = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
         rows.update(key, &mut self.digest, |old, digest| match value {
-            Some(value) => (change.put(old, value, digest), old.is_some()),
+            Some(value) => (change.put(old, value, digest), old.map(|old| old.version)),
             None => {
                 if let (None, Some(old)) = (table, &old) {
                     self.removals.note(key, old.version.index);
                 }
                 change.leave(old, digest);
-                (Change::Remove, old.is_some())
+                (Change::Remove, old.map(|old| old.version))
             }
         })
     }

@@ -1,29 +1,38 @@
 //! A memory-efficient ordered map from byte keys to versioned values.
 //!
-//! It is a B+tree with packed leaves: a leaf's records share one tightly sized buffer, so small records need no
-//! allocation of their own. Each record has a slot, sorted by key, with a *head*: the four key bytes after the leaf's
-//! common prefix. A search therefore reads only one or two records. The prefix comes from the leaf's *fences* (its key
-//! bounds), or from its actual keys at the edges of the tree. Large records are stored out of line in a [`Bytes`],
-//! which readers share.
+//! It is a B+tree whose leaves hold only addresses. The records lie in a [`Heap`], packed by size, so a small record needs no
+//! allocation of its own and stays in place when its leaf grows or splits. Large records are stored out of line in
+//! [`Bytes`], which readers share. See docs/internals/records.md.
 //!
 //! The tree's shape may depend on the order of changes, but is never observable.
 
 mod build;
+mod cells;
+mod heap;
+mod hints;
 mod inner;
 mod iter;
 mod leaf;
 mod lookup;
+mod packed;
 mod sample;
+mod slab;
 #[cfg(test)]
 mod tests;
+
+use core::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
 
+use heap::Address;
+use hints::Hints;
 use inner::Inner;
 use leaf::Leaf;
+use slab::Large;
 
 pub(super) use build::{Remains, Run};
+pub(super) use heap::Heap;
 pub(super) use iter::Iter;
 pub use lookup::Lookup;
 
@@ -36,30 +45,30 @@ pub(super) struct Record<'a> {
     pub(super) value: &'a [u8],
     /// The log position of the write.
     pub(super) version: Version,
-    /// The shared key-and-value buffer of an out-of-line record.
-    whole: Option<&'a Bytes>,
+    /// The shared buffers of an out-of-line record.
+    large: Option<&'a Large>,
 }
 
 impl Record<'_> {
     /// The value as owned bytes: shared for an out-of-line record, otherwise copied.
     pub(super) fn share(&self) -> Bytes {
-        match self.whole {
-            Some(whole) => whole.slice(self.key.len()..),
+        match self.large {
+            Some(large) => large.value.clone(),
             None => Bytes::copy_from_slice(self.value),
         }
     }
 
     /// Like [`Self::share`], for the key.
     pub(super) fn share_key(&self) -> Bytes {
-        match self.whole {
-            Some(whole) => whole.slice(..self.key.len()),
+        match self.large {
+            Some(large) => large.key.clone(),
             None => Bytes::copy_from_slice(self.key),
         }
     }
 
-    /// Bytes of key and value in the leaf's buffer; 0 for an out-of-line record.
+    /// Bytes of key and value that sharing the record copies; 0 for an out-of-line record.
     pub(super) const fn packed_size(&self) -> usize {
-        if self.whole.is_some() { 0 } else { self.size() }
+        if self.large.is_some() { 0 } else { self.size() }
     }
 
     /// Bytes of key and value.
@@ -79,72 +88,58 @@ pub(super) enum Change<'v> {
 }
 
 /// A value to insert.
+#[derive(Clone, Copy)]
 pub(super) enum Contents<'v> {
     /// The value, to be copied.
     Copy(&'v [u8]),
-    /// The key-and-value buffer of another tree's out-of-line record, to be shared.
-    Whole(Bytes),
+    /// Another tree's out-of-line record with the same key, to be shared.
+    Shared(&'v Large),
 }
 
 impl<'v> Contents<'v> {
-    /// Bytes of `key` and value together.
-    fn size(&self, key: &[u8]) -> usize {
+    fn value(self) -> &'v [u8] {
         match self {
-            Self::Copy(value) => key.len() + value.len(),
-            Self::Whole(whole) => whole.len(),
+            Self::Copy(value) => value,
+            Self::Shared(large) => &large.value,
         }
     }
 
     /// The contents of a record of another tree.
     pub(super) fn of(record: &Record<'v>) -> Self {
-        match record.whole {
-            Some(whole) => Self::Whole(whole.clone()),
-            None => Self::Copy(record.value),
-        }
+        record.large.map_or(Self::Copy(record.value), Self::Shared)
     }
 }
 
-/// Sizes of nodes. Tests make them tiny, to reach every branch with few keys.
+/// Sizes of nodes and records. Tests make them tiny, to reach every branch with few keys.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Shape {
-    /// A leaf splits above this many bytes. Records above a quarter of it are stored out of line.
-    pub(super) leaf: usize,
+    /// A leaf is split when it has this many records.
+    pub(super) slots: usize,
     /// An inner node is split when it has more children than this.
     pub(super) fanout: usize,
+    /// A record of more bytes than this, including its header, is stored out of line.
+    pub(super) packed: usize,
 }
 
 impl Shape {
-    /// The production sizes. Leaves of 4 KiB use 5% more memory and are no faster, as measured by
-    /// `examples/store_figures.rs` with 1M randomly ordered records (16 B keys, 100 B values).
-    pub(super) const DEFAULT: Self = Self { leaf: 8192, fanout: 64 };
-
-    /// Largest record (with its header) that is packed into a leaf.
-    const fn packed(&self) -> usize {
-        self.leaf / 4
-    }
+    /// The production sizes. Half a leaf, and the children of an inner node, each fill a size class of the allocator.
+    pub(super) const DEFAULT: Self =
+        Self { slots: 512 / leaf::SLOT * 2, fanout: 63, packed: packed::CELL_MAX };
 }
 
 /// The B+tree.
 #[derive(Debug)]
 pub(super) struct Tree {
     root: Node,
-    context: Context,
-}
-
-/// State shared by all nodes of a tree.
-#[derive(Debug)]
-struct Context {
-    /// The group that owns the tree. Versions written by this group are stored without the group ID.
-    home: GroupId,
-    shape: Shape,
+    heap: Heap,
+    hints: Hints,
     len: u64,
     bytes: u64,
-    /// Whether the change under way made a leaf smaller.
-    shrunk: bool,
-    /// The number of consecutive changes that hit the same key as the previous change, or the next key in its leaf.
+    /// The position of the previous update: an existing record's index in `last_slab`, or a new record's slot in its leaf.
+    last_position: u32,
+    last_slab: Option<u8>,
+    /// The number of consecutive updates whose position was next to the previous one.
     sequential_run: u8,
-    /// Buffer for compaction, reused.
-    scratch: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -162,37 +157,62 @@ type Fences<'k> = (Option<&'k [u8]>, Option<&'k [u8]>);
 impl Tree {
     /// An empty tree for the group `home`.
     pub(super) fn new(home: GroupId, shape: Shape) -> Self {
-        let context =
-            Context { home, shape, len: 0, bytes: 0, shrunk: false, sequential_run: 0, scratch: Vec::new() };
-        Self { root: Node::Leaf(Leaf::default()), context }
+        Self::over(Node::Leaf(Leaf::default()), Heap::new(home, shape))
+    }
+
+    /// A tree whose counters are zero.
+    fn over(root: Node, heap: Heap) -> Self {
+        Self {
+            root,
+            heap,
+            hints: Hints::default(),
+            len: 0,
+            bytes: 0,
+            last_position: 0,
+            last_slab: None,
+            sequential_run: 0,
+        }
     }
 
     /// How many records there are.
     pub(super) const fn len(&self) -> u64 {
-        self.context.len
+        self.len
     }
 
     /// Bytes of all keys and values.
     pub(super) const fn bytes(&self) -> u64 {
-        self.context.bytes
+        self.bytes
     }
 
     /// The record under `key`.
     pub(super) fn get(&self, key: &[u8]) -> Option<Record<'_>> {
+        if let Some((_, record)) = self.hints.find(key, &self.heap) {
+            return Some(record);
+        }
         let mut node = &self.root;
         loop {
             match node {
                 Node::Inner(inner) => node = inner.child(inner.find(key)),
                 Node::Leaf(leaf) => {
-                    return leaf.find(key, self.context.home).ok().map(|(_, record)| record);
+                    let (slot, record) = leaf.find(key, &self.heap).ok()?;
+                    // A transaction often writes the key that it has just read.
+                    self.hints.note(key, leaf.address(slot));
+                    return Some(record);
                 }
             }
         }
     }
 
+    /// Whether recent updates have touched adjacent memory, so that prefetching would gain nothing.
     pub(super) const fn is_sequential(&self) -> bool {
-        // About one in fifteen random keys looks sequential, so require two in a row.
-        self.context.sequential_run >= 2
+        // About one in thirty random inserts looks sequential, so require two in a row.
+        self.sequential_run >= 2
+    }
+
+    fn note_position(&mut self, slab: Option<u8>, position: u32) {
+        let is_adjacent = position.abs_diff(self.last_position) <= 1;
+        self.sequential_run = if is_adjacent { self.sequential_run.saturating_add(1) } else { 0 };
+        (self.last_slab, self.last_position) = (slab, position);
     }
 
     /// Applies the change that `decide` returns for the record under `key`.
@@ -201,23 +221,81 @@ impl Tree {
         key: &[u8],
         decide: impl FnOnce(Option<Record<'_>>) -> (Change<'v>, R),
     ) -> R {
-        let context = &mut self.context;
-        context.shrunk = false;
-        let leaf = self.root.leaf_for(key);
-        let answer = leaf.update(key, context, decide);
-        if leaf.weight() > context.shape.leaf || context.shrunk && leaf.small(context.shape) {
-            self.rebalance(key);
+        // Keys are often overwritten in the order in which they were inserted.
+        let next = self
+            .last_slab
+            .filter(|_| self.is_sequential())
+            .map(|slab| Address { slab, index: self.last_position + 1 });
+        let guessed = next
+            .and_then(|address| self.heap.find_at(address, key))
+            .or_else(|| self.hints.find(key, &self.heap));
+        let found = guessed.map(Ok).unwrap_or_else(|| {
+            let leaf = self.root.leaf_for(key);
+            match leaf.find(key, &self.heap) {
+                Ok((slot, record)) => Ok((leaf.address(slot), record)),
+                Err(slot) => Err((leaf, slot)),
+            }
+        });
+        let (change, answer) = decide(found.as_ref().ok().map(|(_, record)| *record));
+        match (found, change) {
+            (Ok((address, old)), change) => self.change(key, address, old.value.len(), change),
+            (Err((leaf, slot)), Change::Put(version, contents)) => {
+                leaf.insert(slot, key, self.heap.store(None, key, version, contents), &self.heap);
+                self.len += 1;
+                self.bytes += (key.len() + contents.value().len()) as u64;
+                if leaf.len() >= self.heap.shape.slots {
+                    self.rebalance(key, false);
+                    self.hints.grow_for(self.len);
+                }
+                self.note_position(None, slot as u32);
+            }
+            (Err(_), Change::Keep | Change::Remove) => {}
         }
         answer
     }
 
+    /// Changes the record of `key`, which is at `address` and has a value of `old_len` bytes.
+    fn change(&mut self, key: &[u8], address: Address, old_len: usize, change: Change<'_>) {
+        self.note_position(Some(address.slab), address.index);
+        match change {
+            Change::Keep => {}
+            Change::Put(version, contents) => {
+                self.bytes = self.bytes - old_len as u64 + contents.value().len() as u64;
+                let new = self.heap.store(Some(address), key, version, contents);
+                if new != address {
+                    self.root.leaf_for(key).redirect(key, address, new);
+                    self.release(address);
+                }
+            }
+            Change::Remove => {
+                self.len -= 1;
+                self.bytes -= (key.len() + old_len) as u64;
+                let leaf = self.root.leaf_for(key);
+                leaf.remove(key, address);
+                if leaf.small(self.heap.shape) {
+                    self.rebalance(key, true);
+                }
+                self.release(address);
+            }
+        }
+    }
+
+    /// Frees a record that no leaf refers to any more. This moves at most two other records.
+    fn release(&mut self, address: Address) {
+        self.heap.remove(address);
+        while let Some((from, to)) = self.heap.compact(address.slab) {
+            let key = self.heap.record(to).key;
+            self.root.leaf_for(key).redirect(key, from, to);
+            self.prefetch_moves(from);
+        }
+    }
+
     /// Splits or merges nodes on the path to `key`. It descends from the root again, which is acceptable because
     /// rebalancing is rare.
-    fn rebalance(&mut self, key: &[u8]) {
-        let context = &self.context;
-        if let Some((separator, right)) = self.root.rebalance(key, (None, None), context) {
+    fn rebalance(&mut self, key: &[u8], has_shrunk: bool) {
+        if let Some((separator, right)) = self.root.rebalance(key, (None, None), &self.heap, has_shrunk) {
             let left = core::mem::replace(&mut self.root, Node::Leaf(Leaf::default()));
-            self.root = Node::Inner(Box::new(Inner::root(left, separator, right, context.shape.fanout)));
+            self.root = Node::Inner(Box::new(Inner::root(left, separator, right, self.heap.shape.fanout)));
         } else {
             self.root.collapse();
         }
@@ -230,17 +308,17 @@ impl Tree {
 
     /// The tree's node size limits.
     pub(super) const fn shape(&self) -> Shape {
-        self.context.shape
+        self.heap.shape
     }
 
     /// The records after `after`, or all of them, in key order.
     pub(super) fn iter(&self, after: Option<&[u8]>) -> Iter<'_> {
-        Iter::new(&self.root, after, false, self.context.home)
+        Iter::new(&self.root, after, false, &self.heap)
     }
 
     /// The records from the key `from` on, in key order.
     pub(super) fn iter_from(&self, from: &[u8]) -> Iter<'_> {
-        Iter::new(&self.root, Some(from), true, self.context.home)
+        Iter::new(&self.root, Some(from), true, &self.heap)
     }
 }
 
@@ -255,10 +333,10 @@ impl Node {
         }
     }
 
-    fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
+    fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, heap: &Heap, has_shrunk: bool) -> Option<Split> {
         match self {
-            Self::Leaf(leaf) => leaf.split(key, fences, context).map(|(key, right)| (key, Self::Leaf(right))),
-            Self::Inner(inner) => inner.rebalance(key, fences, context),
+            Self::Leaf(leaf) => leaf.split(fences, heap).map(|(key, right)| (key, Self::Leaf(right))),
+            Self::Inner(inner) => inner.rebalance(key, fences, heap, has_shrunk),
         }
     }
 
@@ -280,29 +358,25 @@ impl Node {
     }
 }
 
-/// The four bytes of `key` after `skip`, zero-padded, as a number. Preserves the order of keys that share the skipped
-/// prefix.
-fn head(key: &[u8], skip: usize) -> u32 {
-    let rest = key.get(skip..).unwrap_or_default();
-    match (rest.first_chunk(), key.last_chunk()) {
-        (Some(head), _) => u32::from_be_bytes(*head),
-        (None, Some(end)) => u32::from_be_bytes(*end).unbounded_shl(32 - 8 * rest.len() as u32),
-        _ => rest.iter().zip([24, 16, 8]).fold(0, |head, (byte, bits)| head | u32::from(*byte) << bits),
-    }
+/// The index range of the sorted `heads` that equal `head`. Counts among every eighth element, and then within one group of
+/// eight. Unlike in a binary search, no branch depends on a comparison, and the cache misses overlap.
+#[inline]
+fn equal_range<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> Range<usize> {
+    let is_below = |other: &&T| value(other) < *head;
+    let low = match heads.len().checked_sub(8) {
+        None => heads.iter().filter(is_below).count(),
+        Some(last_group) => {
+            let passed = heads.as_chunks::<8>().0.iter().map(|eight| &eight[7]).filter(is_below).count();
+            let start = last_group.min(8 * passed);
+            start + heads[start..][..8].iter().filter(is_below).count()
+        }
+    };
+    low..low + heads[low..].iter().take_while(|other| value(other) == *head).count()
 }
 
-/// The index range of the sorted `heads` that equal `head`. Scans every eighth element, then one group of eight. Unlike
-/// in a binary search, the memory loads are independent, so their cache misses overlap.
-fn below<T, H: Ord>(heads: &[T], value: impl Fn(&T) -> H, head: &H) -> (usize, usize) {
-    let is_below = |other: &&T| value(other) < *head;
-    let (eights, rest) = heads.as_chunks::<8>();
-    let passed = eights.iter().map(|eight| &eight[7]).take_while(is_below).count();
-    let within = match eights.get(passed) {
-        Some(eight) => eight.iter().filter(is_below).count(),
-        None => rest.iter().take_while(is_below).count(),
-    };
-    let low = 8 * passed + within;
-    (low, low + heads[low..].iter().take_while(|other| value(other) == *head).count())
+/// The bytes that the daemon's allocator hands out for a request of `bytes`. It has four size classes for each doubling.
+fn size_class(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
 
 /// Length of the longest common prefix.

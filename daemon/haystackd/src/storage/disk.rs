@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use haystack_core::storage::{Disk, Shard, Times};
+use haystack_core::storage::{Disk, Times};
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::Errno;
 
-/// The maximum number of threads that replay the log. Each reads the whole log, so more would gain little.
-const SHARDS_MAX: usize = 8;
+/// The maximum number of threads that replay the log. One of them reads it for all, so more would gain little.
+const THREADS_MAX: usize = 8;
 /// The alignment of memory for direct writes.
 const PAGE: usize = 4096;
 
@@ -63,7 +63,7 @@ impl FileDisk {
         }
     }
 
-    /// A shared counter of the bytes read by this disk and its shards, so that another thread can report progress.
+    /// A shared counter of the bytes read by this disk and its threads, so that another thread can report progress.
     pub(crate) fn bytes_read(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.bytes_read)
     }
@@ -191,22 +191,17 @@ impl Disk for FileDisk {
         Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
     }
 
-    fn for_each_shard(&mut self, task: &(dyn Fn(&mut dyn Disk, Shard) + Sync)) {
-        let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(SHARDS_MAX));
-        let run = |index| {
-            task(
-                &mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) },
-                Shard { index, count },
-            );
-        };
+    fn on_each_thread(&mut self, task: &(dyn Fn(&mut dyn Disk) + Sync)) {
+        let count = thread::available_parallelism().map_or(1, |cores| cores.get().min(THREADS_MAX));
+        let run = || task(&mut Self { bytes_read: self.bytes_read(), ..Self::new(&self.root) });
         thread::scope(|scope| {
-            for index in 1..count {
-                let thread = thread::Builder::new().name("replay".to_owned());
-                if thread.spawn_scoped(scope, move || run(index)).is_err() {
-                    run(index);
+            for _ in 1..count {
+                // If the system refuses a thread, the remaining threads do its share.
+                if thread::Builder::new().name("replay".to_owned()).spawn_scoped(scope, run).is_err() {
+                    break;
                 }
             }
-            run(0);
+            run();
         });
     }
 }

@@ -7,7 +7,8 @@ use super::{
     Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test,
     Transaction, TransactionId, Update, Verdict, Wanted,
 };
-use crate::codec::{DecodeError, Reader, put_varint};
+use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
+use crate::ids::SessionId;
 use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::format::{Amount, Blob, Counter, Flag, Format, Many, Maybe, Plain, record, tagged};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
@@ -122,6 +123,18 @@ impl Decision {
     /// Whether an encoded decision has updates for other partitions.
     pub fn has_updates(encoded: &Bytes) -> bool {
         encoded.first().is_some_and(|count| *count != 0)
+    }
+}
+
+impl Call {
+    /// The first key of an encoded [`Call::Execute`], without decoding or validating the rest of the call.
+    pub fn first_key(encoded: &[u8]) -> Option<&[u8]> {
+        let mut reader = Reader::new(encoded.strip_prefix(&[16])?);
+        SessionId::decode(&mut reader).ok()?;
+        reader.varint("seq").and_then(|_| reader.varint("ack_below")).ok()?;
+        // The elements of all three lists start with their key.
+        ["conditions", "then", "otherwise"].into_iter().find(|list| reader.varint(list) != Ok(0))?;
+        reader.size(KEY_LIMIT, "key").and_then(|len| reader.take(len, "key")).ok()
     }
 }
 

@@ -120,6 +120,7 @@ impl Store {
         // Bytes of the keys that are deleted in other partitions. The reply lists them, but their records were larger.
         let mut deleted = 0;
         let mut copied = 0;
+        self.prefetch_keys(transaction.then.iter().filter(|op| op.action == Action::Get).map(|op| &op.key));
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
             self.check_sizes(key, value)?;

@@ -5,8 +5,8 @@ mod limits;
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
-    Action, Call, Change, Decision, EventKind, Expiry, Locked, Observed, Op, Pattern, Remote, Response,
-    Transaction, TransactionId, Update, WATCHERS_MAX, Wanted, stamp,
+    Action, Call, Change, Condition, Decision, EventKind, Expiry, Locked, Observed, Op, Pattern, Remote,
+    Response, Test, Transaction, TransactionId, Update, WATCHERS_MAX, Wanted, stamp,
 };
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
@@ -102,6 +102,34 @@ fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it(
     log.call(2 * SECOND, &Call::Tick { free: 10 });
     assert_eq!((log.store.record_bytes(), log.store.table_bytes()), (0, 0));
     assert!(!log.store.is_timed());
+}
+
+#[test]
+fn the_fast_path_for_plain_puts_matches_the_general_evaluation() {
+    let (mut fast, mut general, mut rng) = (Log::new(), Log::new(), Rng::from_u64(1));
+    for _ in 0..100 {
+        let ops = (0..=rng.below(9)).map(|_| {
+            let expiry = if rng.chance(0.5) { Expiry::Keep } else { Expiry::Never };
+            Op {
+                key: format!("{{bar}}{}", rng.below(20)).into(),
+                action: set(&"v".repeat(rng.below(3000) as usize), expiry),
+            }
+        });
+        let mut transaction = Transaction { then: ops.collect(), ..Transaction::default() };
+        let call = fast.execute(transaction.clone(), Vec::new());
+        assert_eq!(Call::first_key(&encode_whole(&call)), Some(&*transaction.then[0].key));
+        let outcome = fast.call(1, &call);
+        assert!(matches!(outcome, Outcome::Executed { .. }), "{outcome:?}");
+        // A condition that always holds rules out the fast path.
+        transaction.conditions.push(Condition { key: bytes("{bar}"), test: Test::Absent });
+        let call = general.execute(transaction, Vec::new());
+        assert_eq!(Call::first_key(&encode_whole(&call)), Some(&b"{bar}"[..]));
+        assert_eq!(general.call(1, &call), outcome);
+        assert_eq!(
+            (general.store.digest(), general.store.bytes()),
+            (fast.store.digest(), fast.store.bytes())
+        );
+    }
 }
 
 #[test]

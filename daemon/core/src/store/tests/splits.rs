@@ -218,7 +218,7 @@ fn run(seed: u64, entries: u64) {
     let mut generator = Generator::new(seed);
     let mut rng = Rng::from_u64(!seed);
     // Tiny nodes, so that few keys make a tall tree.
-    let shape = Shape { leaf: 192, fanout: 4 };
+    let shape = Shape { slots: 6, fanout: 4, packed: 48 };
     let store = Store::with_shape(GROUP, FIRST, LAST, Limits::default(), shape);
     let mut parts = vec![Part { store, model: Model::new(), next: 0 }];
     let mut prepared = None;

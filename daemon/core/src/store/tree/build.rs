@@ -1,12 +1,17 @@
 //! Bulk loading: builds a tree with full leaves from sorted records, without searches or splits.
 //!
-//! A *run* holds the records of one key range. Runs are filled independently and joined at the end.
+//! A *run* holds the records of one key range. Runs are filled independently, over one heap, and joined at the end.
 
-use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::ids::Version;
 
+use super::heap::Address;
 use super::inner::Inner;
-use super::leaf::{Filling, Leaf};
-use super::{Contents, Context, Node, Shape, Tree, common};
+use super::leaf::Leaf;
+use super::slab::Slab;
+use super::{Contents, Heap, Node, Tree, common};
+
+/// [`Tree::dividers`] cuts between leaves only if the parts then have at least about this many bytes.
+const PART_BYTES: u64 = 256 << 10;
 
 /// A node with its lower key bound; `None` for the first node.
 type Placed = (Option<Box<[u8]>>, Node);
@@ -14,11 +19,10 @@ type Placed = (Option<Box<[u8]>>, Node);
 /// The leaves being built for one key range.
 #[derive(Debug)]
 pub(in crate::store) struct Run {
-    home: GroupId,
-    shape: Shape,
     /// The lower key bound of the leaf being filled.
     low: Option<Box<[u8]>>,
-    filling: Filling,
+    /// The records of the leaf being filled.
+    filling: Vec<Address>,
     nodes: Vec<Placed>,
     len: u64,
     bytes: u64,
@@ -31,16 +35,10 @@ pub(in crate::store) struct Disorder;
 
 impl Run {
     /// Starts a run at the key `low`, or at the start of the key space if `None`.
-    pub(in crate::store) fn new(home: GroupId, low: Option<&[u8]>) -> Self {
-        Self::with_shape(home, Shape::DEFAULT, low)
-    }
-
-    pub(super) fn with_shape(home: GroupId, shape: Shape, low: Option<&[u8]>) -> Self {
+    pub(in crate::store) fn new(low: Option<&[u8]>) -> Self {
         Self {
-            home,
-            shape,
             low: low.map(Into::into),
-            filling: Filling::default(),
+            filling: Vec::new(),
             nodes: Vec::new(),
             len: 0,
             bytes: 0,
@@ -54,11 +52,13 @@ impl Run {
     /// If its key is not greater than the last, or below the start of the run, or if the run has ended.
     pub(in crate::store) fn push(
         &mut self,
+        heap: &mut Heap,
         key: &[u8],
         version: Version,
         contents: Contents<'_>,
     ) -> Result<(), Disorder> {
-        let late = match self.filling.last() {
+        let last = self.filling.last().map(|address| heap.record(*address).key);
+        let late = match last {
             Some(last) => key <= last,
             // The current leaf is empty only before the run's first record.
             None => self.low.as_deref().is_some_and(|low| key < low),
@@ -66,34 +66,34 @@ impl Run {
         if late || self.ended {
             return Err(Disorder);
         }
-        let size = contents.size(key);
-        if let Some(last) = self.filling.last()
-            && self.filling.is_full(size, self.shape)
+        if let Some(last) = last
+            && self.filling.len() + 1 == heap.shape.slots
         {
             let separator: Box<[u8]> = key[..=common(last, key)].into();
-            self.close_leaf(Some(&separator));
+            self.close_leaf(heap, Some(&separator));
             self.low = Some(separator);
         }
-        self.filling.push(key, version, contents, self.home, self.shape);
+        self.filling.push(heap.store(None, key, version, contents));
         self.len += 1;
-        self.bytes += size as u64;
+        self.bytes += (key.len() + contents.value().len()) as u64;
         Ok(())
     }
 
-    fn close_leaf(&mut self, high: Option<&[u8]>) {
-        let leaf = self.filling.finish((self.low.as_deref(), high), self.home);
+    fn close_leaf(&mut self, heap: &Heap, high: Option<&[u8]>) {
+        let leaf = Leaf::of(&self.filling, (self.low.as_deref(), high), heap);
+        self.filling.clear();
         self.nodes.push((self.low.take(), Node::Leaf(leaf)));
     }
 
     /// Ends the run at the exclusive bound `high`, or unbounded if `None`. Idempotent.
-    pub(in crate::store) fn end(&mut self, high: Option<&[u8]>) {
+    pub(in crate::store) fn end(&mut self, heap: &Heap, high: Option<&[u8]>) {
         if self.ended {
             return;
         }
         self.ended = true;
-        self.close_leaf(high);
-        self.filling = Filling::default();
-        self.nodes = level(core::mem::take(&mut self.nodes), high, self.shape.fanout);
+        self.close_leaf(heap, high);
+        self.filling = Vec::new();
+        self.nodes = level(core::mem::take(&mut self.nodes), high, heap.shape.fanout);
     }
 
     /// The number of records pushed.
@@ -124,20 +124,19 @@ fn level(nodes: Vec<Placed>, high: Option<&[u8]>, fanout: usize) -> Vec<Placed> 
 
 impl Tree {
     /// Joins adjacent runs into one tree. Each must end where the next begins.
-    pub(in crate::store) fn join(home: GroupId, runs: impl IntoIterator<Item = Run>) -> Self {
-        let mut tree = Self::new(home, Shape::DEFAULT);
-        let mut nodes = Vec::new();
+    pub(in crate::store) fn join(heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
+        let (mut nodes, mut len, mut bytes) = (Vec::new(), 0, 0);
         for mut run in runs {
-            run.end(None);
-            tree.context = Context { shape: run.shape, ..tree.context };
-            tree.context.len += run.len;
-            tree.context.bytes += run.bytes;
+            run.end(&heap, None);
+            (len, bytes) = (len + run.len, bytes + run.bytes);
             nodes.append(&mut run.nodes);
         }
         while nodes.len() > 1 {
-            nodes = level(nodes, None, tree.context.shape.fanout);
+            nodes = level(nodes, None, heap.shape.fanout);
         }
-        tree.root = nodes.pop().map_or_else(|| Node::Leaf(Leaf::default()), |(_, node)| node);
+        let root = nodes.pop().map_or_else(|| Node::Leaf(Leaf::default()), |(_, node)| node);
+        let mut tree = Self { len, bytes, ..Self::over(root, heap) };
+        tree.hints.grow_for(len);
         tree.root.collapse();
         tree
     }
@@ -148,7 +147,7 @@ impl Tree {
         let mut nodes = vec![&**root];
         let mut keys: Vec<&[u8]> = Vec::new();
         loop {
-            // Descend one level, but not to the leaves, which are too small to be snapshot parts.
+            // Descend one level, but not to the leaves, which are usually too small to be snapshot parts.
             let below = nodes.iter().flat_map(|node| node.children());
             let below: Option<Vec<&Inner>> = below
                 .map(|node| match node {
@@ -156,51 +155,71 @@ impl Tree {
                     Node::Leaf(_) => None,
                 })
                 .collect();
-            let Some(below) = below.filter(|below| below.len() <= most) else { break };
-            let mut between = keys.into_iter();
-            keys = nodes
-                .iter()
-                .flat_map(|node| node.separators().map(Some).chain([None]))
-                .filter_map(|key| key.or_else(|| between.next()))
-                .collect();
-            nodes = below;
+            let wanted = most.min((self.bytes / PART_BYTES) as usize);
+            match below {
+                Some(below) if below.len() <= most => (keys, nodes) = (separators(&nodes, keys), below),
+                None if 2 * nodes.len() <= wanted => {
+                    let all = separators(&nodes, keys);
+                    let step = (all.len() + 1).div_ceil(wanted);
+                    keys = all.into_iter().skip(step - 1).step_by(step).collect();
+                    break;
+                }
+                _ => break,
+            }
         }
         keys.retain(|key| key.len() <= longest);
         keys
     }
 }
 
-/// The nodes of discarded trees, to be freed incrementally.
+/// The keys between all children of adjacent `nodes`, given the keys `between` those nodes.
+fn separators<'a>(nodes: &[&'a Inner], between: Vec<&'a [u8]>) -> Vec<&'a [u8]> {
+    let mut between = between.into_iter();
+    let keys = nodes.iter().flat_map(|node| node.separators().map(Some).chain([None]));
+    keys.filter_map(|key| key.or_else(|| between.next())).collect()
+}
+
+/// The nodes and records of discarded trees, to be freed incrementally.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Remains(Vec<Node>);
+pub(in crate::store) struct Remains {
+    nodes: Vec<Node>,
+    slabs: Vec<Slab>,
+}
 
 impl Remains {
     pub(in crate::store) fn of(trees: impl IntoIterator<Item = Tree>) -> Self {
-        Self(trees.into_iter().map(|tree| tree.root).collect())
+        Self::default().and(trees)
     }
 
-    /// Takes the nodes of an unfinished bulk load.
-    pub(in crate::store) fn of_runs(runs: impl IntoIterator<Item = Run>) -> Self {
-        Self(runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node).collect())
+    /// Takes the nodes and records of an unfinished bulk load.
+    pub(in crate::store) fn of_runs(heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
+        let nodes = runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node).collect();
+        Self { nodes, slabs: heap.slabs }
     }
 
     /// Adds more trees to free.
     pub(in crate::store) fn and(mut self, trees: impl IntoIterator<Item = Tree>) -> Self {
-        self.0.extend(Self::of(trees).0);
+        for tree in trees {
+            self.nodes.push(tree.root);
+            self.slabs.extend(tree.heap.slabs);
+        }
         self
     }
 
-    /// Frees about `budget` records or leaves. Returns whether more remain.
+    /// Frees about `budget` leaves, large records or chunks of small records. Returns whether more remain.
     pub(in crate::store) fn free(&mut self, budget: usize) -> bool {
         let mut left = budget;
         while left > 0 {
-            match self.0.pop() {
-                None => return false,
-                Some(Node::Inner(inner)) => self.0.extend(inner.into_children()),
-                // A leaf costs one deallocation for all its packed records, plus one per out-of-line record.
-                Some(Node::Leaf(leaf)) => left = left.saturating_sub(1 + leaf.out_of_line()),
+            match (self.nodes.pop(), self.slabs.last_mut()) {
+                (Some(Node::Inner(inner)), _) => self.nodes.extend(inner.into_children()),
+                (Some(Node::Leaf(_)), _) => left -= 1,
+                (None, Some(slab)) => match slab.free_some() {
+                    Some(cost) => left = left.saturating_sub(cost),
+                    None => drop(self.slabs.pop()),
+                },
+                (None, None) => return false,
             }
         }
-        !self.0.is_empty()
+        !self.nodes.is_empty() || !self.slabs.is_empty()
     }
 }

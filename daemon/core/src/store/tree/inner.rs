@@ -2,19 +2,23 @@
 
 use haystack_wire::cache::prefetch;
 
-use super::{Context, Fences, Node, Split, below, common};
+use super::{Fences, Heap, Node, Split, common, equal_range};
 
 /// Bytes of each separator that are cached for searching.
 const HEAD: usize = size_of::<u128>();
 
-/// Like [`super::head`], with sixteen bytes.
+/// The sixteen bytes of `key` after `skip`, zero-padded, as a number.
 fn head(key: &[u8], skip: usize) -> u128 {
     let rest = key.get(skip..).unwrap_or_default();
-    u128::from_be_bytes(rest.first_chunk().copied().unwrap_or_else(|| {
-        let mut head = [0; HEAD];
-        head[..rest.len()].copy_from_slice(rest);
-        head
-    }))
+    match (rest.first_chunk(), key.last_chunk()) {
+        (Some(head), _) => u128::from_be_bytes(*head),
+        (None, Some(end)) => u128::from_be_bytes(*end).unbounded_shl(8 * (HEAD - rest.len()) as u32),
+        (None, None) => {
+            let mut head = [0; HEAD];
+            head[..rest.len()].copy_from_slice(rest);
+            u128::from_be_bytes(head)
+        }
+    }
 }
 
 /// An inner node. Child `i` holds the keys from separator `i - 1`, inclusive, to separator `i`, exclusive.
@@ -135,21 +139,33 @@ impl Inner {
         {
             return self.last;
         }
-        let (low, high) = below(&self.heads, |head| *head, &head);
-        low + self.separators[low..high].partition_point(|separator| &**separator <= key)
+        let ties = equal_range(&self.heads, |head| *head, &head);
+        ties.start + self.separators[ties].partition_point(|separator| &**separator <= key)
     }
 
     /// Splits or merges descendants on the path to `key`. Returns a new right sibling if this node splits.
-    pub(super) fn rebalance(&mut self, key: &[u8], fences: Fences<'_>, context: &Context) -> Option<Split> {
+    pub(super) fn rebalance(
+        &mut self,
+        key: &[u8],
+        fences: Fences<'_>,
+        heap: &Heap,
+        has_shrunk: bool,
+    ) -> Option<Split> {
         let at = self.find(key);
         let below = Self::fences(&self.separators, at, at, fences);
-        if let Some((separator, right)) = self.children[at].rebalance(key, below, context) {
+        if let Some((separator, right)) = self.children[at].rebalance(key, below, heap, has_shrunk) {
+            // Recomputing all heads would read every separator, so avoid that while the prefix cannot change.
+            let keeps_prefix = self.guard.is_none() && (self.prefix > 0 || separator.len() <= HEAD);
+            self.heads.insert(at, head(&separator, self.prefix));
             self.separators.insert(at, separator);
             self.children.insert(at + 1, right);
-            return self.split(fences, context.shape.fanout);
+            if keeps_prefix && self.len() <= heap.shape.fanout {
+                return None;
+            }
+            return self.split(fences, heap.shape.fanout);
         }
-        if context.shrunk {
-            self.merge_while_small(at, fences, context);
+        if has_shrunk {
+            self.merge_while_small(at, fences, heap);
         }
         None
     }
@@ -179,19 +195,19 @@ impl Inner {
 
     /// Merges child `at` with its siblings for as long as it is small, since a small sibling may never be written to
     /// again.
-    fn merge_while_small(&mut self, mut at: usize, fences: Fences<'_>, context: &Context) {
-        while self.children.get(at).is_some_and(|child| child.small(context.shape))
-            && let Some(merged) = self.merge(at, fences, context)
+    fn merge_while_small(&mut self, mut at: usize, fences: Fences<'_>, heap: &Heap) {
+        while self.children.get(at).is_some_and(|child| child.small(heap.shape))
+            && let Some(merged) = self.merge(at, fences, heap)
         {
             at = merged;
         }
     }
 
     /// Merges child `at` with a sibling if the result has room to grow. Returns the merged node's index.
-    fn merge(&mut self, at: usize, fences: Fences<'_>, context: &Context) -> Option<usize> {
-        let shape = context.shape;
+    fn merge(&mut self, at: usize, fences: Fences<'_>, heap: &Heap) -> Option<usize> {
+        let shape = heap.shape;
         let fits = |left: usize| match (self.children.get(left), self.children.get(left + 1)) {
-            (Some(Node::Leaf(a)), Some(Node::Leaf(b))) => a.weight() + b.weight() <= shape.leaf / 4 * 3,
+            (Some(Node::Leaf(a)), Some(Node::Leaf(b))) => a.len() + b.len() <= shape.slots / 4 * 3,
             (Some(Node::Inner(a)), Some(Node::Inner(b))) => a.len() + b.len() <= shape.fanout / 4 * 3,
             _ => false,
         };
@@ -200,7 +216,7 @@ impl Inner {
         let separator = self.separators.remove(left);
         match (&mut self.children[left], right) {
             (Node::Leaf(leaf), Node::Leaf(right)) => {
-                leaf.absorb(right, Self::fences(&self.separators, left, left, fences), context.home);
+                leaf.absorb(&right, Self::fences(&self.separators, left, left, fences), heap);
             }
             (Node::Inner(inner), Node::Inner(mut right)) => {
                 let seam = inner.len();
@@ -212,7 +228,7 @@ impl Inner {
                 // The left node's last child and the right node's first child are now siblings, and may be mergeable
                 // too.
                 for child in [seam, seam - 1] {
-                    inner.merge_while_small(child, below, context);
+                    inner.merge_while_small(child, below, heap);
                 }
             }
             _ => unreachable!("all children of a node are of one kind"),

@@ -1,15 +1,16 @@
 //! Walking over records in key order.
 
-use haystack_wire::ids::GroupId;
-
 use super::inner::Inner;
 use super::leaf::Leaf;
-use super::{Node, Record};
+use super::{Heap, Node, Record};
+
+/// How many records an iterator prefetches. Records that are adjacent by key are rarely adjacent in memory.
+const AHEAD: usize = 8;
 
 /// The records after some key, in key order.
 #[derive(Debug)]
 pub(in crate::store) struct Iter<'a> {
-    home: GroupId,
+    heap: &'a Heap,
     /// Inner nodes on the way down, each with the child to go to next.
     path: Vec<(&'a Inner, usize)>,
     leaf: &'a Leaf,
@@ -18,7 +19,7 @@ pub(in crate::store) struct Iter<'a> {
 
 impl<'a> Iter<'a> {
     /// Starts after the key `after`, or at it if `with` is set.
-    pub(super) fn new(root: &'a Node, after: Option<&[u8]>, with: bool, home: GroupId) -> Self {
+    pub(super) fn new(root: &'a Node, after: Option<&[u8]>, with: bool, heap: &'a Heap) -> Self {
         let mut path = Vec::new();
         let mut node = root;
         let leaf = loop {
@@ -31,11 +32,11 @@ impl<'a> Iter<'a> {
                 }
             }
         };
-        let next = after.map_or(0, |key| match leaf.find(key, home) {
+        let next = after.map_or(0, |key| match leaf.find(key, heap) {
             Ok((found, _)) => found + usize::from(!with),
             Err(next) => next,
         });
-        Self { home, path, leaf, next }
+        Self { heap, path, leaf, next }
     }
 
     /// Goes to the next leaf, if there is one.
@@ -52,6 +53,8 @@ impl<'a> Iter<'a> {
             match node {
                 Node::Leaf(leaf) => {
                     (self.leaf, self.next) = (leaf, 0);
+                    leaf.prefetch_addresses(0..leaf.len());
+                    leaf.prefetch_records(0..AHEAD, self.heap);
                     return Some(());
                 }
                 Node::Inner(inner) => {
@@ -72,6 +75,7 @@ impl<'a> Iterator for Iter<'a> {
             self.advance()?;
         }
         self.next += 1;
-        Some(self.leaf.record(self.next - 1, self.home))
+        self.leaf.prefetch_records(self.next + AHEAD - 1..self.next + AHEAD, self.heap);
+        Some(self.heap.record(self.leaf.address(self.next - 1)))
     }
 }

@@ -1,4 +1,4 @@
-//! Interleaved tree lookups that prefetch records into the CPU cache and return no result.
+//! Interleaved tree lookups that prefetch records into the CPU cache, and leave their addresses as hints.
 //!
 //! A lookup in a large tree waits for memory about five times in a row. Advancing several lookups in turn, each by one load,
 //! overlaps these waits.
@@ -6,6 +6,7 @@
 use haystack_wire::cache::prefetch;
 use smallvec::SmallVec;
 
+use super::heap::Address;
 use super::inner::Inner;
 use super::leaf::Leaf;
 use super::{Node, Tree};
@@ -17,8 +18,7 @@ const INTERLEAVED: usize = 16;
 #[derive(Debug)]
 pub struct Lookup<'a> {
     key: &'a [u8],
-    /// The expected length of the record's value.
-    value_len: usize,
+    tree: &'a Tree,
     loading: Loading<'a>,
 }
 
@@ -28,17 +28,31 @@ enum Loading<'a> {
     Node(&'a Node),
     Inner(&'a Inner),
     Heads(&'a Inner),
-    Slots(&'a Leaf),
+    LeafHeads(&'a Leaf),
+    /// The addresses in the range of slots that may hold the key.
+    Addresses(&'a Leaf, u16, u16),
+    /// The record in the middle of that range.
+    Record(&'a Leaf, u16, u16),
 }
 
 impl Tree {
-    pub(in crate::store) fn lookup<'a>(&'a self, key: &'a [u8], value_len: usize) -> Lookup<'a> {
+    pub(in crate::store) fn lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
         let loading = match &self.root {
             // Skip prefetching the root: every lookup reads it, so it is probably cached.
             Node::Inner(root) => Loading::Heads(root),
             leaf @ Node::Leaf(_) => Loading::Node(leaf),
         };
-        Lookup { key, value_len, loading }
+        Lookup { key, tree: self, loading }
+    }
+
+    /// Prefetches the leaves of the records that will move next if a slab keeps shrinking below `end`.
+    pub(super) fn prefetch_moves(&self, end: Address) {
+        const BATCH: u32 = INTERLEAVED as u32;
+        if end.index.is_multiple_of(BATCH) && !self.is_sequential() {
+            let next = (end.index.saturating_sub(BATCH)..end.index)
+                .filter_map(|index| self.heap.get(Address { index, ..end }));
+            Lookup::prefetch_all(next.map(|record| self.lookup(record.key)));
+        }
     }
 }
 
@@ -58,6 +72,7 @@ impl Lookup<'_> {
     }
 
     /// Reads the prefetched memory and prefetches the next level. Returns false once the record is prefetched.
+    #[inline]
     fn step(&mut self) -> bool {
         self.loading = match self.loading {
             Loading::Node(Node::Inner(inner)) => {
@@ -74,12 +89,35 @@ impl Lookup<'_> {
                 Loading::Node(child)
             }
             Loading::Node(Node::Leaf(leaf)) => {
-                leaf.prefetch_slots();
-                Loading::Slots(leaf)
+                leaf.prefetch_heads();
+                Loading::LeafHeads(leaf)
             }
-            Loading::Slots(leaf) => {
-                leaf.prefetch_record(self.key, self.value_len);
-                return false;
+            Loading::LeafHeads(leaf) => {
+                let slots = leaf.candidates(self.key);
+                if slots.is_empty() {
+                    // The key is absent. Inserting it would shift these addresses.
+                    leaf.prefetch_addresses(slots.start..leaf.len());
+                    return false;
+                }
+                leaf.prefetch_addresses(slots.clone());
+                Loading::Addresses(leaf, slots.start as u16, slots.end as u16)
+            }
+            Loading::Addresses(leaf, start, end) => {
+                let address = leaf.address(start.midpoint(end).into());
+                self.tree.heap.prefetch(address);
+                if end - start == 1 {
+                    self.tree.hints.note(self.key, address);
+                    return false;
+                }
+                Loading::Record(leaf, start, end)
+            }
+            Loading::Record(leaf, start, end) => {
+                let middle = start.midpoint(end);
+                if self.key < self.tree.heap.record(leaf.address(middle.into())).key {
+                    Loading::Addresses(leaf, start, middle)
+                } else {
+                    Loading::Addresses(leaf, middle, end)
+                }
             }
         };
         true

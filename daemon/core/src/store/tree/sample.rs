@@ -22,7 +22,7 @@ impl Tree {
                 }
                 Node::Leaf(leaf) => {
                     let picks = pick(leaf.len(), budget * RECORDS_PER_LEAF, rng);
-                    sample.extend(picks.map(|(at, run)| (leaf.record(at, self.context.home), weight * run)));
+                    sample.extend(picks.map(|(at, run)| (self.heap.record(leaf.address(at)), weight * run)));
                 }
             }
         }

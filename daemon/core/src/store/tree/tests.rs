@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use super::*;
 
 const HOME: GroupId = GroupId(3);
-const TINY: Shape = Shape { leaf: 192, fanout: 4 };
+const TINY: Shape = Shape { slots: 6, fanout: 4, packed: 48 };
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -19,7 +19,7 @@ enum Step {
 }
 
 fn version() -> impl Strategy<Value = Version> {
-    (prop_oneof![9 => Just(3), 1 => 0u32..9], 0..1u64 << 60)
+    (prop_oneof![9 => Just(3), 1 => 0u32..9], prop_oneof![0..1u64 << 32, any::<u64>()])
         .prop_map(|(group, index)| Version { group: GroupId(group), index: LogIndex(index) })
 }
 
@@ -53,6 +53,11 @@ fn shown(record: Record<'_>) -> (Vec<u8>, (Vec<u8>, Version)) {
 }
 
 fn run(tree: &mut Tree, model: &mut Model, step: &Step) {
+    let (Step::Put(key, ..) | Step::Remove(key) | Step::Keep(key)) = step;
+    // Some steps follow a fresh hint, and the others find an outdated hint or none.
+    if model.len().is_multiple_of(3) {
+        Lookup::prefetch_all([tree.lookup(key)].into_iter());
+    }
     match step {
         Step::Put(key, value, version) => {
             let old = model.insert(key.clone(), (value.clone(), *version));
@@ -144,22 +149,27 @@ fn rebuilt(tree: &Tree, most: usize, shape: Shape) -> Tree {
     assert!(dividers.is_sorted() && dividers.len() < most.max(1));
     let lows = core::iter::once(None).chain(dividers.iter().copied().map(Some));
     let ends = dividers.iter().copied().map(Some).chain([None]);
-    let mut runs: Vec<_> = lows.zip(ends).map(|ends| (ends, Run::with_shape(HOME, shape, ends.0))).collect();
+    let mut runs: Vec<_> = lows.zip(ends).map(|ends| (ends, Run::new(ends.0))).collect();
+    let mut heap = Heap::new(HOME, shape);
     for ((low, end), run) in runs.iter_mut().rev() {
         for record in tree.iter_from(low.unwrap_or_default()) {
             if end.is_some_and(|end| record.key >= end) {
                 break;
             }
-            run.push(record.key, record.version, Contents::of(&record)).unwrap();
-            assert!(run.push(record.key, record.version, Contents::Copy(&[])).is_err(), "the same key again");
+            run.push(&mut heap, record.key, record.version, Contents::of(&record)).unwrap();
+            assert!(
+                run.push(&mut heap, record.key, record.version, Contents::Copy(&[])).is_err(),
+                "the same key again"
+            );
         }
-        run.end(*end);
+        run.end(&heap, *end);
         assert!(
-            run.push(&[255; 9], Version { group: HOME, index: LogIndex(1) }, Contents::Copy(&[])).is_err(),
+            run.push(&mut heap, &[255; 9], Version { group: HOME, index: LogIndex(1) }, Contents::Copy(&[]))
+                .is_err(),
             "the run has ended"
         );
     }
-    Tree::join(HOME, runs.into_iter().map(|(_, run)| run))
+    Tree::join(heap, runs.into_iter().map(|(_, run)| run))
 }
 
 proptest! {
@@ -183,18 +193,26 @@ proptest! {
         check(&built, &model);
         let (nodes, mut remains) = (nodes(&built.root), Remains::of([built]));
         let steps = core::iter::repeat_with(|| remains.free(10)).take_while(|more| *more).count();
-        prop_assert!(steps <= nodes + model.len());
+        prop_assert!(steps <= nodes + model.len() + TINY.packed);
     }
 }
 
-/// Bytes allocated by a tree's nodes, excluding allocator overhead.
-fn footprint(node: &Node) -> usize {
-    match node {
-        Node::Leaf(leaf) => leaf.footprint(),
-        Node::Inner(inner) => {
-            (0..inner.len()).map(|index| size_of::<Node>() + footprint(inner.child(index))).sum()
+/// The bytes that a tree's records and leaves take, including the allocator's rounding.
+fn footprint(tree: &Tree) -> usize {
+    fn of_node(node: &Node) -> usize {
+        match node {
+            Node::Leaf(leaf) => leaf.footprint(),
+            Node::Inner(inner) => inner.children().map(|child| size_of::<Node>() + of_node(child)).sum(),
         }
     }
+    of_node(&tree.root) + tree.heap.slabs.iter().map(slab::Slab::footprint).sum::<usize>()
+}
+
+/// Asserts that the tree takes at most 4 % more than its keys and values, plus `overhead` bytes per record.
+#[track_caller]
+fn assert_compact(tree: &Tree, overhead: u64) {
+    let (held, bytes, len) = (footprint(tree) as u64, tree.bytes(), tree.len());
+    assert!(held <= bytes * 104 / 100 + overhead * len, "{held} bytes hold {len} records of {bytes} bytes");
 }
 
 fn number(key: u64) -> [u8; 16] {
@@ -212,33 +230,29 @@ fn memory_overhead_stays_low_after_inserts_and_removals() {
         for n in 0..20_000 {
             tree.put(&number(order(n)), version, Contents::Copy(&[7; 100]));
         }
-        let held = footprint(&tree.root);
-        assert!(held < tree.bytes() as usize * 5 / 4, "{held} bytes for {}", tree.bytes());
+        assert_compact(&tree, 14);
         let keys: Vec<_> = tree.iter(None).map(|record| record.key.to_vec()).collect();
         for key in &keys {
             tree.put(key, version, Contents::Copy(&[7; 40]));
         }
-        let held = footprint(&tree.root);
-        assert!(held < tree.bytes() as usize * 2, "{held} bytes for {}", tree.bytes());
+        assert_compact(&tree, 18);
         for key in keys.iter().filter(|key| key[15] != b'0') {
             tree.update(key, |_| (Change::Remove, ()));
         }
-        let held = footprint(&tree.root);
-        assert!(held < tree.bytes() as usize * 5 / 3, "{held} bytes for {}", tree.bytes());
+        assert_compact(&tree, 28);
     }
 }
 
 #[test]
-fn overwrites_with_random_value_sizes_keep_memory_below_twice_the_data_size() {
+fn overwrites_with_random_value_sizes_do_not_fragment_memory() {
     let mut rng = Rng::from_u64(6);
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
-    for n in 0..50_000 {
+    for n in 0..200_000 {
         let value = vec![1; rng.below(300) as usize];
         let version = Version { group: HOME, index: LogIndex(n) };
-        tree.put(&number(rng.below(100)), version, Contents::Copy(&value));
+        tree.put(&number(rng.below(20_000)), version, Contents::Copy(&value));
     }
-    let held = footprint(&tree.root);
-    assert!(held < tree.bytes() as usize * 2, "{held} bytes for {}", tree.bytes());
+    assert_compact(&tree, 36);
 }
 
 #[test]
@@ -258,7 +272,9 @@ fn large_values_are_shared_and_not_copied() {
 /// random access, and in-place overwrites.
 #[test]
 fn wide_nodes_find_keys_with_long_shared_prefixes() {
-    for (seed, shape) in (0..).zip([Shape { leaf: 192, fanout: 40 }, Shape { leaf: 2048, fanout: 20 }]) {
+    for (seed, shape) in
+        (0..).zip([Shape { slots: 6, fanout: 40, packed: 48 }, Shape { slots: 50, fanout: 20, packed: 512 }])
+    {
         let (mut tree, mut model, mut rng) = (Tree::new(HOME, shape), Model::new(), Rng::from_u64(seed));
         let mut number = 0;
         for index in 0..30_000 {
@@ -285,24 +301,61 @@ fn wide_nodes_find_keys_with_long_shared_prefixes() {
     }
 }
 
-/// The daemon's allocator has a size class for each KiB from 4 to 8 KiB, and coarser ones above.
 #[test]
-fn sequential_inserts_produce_leaves_that_fit_allocator_size_classes() {
-    fn taken(node: &Node) -> usize {
-        match node {
-            Node::Leaf(leaf) => leaf.footprint().next_multiple_of(1024),
-            Node::Inner(inner) => inner.children().map(taken).sum(),
+fn memory_overhead_is_low_for_small_and_large_values() {
+    let (version, mut rng) = (Version { group: HOME, index: LogIndex(1) }, Rng::from_u64(7));
+    for len in [0, 14, 100, 128, 256, 300, 512, 1000, 1024, 1500, 2000, 4096] {
+        let (mut tree, value) = (Tree::new(HOME, Shape::DEFAULT), vec![7; len]);
+        (0..5000).for_each(|_| tree.put(&rng.bytes::<16>(), version, Contents::Copy(&value)));
+        assert_compact(&tree, 18);
+    }
+}
+
+#[test]
+fn records_of_every_size_and_header_layout_read_back_unchanged() {
+    let (mut tree, mut model) = (Tree::new(HOME, Shape::DEFAULT), Model::new());
+    for len in 0..packed::CELL_MAX + 2 {
+        for key_len in [0, 1, 255, 256, 257] {
+            for (group, index) in
+                [(HOME, u32::MAX.into()), (HOME, 1 << 32), (GroupId(0), 0), (GroupId(9), u64::MAX)]
+            {
+                let version = Version { group, index: LogIndex(index) };
+                run(&mut tree, &mut model, &Step::Put(vec![1; key_len], vec![len as u8; len], version));
+            }
         }
     }
-    let (count, version) = (10_000, Version { group: HOME, index: LogIndex(1) });
-    for (other, rising) in [(b"a", true), (b"z", true), (b"a", false), (b"z", false)] {
-        let mut tree = Tree::new(HOME, Shape::DEFAULT);
-        tree.put(other, version, Contents::Copy(&[]));
-        for number in 0..count {
-            let key = format!("k{:015}", if rising { number } else { count - number });
-            tree.put(key.as_bytes(), version, Contents::Copy(&[7; 100]));
-        }
-        let each = taken(&tree.root) / count;
-        assert!(each <= 140, "{each} bytes for 116, beside {other:?}, rising: {rising}");
+    check(&tree, &model);
+}
+
+#[test]
+fn a_slab_grows_into_huge_pages_and_releases_them() {
+    let version = Version { group: HOME, index: LogIndex(1) };
+    let (mut tree, count) = (Tree::new(HOME, Shape::DEFAULT), cells::HUGE_FROM as u64 / 1600);
+    (0..count).for_each(|n| tree.put(&number(n), version, Contents::Copy(&number(n).repeat(125))));
+    (0..count).filter(|n| n % 4 != 0).for_each(|n| tree.update(&number(n), |_| (Change::Remove, ())));
+    let intact = tree.iter(None).filter(|record| record.value == record.key.repeat(125));
+    assert_eq!(intact.count() as u64, count.div_ceil(4));
+    assert_compact(&tree, 28);
+}
+
+#[test]
+fn a_prefetch_leaves_a_hint_even_if_many_keys_share_a_head() {
+    let mut tree = Tree::new(HOME, Shape::DEFAULT);
+    let keys: Vec<_> = (0..1000).map(|n| format!("user:{}:field:{}", n / 20, n % 20).into_bytes()).collect();
+    keys.iter()
+        .for_each(|key| tree.put(key, Version { group: HOME, index: LogIndex(1) }, Contents::Copy(key)));
+    for key in &keys {
+        Lookup::prefetch_all([tree.lookup(key)].into_iter());
+        assert_eq!(tree.hints.find(key, &tree.heap).unwrap().1.value, key);
+        tree.update(key, |_| (Change::Remove, ()));
+        assert_eq!(tree.get(key), None, "the outdated hint must not revive the record");
     }
+}
+
+#[test]
+fn a_tree_with_few_leaves_of_long_records_is_divided_by_bytes() {
+    let (mut tree, version) = (Tree::new(HOME, Shape::DEFAULT), Version { group: HOME, index: LogIndex(1) });
+    (0..2000).for_each(|n| tree.put(&number(n), version, Contents::Copy(&[7; 1000])));
+    assert_eq!((tree.dividers(64, 16).len(), tree.dividers(2, 16).len()), (6, 1));
+    assert!(rebuilt(&tree, 64, Shape::DEFAULT).iter(None).eq(tree.iter(None)));
 }

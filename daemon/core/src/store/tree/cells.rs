@@ -1,0 +1,143 @@
+//! A growable array of cells of one size.
+//!
+//! The cells lie in chunks that fill a size class of the allocator, and are never reallocated.
+//! A large array continues in transparent huge pages, which spare most accesses a TLB miss. Huge pages would inflate the
+//! rest of the process, but this array is dense: only its last page is partly unused.
+
+use memmap2::MmapMut;
+
+use super::size_class;
+
+/// Bytes of a huge page on x86-64, and on arm64 with 4 KiB pages.
+const HUGE_PAGE: usize = 2 << 20;
+/// The array uses huge pages beyond this many bytes, so that the unused part of the last page stays below 6 %.
+pub(super) const HUGE_FROM: usize = 16 * HUGE_PAGE;
+/// This many chunks at the start are short, because a node may have thousands of short arrays.
+const SHORT_CHUNKS: u32 = 64;
+/// The least bytes of a short chunk.
+const SHORT_BYTES: usize = 768;
+
+#[derive(Debug)]
+pub(super) struct Cells {
+    /// Bytes of a cell.
+    size: u32,
+    per_short_chunk: u32,
+    per_chunk: u32,
+    per_page: u32,
+    /// The index of the first cell that belongs in `pages`.
+    paged_from: u32,
+    chunks: Vec<Box<[u8]>>,
+    pages: Vec<Page>,
+}
+
+#[derive(Debug)]
+enum Page {
+    Mapped(MmapMut),
+    /// The fallback if the kernel refuses another mapping.
+    Allocated(Box<[u8]>),
+}
+
+impl Page {
+    fn new() -> Self {
+        let Ok(map) = MmapMut::map_anon(HUGE_PAGE) else { return Self::Allocated(vec![0; HUGE_PAGE].into()) };
+        // A kernel without transparent huge pages rejects the advice, and uses ordinary pages.
+        #[cfg(target_os = "linux")]
+        let _ = map.advise(memmap2::Advice::HugePage);
+        Self::Mapped(map)
+    }
+}
+
+impl Cells {
+    pub(super) fn new(size: usize) -> Self {
+        let chunk = (64 * size).next_power_of_two().clamp(4 << 10, 64 << 10);
+        let least = SHORT_BYTES.div_ceil(size);
+        let per_short_chunk =
+            (least..2 * least + 4).min_by_key(|cells| size_class(cells * size) / cells).unwrap_or(least);
+        Self {
+            per_short_chunk: per_short_chunk as u32,
+            size: size as u32,
+            per_chunk: (chunk / size) as u32,
+            per_page: (HUGE_PAGE / size) as u32,
+            paged_from: (HUGE_FROM / size) as u32,
+            chunks: Vec::new(),
+            pages: Vec::new(),
+        }
+    }
+
+    /// Bytes of a cell.
+    pub(super) const fn size(&self) -> usize {
+        self.size as usize
+    }
+
+    /// The number of the chunk for a cell below `paged_from`, and the cell's position in that chunk.
+    #[inline]
+    const fn locate(&self, index: u32) -> (usize, u32) {
+        match index.checked_sub(SHORT_CHUNKS * self.per_short_chunk) {
+            None => ((index / self.per_short_chunk) as usize, index % self.per_short_chunk),
+            Some(index) => ((SHORT_CHUNKS + index / self.per_chunk) as usize, index % self.per_chunk),
+        }
+    }
+
+    #[inline]
+    pub(super) fn get(&self, index: u32) -> &[u8] {
+        let (bytes, within): (&[u8], _) = match index.checked_sub(self.paged_from) {
+            None => {
+                let (number, within) = self.locate(index);
+                (&self.chunks[number], within)
+            }
+            Some(index) => match &self.pages[(index / self.per_page) as usize] {
+                Page::Mapped(bytes) => (bytes, index % self.per_page),
+                Page::Allocated(bytes) => (bytes, index % self.per_page),
+            },
+        };
+        &bytes[within as usize * self.size()..][..self.size()]
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, index: u32) -> &mut [u8] {
+        let size = self.size();
+        let (bytes, within): (&mut [u8], _) = match index.checked_sub(self.paged_from) {
+            None => {
+                let (number, within) = self.locate(index);
+                (&mut self.chunks[number], within)
+            }
+            Some(index) => match &mut self.pages[(index / self.per_page) as usize] {
+                Page::Mapped(bytes) => (bytes, index % self.per_page),
+                Page::Allocated(bytes) => (bytes, index % self.per_page),
+            },
+        };
+        &mut bytes[within as usize * size..][..size]
+    }
+
+    /// Makes sure that the cell `index` exists. All cells before it must exist already.
+    pub(super) fn extend_to(&mut self, index: u32) {
+        if let Some(index) = index.checked_sub(self.paged_from) {
+            if (index / self.per_page) as usize == self.pages.len() {
+                self.pages.push(Page::new());
+            }
+        } else if self.locate(index).0 == self.chunks.len() {
+            let cells =
+                if self.chunks.len() < SHORT_CHUNKS as usize { self.per_short_chunk } else { self.per_chunk };
+            self.chunks.push(vec![0; cells as usize * self.size()].into());
+        }
+    }
+
+    /// Releases the memory that the first `len` cells do not need.
+    pub(super) fn truncate(&mut self, len: u32) {
+        self.pages.truncate(len.saturating_sub(self.paged_from).div_ceil(self.per_page) as usize);
+        let (number, within) = self.locate(len.min(self.paged_from));
+        self.chunks.truncate(number + usize::from(within > 0));
+    }
+
+    /// Frees one page or chunk of a discarded array, and returns its size in bytes.
+    pub(super) fn free_last(&mut self) -> Option<usize> {
+        self.pages.pop().map(|_| HUGE_PAGE).or_else(|| self.chunks.pop().map(|chunk| chunk.len()))
+    }
+
+    /// The bytes that the array takes from the allocator and the kernel.
+    #[cfg(test)]
+    pub(super) fn footprint(&self) -> usize {
+        let chunks = self.chunks.iter().map(|chunk| size_of_val(chunk) + size_class(chunk.len()));
+        chunks.sum::<usize>() + self.pages.len() * HUGE_PAGE
+    }
+}
