@@ -17,6 +17,7 @@ use super::backups::Action;
 use super::context::Context;
 use super::reads::Target;
 use super::reconfiguration::close;
+use super::replica::Applying;
 use super::requests::Requests;
 use super::rights::is_permitted;
 use super::{Group, Handled, Heard, Machine, ReplyTo, Sink};
@@ -80,6 +81,7 @@ impl Group {
         // would report existing keys as absent.
         if let RequestBody::Get { key, stale: true } = &request.body
             && self.replica.broadcast.can_lead()
+            && self.replica.applying != Applying::Paused
             && !self.is_halted()
         {
             if let Err(refusal) = store.owned_slot(key) {

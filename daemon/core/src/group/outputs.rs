@@ -18,7 +18,7 @@ use crate::broadcast;
 use crate::directory::machine::{DirectoryCommand, Rejection};
 
 /// A follower applies at most this many entries at once. Only a long Sync decides more.
-const APPLIED_MAX: u64 = 32 * 1024;
+pub(super) const APPLIED_MAX: u64 = 32 * 1024;
 
 impl Group {
     /// Like [`Self::pump`], but applies every decided entry, however long that takes.

@@ -119,6 +119,30 @@ fn learner_without_state_serves_no_stale_read() {
 }
 
 #[test]
+fn follower_serves_no_stale_read_until_it_has_applied_its_backlog() {
+    let mut alone = Alone::new(0, 16_383);
+    let (session, key) = (alone.open(), Bytes::from_static(b"foo"));
+    let write = Write::Put { key: key.clone(), value: Bytes::new() };
+    let put = RequestBody::command(&Command::Write { session, seq: 1, ack_below: 1, write });
+    let log = &mut alone.group.replica.broadcast;
+    let filler = RequestBody::command(&Command::OpenSession);
+    for body in std::iter::repeat_n(filler, outputs::APPLIED_MAX as usize).chain([put]) {
+        log.propose(Entry { kind: EntryKind::Command, body }).unwrap();
+    }
+    log.step_down(alone.now);
+    log.decide_all(alone.now);
+    alone.group.pump(alone.now, &mut alone.sink);
+    assert!(alone.group.store().unwrap().view(&key).is_none(), "the follower pauses before the last entry");
+
+    let body = RequestBody::Get { key, stale: true };
+    let request = Request { id: 9, group: GroupId(1), history: HistoryId(0), body: body.clone() };
+    let handled = alone.group.on_request(alone.now, ORIGIN, Rights::ALL, &request, &mut alone.sink);
+    assert!(matches!(handled, Handled::NotLeader(_)), "{handled:?}");
+    alone.pass(Duration::from_millis(50));
+    assert!(matches!(alone.ask(body), Outcome::Stale { found: Some(_), .. }));
+}
+
+#[test]
 fn scan_is_refused_unless_its_slots_match_the_groups_exactly() {
     let mut owner = Alone::new(0, 8191);
     let scan = |first, last| {
