@@ -452,6 +452,11 @@ impl Group {
         self.requests.watchers()
     }
 
+    /// The number of subscriptions that this leader has proposed but not applied yet.
+    pub(crate) fn pending_subscriptions(&self) -> usize {
+        self.requests.pending_subscriptions(self.replica.broadcast.applied())
+    }
+
     /// The slots of the waiting watch requests that match only one slot, with the number of requests per pattern.
     pub fn watched_slots(&self) -> Vec<(Slot, u64)> {
         self.requests.watched_slots()

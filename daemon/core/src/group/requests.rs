@@ -82,8 +82,8 @@ pub(super) struct Requests {
     /// `None` unless a writer has recently held or waited for a key.
     turns: Option<Box<Turns>>,
     watchers: Watchers,
-    /// The log index after this leader's last `Subscribe` entry.
-    subscribe_end: LogIndex,
+    /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
+    subscribes: VecDeque<LogIndex>,
     headroom: Option<Headroom>,
     /// The partition's size when this leader first met the current shortage of disk space.
     size_at_shortage: Option<u64>,
@@ -98,7 +98,7 @@ impl Requests {
             blocked,
             turns: None,
             watchers,
-            subscribe_end: LogIndex::ZERO,
+            subscribes: VecDeque::new(),
             headroom: None,
             size_at_shortage: None,
         }
@@ -110,6 +110,15 @@ impl Requests {
 
     pub(super) const fn watchers(&self) -> usize {
         self.watchers.len()
+    }
+
+    pub(super) fn pending_subscriptions(&self, applied: LogIndex) -> usize {
+        self.subscribes.len() - self.subscribes.partition_point(|index| *index < applied)
+    }
+
+    /// The log index after this leader's last `Subscribe` entry.
+    fn subscribe_end(&self) -> LogIndex {
+        self.subscribes.back().map_or(LogIndex::ZERO, |last| *last + 1)
     }
 
     pub(super) fn watched_slots(&self) -> Vec<(Slot, u64)> {
@@ -233,7 +242,7 @@ impl Requests {
                 Ok(Admitted::Append(Admission::default()))
             }
             Ok(Admitted::Append(_) | Admitted::Wait(_))
-                if options.is_merged && writes_watched_key(cx.replica, command, self.subscribe_end) =>
+                if options.is_merged && writes_watched_key(cx.replica, command, self.subscribe_end()) =>
             {
                 Err(Refusal::Forbidden)
             }
@@ -329,7 +338,9 @@ impl Requests {
             ProposeError::NotLeader | ProposeError::Stopped => Refusal::NotReady,
         })?;
         if Call::is_subscribe(command) {
-            self.subscribe_end = index + 1;
+            let pending = self.pending_subscriptions(cx.replica.broadcast.applied());
+            self.subscribes.drain(..self.subscribes.len() - pending);
+            self.subscribes.push_back(index);
         }
         let CommitOptions { is_merged, is_immediate, .. } = options;
         self.proposals.push(cx.now, Proposal { index, reply_to, id, is_merged, is_immediate }, admission);
@@ -507,7 +518,7 @@ impl Requests {
                 replica.refuse(waiting.reply_to, waiting.id, Refusal::NotLeader, sink);
             }
         }
-        self.subscribe_end = LogIndex::ZERO;
+        self.subscribes = VecDeque::new();
         self.size_at_shortage = None;
         self.refuse_waiting(replica, &Refusal::NotLeader, sink);
     }

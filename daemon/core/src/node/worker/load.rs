@@ -1,6 +1,8 @@
 //! Measures the partitions that this node leads, for its reports to the coordinator.
 
 mod sample;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -168,6 +170,9 @@ impl Worker {
                 if measured.needs_record_sample(now, store, config.splits.report_period) {
                     outdated.push((measured.sampled_at, group.id(), store));
                 }
+            } else {
+                // If `auto_split` is turned on again, an outdated sample must not cause a split.
+                measured.sampled_at = None;
             }
         }
         // A sample of records reads a thousand leaves, so renew only the oldest one in this loop iteration.
@@ -202,9 +207,8 @@ impl Worker {
     pub(super) fn watch_awaits_split(&mut self, now: Instant, request: &Request) -> bool {
         let Some(group) = self.groups.get(&request.group) else { return false };
         let (Some(store), RequestBody::Command(query)) = (group.store(), &request.body) else { return false };
-        // Any entry that is not applied yet may be another subscription.
-        let unapplied = group.broadcast().len().0.saturating_sub(group.broadcast().applied().0) as usize;
-        if store.subscription_usage().max(group.watchers()) + unapplied < WATCHERS_MAX / 10 * 9
+        if store.subscription_usage().max(group.watchers()) + group.pending_subscriptions()
+            < WATCHERS_MAX / 10 * 9
             || !group.leads()
             || !matches!(decode_whole(query, "query"), Ok(Query::Watch { from: None, .. }))
         {
