@@ -59,8 +59,8 @@ pub(crate) struct Walk {
     is_late: bool,
     /// Whether the current partition has reported its size.
     is_counted: bool,
-    /// Whether a partition was split while it was being walked.
-    was_split: bool,
+    /// The number of `keys`, their `bytes` and the `count` before the current partition.
+    totals_before: (usize, usize, i64),
     keys: Vec<Bytes>,
     pub(crate) bytes: usize,
     count: i64,
@@ -91,7 +91,7 @@ impl Walk {
             passed: None,
             is_late: false,
             is_counted: false,
-            was_split: false,
+            totals_before: (0, 0, 0),
             keys: Vec::new(),
             bytes: 0,
             count: 0,
@@ -159,9 +159,13 @@ impl Walk {
         loop {
             let partition = map.partition_of(Slot(self.slot))?;
             // After a split, the upper half is walked from its start again. Only a scan or a flush tolerates the
-            // repeated keys.
-            self.was_split |=
-                self.slots.first == partition.first && self.slots != partition.slots() && self.has_begun();
+            // repeated keys, so the other walks discard what they have found in the partition.
+            if !self.tolerates_overlap() && self.slots != partition.slots() {
+                let len;
+                (len, self.bytes, self.count) = self.totals_before;
+                self.keys.truncate(len);
+                self.rewind();
+            }
             self.slots = partition.slots();
             let query = self.query().filter(|_| includes(partition));
             if let Some(query) = query {
@@ -173,6 +177,7 @@ impl Walk {
             }
             if self.position.search.is_none() {
                 self.slot = partition.last.0 + 1;
+                self.totals_before = (self.keys.len(), self.bytes, self.count);
             }
             self.rewind();
         }
@@ -183,10 +188,6 @@ impl Walk {
         let search = matches!(self.position.search, Some(Search::Near { .. })).then_some(Search::Whole);
         (self.prefix, self.position, self.is_counted) =
             (0, Position { search, ..Position::default() }, false);
-    }
-
-    const fn has_begun(&self) -> bool {
-        self.position.after.is_some() || self.prefix > 0 || self.is_counted
     }
 
     /// The next query of the current partition.
@@ -229,7 +230,6 @@ impl Walk {
             Err(failure) => return Err(failure),
         }
         match self.goal {
-            Goal::List | Goal::Count if self.was_split => return Err(Failure::Split),
             _ if self.bytes <= RESULT_BYTES_MAX / 2 => {}
             Goal::Scan(_) => self.goal = Goal::Scan(0),
             _ if self.bytes <= RESULT_BYTES_MAX => {}

@@ -1,4 +1,4 @@
-//! Scans of one partition that is far larger than a command can search.
+//! Walks of partitions that split, or that are far larger than a command can search.
 
 use std::collections::BTreeSet;
 
@@ -107,4 +107,50 @@ fn scan_that_alternates_between_daemons_returns_each_key_once_without_long_searc
         }
     }
     assert_eq!(found.len(), store.keys.len());
+}
+
+/// A map with this many partitions of equal size.
+fn split_map(count: u16) -> PartitionMap {
+    let part = |at: u16| Partition {
+        group: GroupId((at + 1).into()),
+        first: Slot(SLOTS / count * at),
+        last: Slot(SLOTS / count * (at + 1) - 1),
+        ..map().partitions.remove(0)
+    };
+    PartitionMap { partitions: (0..count).map(part).collect(), ..map() }
+}
+
+/// Runs a walk with one key per page. Both partitions split after `split_after` requests.
+fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
+    let mut walk = Walk::new(goal, &[Bytes::new()], None).unwrap();
+    let keys_in =
+        |slots: SlotRange| keys.iter().filter(move |key| (slots.first..=slots.last).contains(&slot_of(key)));
+    for requests in 0.. {
+        match walk.next_request(&split_map(if requests < split_after { 2 } else { 4 }), |_| true) {
+            Some(Request::Query(Query::Count { slots })) => {
+                let count = Response::Count(keys_in(slots).count() as u64);
+                walk.handle_answer(Ok(Answer::Response(count))).unwrap();
+            }
+            Some(Request::Query(Query::List { slots, prefix, after, .. })) => {
+                let mut rest =
+                    keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
+                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+                let page = Vec::from_iter(rest.next().map(|key| Listed { key: key.clone(), item }));
+                walk.on_page(page, rest.next().is_some());
+            }
+            _ => break,
+        }
+    }
+    walk
+}
+
+#[test]
+fn keys_and_dbsize_cover_each_key_once_whenever_a_partition_splits() {
+    let keys: Vec<Bytes> = (10..40).map(|n| n.to_string().into()).collect();
+    for split_after in 0..=keys.len() {
+        assert_eq!(walk_across_splits(Goal::Count, &keys, split_after).count, 30);
+        let mut listed = walk_across_splits(Goal::List, &keys, split_after).keys;
+        listed.sort();
+        assert_eq!(listed, keys);
+    }
 }
