@@ -41,10 +41,11 @@ pub(super) struct Knowledge {
 }
 
 impl Primaries {
-    pub(super) fn update(&mut self, topology: Topology<'_>, peers_version: u64) {
+    /// Returns the generation of this topology, or `None` if another gateway already has a newer topology.
+    pub(super) fn update(&mut self, topology: Topology<'_>, peers_version: u64) -> Option<u64> {
         // A gateway that lags behind another one must not bring back an older topology.
         if self.versions.is_some_and(|(epoch, peers)| topology.map.epoch < epoch || peers_version < peers) {
-            return;
+            return None;
         }
         self.versions = Some((topology.map.epoch, peers_version));
         let next = self.generation + u64::from(!self.appeared.is_empty());
@@ -54,14 +55,15 @@ impl Primaries {
             .map(|id| (id, self.appeared.get(&id).copied().unwrap_or(next)))
             .collect();
         self.generation = self.appeared.values().copied().fold(self.generation, u64::max);
+        Some(self.generation)
     }
 
     pub(super) fn has_appeared_since(&self, peer: &Peer, generation: u64) -> bool {
         self.appeared.get(&(peer.node, peer.boot)).is_some_and(|appeared| *appeared > generation)
     }
 
-    pub(super) fn handle_fetch(&mut self, host: IpAddr) {
-        self.hosts.insert(host, self.first_fetch(host), 0);
+    pub(super) fn handle_fetch(&mut self, host: IpAddr, generation: u64) {
+        self.hosts.insert(host, self.first_fetch(host).min(generation), 0);
     }
 
     /// The generation of the oldest topology that a client on this host may have from this daemon.

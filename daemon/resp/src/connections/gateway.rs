@@ -89,6 +89,7 @@ impl Gateway {
             pool,
             index,
             peers: Vec::new(),
+            generation: 0,
             live: BTreeSet::new(),
             resident_bytes: 0,
             refused: None,
@@ -178,11 +179,12 @@ impl Gateway {
             self.map_request_at = now + MAP_REQUEST_PAUSE;
             self.client().refresh_map(now);
         }
-        let Shared { backend, peers, live, pool, .. } = &mut self.shared;
+        let Shared { backend, peers, live, pool, generation, .. } = &mut self.shared;
         if let Some(map) = backend.client.map()
             && self.primaries_epoch.replace(map.epoch) != Some(map.epoch)
         {
-            pool.primaries.write().update(Topology { map, peers, live }, self.peers_version);
+            let updated = pool.primaries.write().update(Topology { map, peers, live }, self.peers_version);
+            *generation = updated.unwrap_or(*generation);
         }
     }
 
@@ -432,8 +434,24 @@ mod tests {
     use haystack_client::{ClusterId, GroupId, LogIndex, SessionId, Ticket};
 
     use super::*;
+    use crate::commands::table::Command;
     use crate::connections::awaited::Form;
     use crate::execution::backend::{Doubt, Failure};
+
+    #[test]
+    fn client_that_fetches_the_topology_from_a_lagging_gateway_still_counts_as_outdated() {
+        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
+        let (pool, client) = (Pool::new(2), core::Config::new(vec![address]));
+        let mut gateway =
+            Gateway::in_pool(pool.clone(), 0, Config::default(), client, now, Rng::from_u64(1)).unwrap();
+        // The other gateway has learned of a new primary.
+        pool.primaries.write().generation = 1;
+        let id = gateway.handle_connect(Port::Cluster, address, address).unwrap();
+        let (command, words) = (Command::named(b"cluster").unwrap(), ["CLUSTER".into(), "SLOTS".into()]);
+        gateway.update(id, |connection, shared| connection.check_topology(shared, command, &words).unwrap());
+        assert_eq!(gateway.connections[&id].knowledge.generation, 0);
+        assert_eq!(pool.primaries.read().first_fetch(address.ip()), 0);
+    }
 
     #[test]
     fn a_shared_ticket_goes_only_to_commands_whose_outcome_it_decides() {

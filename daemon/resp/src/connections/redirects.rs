@@ -27,8 +27,8 @@ impl Connection {
             Kind::Local(Local::Cluster)
                 if matches!(&*lowercase(&words[1]), b"slots" | b"shards" | b"nodes") =>
             {
-                self.knowledge.generation = generation();
-                shared.pool.primaries.write().handle_fetch(self.addresses.1.ip());
+                self.knowledge.generation = shared.generation;
+                shared.pool.primaries.write().handle_fetch(self.addresses.1.ip(), shared.generation);
                 Ok(())
             }
             Kind::Alone(Alone::Scan) if words[1] != "0" => Ok(()),

@@ -69,6 +69,8 @@ pub(super) struct Shared {
     pub(super) index: usize,
     /// The daemons with a cluster port, starting with this one.
     pub(super) peers: Vec<Peer>,
+    /// The generation of the topology that this gateway reports. Another gateway of the pool may be ahead.
+    pub(super) generation: u64,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     pub(super) live: BTreeSet<NodeId>,
     /// The resident memory of the process, reported by `INFO`.
