@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::status::look;
-use super::until::hosts::hosts;
+use super::until::hosts::unknown_host;
 use super::until::{Goal, Seen, Waited, Watch, wait};
 use crate::cli::RollingCheck;
 use crate::context::Context;
@@ -18,11 +18,9 @@ pub(crate) fn rolling_check(asked: &RollingCheck, context: &Context) -> Result<E
     let mut connection = context.open_for_status()?;
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
     if let Some(Some(host)) = &asked.host
-        && view.founded().is_ok()
-        && hosts(&view, Some(host)).is_empty()
+        && let Some(problem) = unknown_host(&view, host)
     {
-        let known = Vec::from_iter(hosts(&view, None)).join(", ");
-        return Err(Failure::usage(format!("no member is on host `{host}`; the hosts are {known}")));
+        return Err(Failure::usage(problem));
     }
     let goal = asked.host.clone().map_or(Goal::Restart, Goal::RestartHost);
     let waited = if asked.wait {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client::{GroupStatus, NodeStatus};
+use haystack_client::{GroupStatus, NodeId, NodeStatus};
 
 use super::super::status::{View, names};
 
@@ -11,19 +11,37 @@ fn host_of(row: &NodeStatus) -> String {
     if row.host.is_empty() { row.addr.ip().to_string() } else { row.host.clone() }
 }
 
-/// The members' hosts: all of them, or those with the `wanted` name or IP address.
-pub(crate) fn hosts(view: &View, wanted: Option<&str>) -> BTreeSet<String> {
-    let is_wanted =
-        |row: &&NodeStatus| wanted.is_none_or(|it| it == host_of(row) || it.parse() == Ok(row.addr.ip()));
-    view.members().filter(is_wanted).map(host_of).collect()
+fn hosts(view: &View) -> BTreeSet<String> {
+    view.members().map(host_of).collect()
 }
 
-/// Describes the groups that have no majority outside one of these hosts.
+/// The members that run on the host with this name or IP address.
+fn members_on(view: &View, host: &str) -> BTreeSet<NodeId> {
+    let named = || view.members().filter(|row| host == row.host || host.parse() == Ok(row.addr.ip()));
+    // A daemon without a `host` may run beside instances, which always have one.
+    let share_host = |a: &NodeStatus, b: &NodeStatus| {
+        if a.host.is_empty() || b.host.is_empty() { a.addr.ip() == b.addr.ip() } else { a.host == b.host }
+    };
+    view.members()
+        .filter(|row| named().any(|other| share_host(row, other)))
+        .filter_map(|row| row.node)
+        .collect()
+}
+
+/// Describes the problem if no member runs on this host.
+pub(crate) fn unknown_host(view: &View, host: &str) -> Option<String> {
+    let known = Vec::from_iter(hosts(view)).join(", ");
+    (view.founded().is_ok() && members_on(view, host).is_empty())
+        .then(|| format!("no member is on host `{host}`; the hosts are {known}"))
+}
+
+/// Describes the groups that have no majority outside the `wanted` host, or outside any one host.
 pub(super) fn dependent_groups(view: &View, wanted: Option<&str>) -> Vec<String> {
-    let describe = |host: String| {
+    let describe = |host: &str| {
+        let stopping = members_on(view, host);
         let depends = |group: &&GroupStatus| {
-            let rows = group.replicas.iter().filter_map(|replica| view.row(replica.node));
-            2 * rows.filter(|row| host_of(row) != host).count() <= group.replicas.len()
+            let others = group.replicas.iter().filter(|replica| !stopping.contains(&replica.node));
+            2 * others.filter_map(|replica| view.row(replica.node)).count() <= group.replicas.len()
         };
         let groups = names(view.groups.iter().filter(depends))?;
         Some(format!(
@@ -31,5 +49,8 @@ pub(super) fn dependent_groups(view: &View, wanted: Option<&str>) -> Vec<String>
              `haystackctl rebalance`"
         ))
     };
-    hosts(view, wanted).into_iter().filter_map(describe).collect()
+    match wanted {
+        Some(host) => Vec::from_iter(unknown_host(view, host).or_else(|| describe(host))),
+        None => hosts(view).iter().filter_map(|host| describe(host)).collect(),
+    }
 }

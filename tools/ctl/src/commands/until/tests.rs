@@ -217,3 +217,21 @@ fn host_may_restart_only_if_every_group_has_a_majority_elsewhere() {
     assert_eq!(check(Some("b")), None);
     assert_eq!(Goal::Restart.left(&view, &Plans::default()), None);
 }
+
+#[test]
+fn host_check_counts_all_daemons_at_the_hosts_address() {
+    let cases = [("", None), ("", Some("a")), ("", Some("127.0.0.1")), ("b", Some("127.0.0.1"))];
+    for (second_label, asked) in cases {
+        let mut status = status_of(1);
+        status.nodes[1].addr = "127.0.0.1:7401".parse().unwrap();
+        (status.nodes[0].host, status.nodes[1].host) = ("a".to_owned(), second_label.to_owned());
+        let goal = Goal::RestartHost(asked.map(str::to_owned));
+        assert!(left(&goal, &view_of([status]), &Plans::default()).1.contains("no majority"), "{goal:?}");
+    }
+}
+
+#[test]
+fn wait_for_an_unknown_host_does_not_succeed() {
+    let goal = Goal::RestartHost(Some("typo".to_owned()));
+    assert!(left(&goal, &view_of([status_of(1)]), &Plans::default()).1.contains("no member is on host"));
+}
