@@ -8,7 +8,7 @@ use haystack_wire::address::Address;
 use serde::Deserialize;
 
 use crate::cli::{Addresses, Options};
-use crate::failure::Failure;
+use crate::context::say;
 
 /// The directory that the systemd units read.
 pub(crate) const CONFIG_DIR: &str = "/etc/haystack";
@@ -44,11 +44,10 @@ pub(crate) fn files_in(dir: &Path) -> Vec<String> {
 
 /// Unless `options` has addresses, fills in the addresses, key file and cluster name of the instances in `dir`.
 ///
-/// # Errors
-/// If there are instances' files, but none of them can be read.
-pub(crate) fn complete(mut options: Options, dir: &Path) -> Result<Options, Failure> {
+/// An unreadable file is skipped, because it may be an operator's own config that only has the name of an instance's.
+pub(crate) fn complete(mut options: Options, dir: &Path) -> Options {
     if options.connect.is_some() {
-        return Ok(options);
+        return options;
     }
     let (mut configs, mut problem) = (Vec::new(), None);
     for path in files_in(dir).into_iter().map(|name| dir.join(name)) {
@@ -64,7 +63,8 @@ pub(crate) fn complete(mut options: Options, dir: &Path) -> Result<Options, Fail
         }
     }
     let Some(first) = configs.first() else {
-        return problem.map_or(Ok(options), |problem| Err(Failure::usage(problem)));
+        problem.inspect(|problem| say(&format!("warning: {problem}")));
+        return options;
     };
     let local = configs.iter().filter_map(|config| match config.listen.parse().ok()? {
         Address::Ip(addr) if addr.ip().is_unspecified() => {
@@ -82,7 +82,7 @@ pub(crate) fn complete(mut options: Options, dir: &Path) -> Result<Options, Fail
     options.connect = Some(Addresses(addresses));
     options.cluster = options.cluster.or_else(|| first.cluster.clone());
     options.key_file = options.key_file.or_else(|| first.key_file.as_ref().map(|file| dir.join(file)));
-    Ok(options)
+    options
 }
 
 #[cfg(test)]
@@ -93,15 +93,15 @@ mod tests {
     fn instance_configs_supply_the_options_unless_addresses_are_given() {
         let dir = tempfile::tempdir().unwrap();
         let found = || complete(Options::default(), dir.path());
-        assert_eq!(found().unwrap(), Options::default());
+        assert_eq!(found(), Options::default());
         fs::write(dir.path().join(file_name(1)), "listen =").unwrap();
-        assert!(found().unwrap_err().message.contains("instance-1.toml"));
+        assert_eq!(found(), Options::default());
 
         let text = "instance = '2/2'\nlisten = '[::]:7501'\nseeds = ['n1.example']\nkey_file = 'k'";
         fs::write(dir.path().join(file_name(2)), text).unwrap();
-        let Options { connect, key_file, .. } = found().unwrap();
+        let Options { connect, key_file, .. } = found();
         assert_eq!(connect.clone().unwrap().0, ["127.0.0.1:7501", "n1.example"]);
         assert_eq!(key_file, Some(dir.path().join("k")));
-        assert_eq!(complete(Options { connect, ..Options::default() }, dir.path()).unwrap().key_file, None);
+        assert_eq!(complete(Options { connect, ..Options::default() }, dir.path()).key_file, None);
     }
 }

@@ -42,9 +42,8 @@ pub fn main() -> ExitCode {
             let options = if command.is_local() {
                 Ok(options)
             } else {
-                cli::Options::of_environment().and_then(|outer| {
-                    instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref())
-                })
+                cli::Options::of_environment()
+                    .map(|outer| instances::complete(options.over(outer), instances::CONFIG_DIR.as_ref()))
             };
             let context = options.and_then(Context::new);
             (context.and_then(|context| commands::run(&command, &context)), json)
