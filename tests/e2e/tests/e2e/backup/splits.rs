@@ -1,6 +1,7 @@
 //! Restores into clusters that split automatically.
 
-use haystack_e2e::{Cluster, feed, text};
+use haystack_e2e::{Cluster, binary, ctl_command, feed, text};
+use haystack_wire::keys::Rights;
 
 /// A backup of `count` values of 10 kB, whose keys start with `prefix`.
 fn backup(prefix: &str, count: usize) -> Vec<u8> {
@@ -42,4 +43,18 @@ fn backup_larger_than_a_node_is_spread_unless_it_cannot_fit() {
     assert!(refusal.contains("memory_limit") && !refusal.contains("splitting"), "{refusal}");
     restore(&cluster, &backup("k", 500), 0);
     assert_eq!(text(&cluster.ctl(&["list", "k"]).stdout).lines().count(), 500);
+}
+
+#[test]
+fn key_without_the_admin_right_is_refused_before_any_split() {
+    let cluster =
+        Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions", "auto", "--replicas", "1"]);
+    cluster.order(&["config", "set", "partition_size", "1MiB"]);
+    let key = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&key, cluster.client_key(Rights { admin: false, ..Rights::ALL })).unwrap();
+    let mut command = ctl_command(&cluster.address("n1"), &["restore", "-", "--key-file"]);
+    let output = feed(command.arg(key.path()), &backup("k", 300));
+    let messages = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(3), "{messages}");
+    assert!(messages.contains("no right") && !messages.contains("splitting"), "{messages}");
 }

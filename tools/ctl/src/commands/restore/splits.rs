@@ -2,6 +2,8 @@
 //!
 //! The coordinator splits nothing during a restore, and an empty partition splits and moves at almost no cost.
 
+use std::time::{Duration, Instant};
+
 use haystack_client::{SlotRange, Status};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::memory::MemoryUsage;
@@ -17,6 +19,25 @@ const DEFAULT_SIZE_MAX: u64 = 1 << 30;
 const PIECES_MAX: u64 = 128;
 /// To fit a backup, partitions are not made smaller than a node's memory limit divided by this.
 const PIECES_PER_NODE_MAX: u64 = 16;
+/// A split is requested again after this long, since its plan may have been aborted. Repeating the request at once could
+/// split one of the halves, because a status may be older than the split.
+const REPEAT_AFTER: Duration = Duration::from_secs(5);
+
+/// The splits that the coordinator has recently accepted.
+#[derive(Default)]
+pub(super) struct Requests(Vec<(SlotRange, Instant)>);
+
+impl Requests {
+    /// Whether to request the split of a partition that still has these slots.
+    pub(super) fn is_due(&mut self, now: Instant, slots: SlotRange) -> bool {
+        self.0.retain(|(_, at)| now < *at + REPEAT_AFTER);
+        self.0.iter().all(|(requested, _)| *requested != slots)
+    }
+
+    pub(super) fn record(&mut self, now: Instant, slots: SlotRange) {
+        self.0.push((slots, now));
+    }
+}
 
 /// The changes that a cluster needs before it takes a backup.
 #[derive(Clone, Copy, Debug)]
@@ -57,5 +78,19 @@ impl Splits {
     pub(super) fn includes(self, sizes: &Sizes, slots: SlotRange) -> bool {
         let (total, heaviest) = (sizes.memory(slots).sum::<u64>(), sizes.memory(slots).max().unwrap_or(0));
         total > self.size && total - heaviest >= total / 8
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn accepted_split_that_does_not_happen_is_requested_again() {
+        let (mut requests, now) = (Requests::default(), crate::clock::now());
+        let [whole, half] = [7, 3].map(|last| SlotRange { first: Slot(0), last: Slot(last) });
+        requests.record(now, whole);
+        assert!(!requests.is_due(now, whole) && requests.is_due(now, half));
+        assert!(requests.is_due(now + REPEAT_AFTER, whole));
     }
 }

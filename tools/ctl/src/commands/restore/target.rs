@@ -25,7 +25,7 @@ use super::checks::{Sizes, with_wait_advice};
 use super::clocks::Clocks;
 use super::feed;
 use super::selection::{Expiries, Selection};
-use super::splits::Splits;
+use super::splits::{Requests, Splits};
 use crate::archive::{Header, Summary, Totals};
 use crate::cli::Restore;
 use crate::clock::{Limit, now, pause, unix_ms};
@@ -105,9 +105,12 @@ impl<'a> Target<'a> {
                     "the cluster's feature level is too low. Run `haystackctl upgrade finalize`",
                 ));
             }
-splits = Splits::needed(sizes, view, &statuses).filter(|_| may_split && !resumed);
-let misfit = |status| match splits { Some(Splits { spreads: true, .. }) => sizes.oversized_value(status), _ => sizes.misfit(view, status, resumed) };
-match statuses.iter().find_map(misfit) {
+            splits = Splits::needed(sizes, view, &statuses).filter(|_| may_split && !resumed);
+            let misfit = |status| match splits {
+                Some(Splits { spreads: true, .. }) => sizes.oversized_value(status),
+                _ => sizes.misfit(view, status, resumed),
+            };
+            match statuses.iter().find_map(misfit) {
                 Some(reason) => Err(refused(&reason)),
                 None => Ok(unreplicated(view)),
             }
@@ -117,16 +120,19 @@ match statuses.iter().find_map(misfit) {
 
     /// Halves the partitions until they suit the backup, and spreads them over the nodes.
     pub(super) fn split(&mut self, sizes: &Sizes, splits: Splits) -> Result<(), Failure> {
+        // The refusals below are retried, so a dry run first rules out a key without the admin right.
+        let admin_target = self.look()?.admin_target();
+        ask::order(&mut self.connection, admin_target, Order::Rebalance, true)
+            .map_err(|denial| denial.failure(self.context))?;
         say("splitting the partitions to fit the backup");
-        // A status may be older than a split, and repeating that order would split one of the halves.
-        let mut ordered = Vec::new();
+        let mut requests = Requests::default();
         self.wait(self.stall_timeout(), |target, view| {
             let large =
                 || view.partitions().filter(|group| group.slots.is_some_and(|it| splits.includes(sizes, it)));
             for group in large().filter(|group| group.leader.is_some()) {
-                if !ordered.contains(&group.slots) {
+                if let Some(slots) = group.slots.filter(|slots| requests.is_due(now(), *slots)) {
                     match target.order(view, Order::Split { group: group.group }, false)? {
-                        Ok(_) => ordered.push(group.slots),
+                        Ok(_) => requests.record(now(), slots),
                         Err(reason) => return Ok(Some(format!("partition {}: {reason}", group.group))),
                     }
                 }
