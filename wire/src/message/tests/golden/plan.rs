@@ -51,10 +51,10 @@ pub(super) fn views() -> Vec<(ViewMessage, String)> {
             "05 05 01 02 02 aa*16 bb*16 01 0000 1fff 01 40c8 4064 43e8 01".to_owned(),
         ),
         (Lead { group, node: B }, "06 05 bb*16".to_owned()),
+        (Needless { group, view: VIEW, ballot: BALLOT }, "07 05 02 412c 07 aa*16".to_owned()),
         (Prepared { group, division: Division { at: Slot(258), new: group } }, "08 05 0102 05".to_owned()),
         (Retain { group, from: Some(LogIndex(7)) }, "09 05 01 07".to_owned()),
         (Saving { group, bytes: 9 }, "0a 05 09".to_owned()),
-        (Needless { group, view: VIEW, ballot: BALLOT }, "07 05 02 412c 07 aa*16".to_owned()),
     ]
 }
 
