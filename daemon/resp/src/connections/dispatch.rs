@@ -186,6 +186,9 @@ impl Connection {
             | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => {
                 shared.topology().is_none().then(|| Work::Map(resumed()))
             }
+            Kind::Alone(Alone::Script) if scripts::is_flush(words) => {
+                shared.topology().is_none().then(|| Work::Map(resumed()))
+            }
             _ => {
                 let read = self.script_lookup(shared, command, words)?;
                 Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
