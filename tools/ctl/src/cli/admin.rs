@@ -205,7 +205,8 @@ pub(crate) struct ConfigGet {
 /// Arguments of `config set`.
 #[derive(Debug, StructOpt)]
 pub(crate) struct ConfigSet {
-    /// Setting name
+    /// Setting name, as `config get` lists them. With auto_split, partitions split above partition_size: by default
+    /// 1GiB, or a quarter of the median memory limit if that is less
     #[structopt(value_name = "KEY")]
     pub(crate) key: String,
     /// New value: a number, a duration (`30s`), a size (`10MiB`), `yes` or `no`

@@ -107,6 +107,12 @@ fn known(key: &str) -> Result<&'static str, Failure> {
              `haystackctl rolling-check --wait` before each",
         ));
     }
+    if key == "partitions" {
+        return Err(Failure::usage(
+            "`partitions` applies only at bootstrap. To let this cluster split automatically, run \
+             `haystackctl config set auto_split yes`",
+        ));
+    }
     let keys = [&KEYS[..], &splitting::KEYS].concat();
     keys.iter().copied().find(|known| *known == key).ok_or_else(|| {
         let near = did_you_mean(key, keys.iter().copied());
@@ -233,6 +239,7 @@ mod tests {
                 "{said}"
             );
         }
+        assert!(known("partitions").unwrap_err().message.contains("config set auto_split yes"));
         assert_eq!(known("colour").unwrap_err().exit, Exit::Usage);
     }
 
