@@ -80,6 +80,8 @@ fn cluster_repairs_any_file_corruption_on_one_node() {
         for kind in [IDENTITY, "manifest", "checkpoint", "wal"] {
             let mut sim = start(seed, scenario(3, 1));
             let old = sim.world.id_at(0);
+            // Damage to the unused part of a segment is harmless, so the log must fill a whole segment.
+            sim.await_state("the log is long", |world| gauge(world, 0, "wal_bytes") > 2 * SEGMENT).unwrap();
             sim.cut_power(&[0]);
             sim.world.mark_damaged(0);
             let files = [sim.world.disks[0].data_files(), vec![IDENTITY.to_owned()]].concat();
