@@ -142,9 +142,10 @@ impl Slab {
         self.hole_count += 1;
     }
 
-    /// The index of the last cell, if the slab has too many holes.
+    /// The index of the last cell, if the slab has too many holes or nothing but holes.
     pub(super) fn surplus(&self) -> Option<u32> {
-        (self.hole_count > HOLES_MIN + self.len / CELLS_PER_HOLE).then(|| self.len - 1)
+        let is_sparse = self.hole_count > HOLES_MIN + self.len / CELLS_PER_HOLE;
+        self.len.checked_sub(1).filter(|_| is_sparse || self.hole_count == self.len)
     }
 
     /// Drops the last cell of a slab that has holes. If that cell holds a record, the record moves into a hole, whose index

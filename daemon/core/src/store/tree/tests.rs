@@ -256,6 +256,25 @@ fn overwrites_with_random_value_sizes_do_not_fragment_memory() {
 }
 
 #[test]
+fn emptied_slabs_release_their_cells_and_can_be_filled_again() {
+    let version = Version { group: HOME, index: LogIndex(1) };
+    let (mut tree, mut model) = (Tree::new(HOME, Shape::DEFAULT), Model::new());
+    for count in [1, 4, 20] {
+        // The growing values pass through the size classes, and end as large records.
+        for len in (0..=packed::CELL_MAX).step_by(16) {
+            for key in 0..count {
+                run(&mut tree, &mut model, &Step::Put(vec![key], vec![key; len], version));
+            }
+        }
+        check(&tree, &model);
+        (0..count).for_each(|key| run(&mut tree, &mut model, &Step::Remove(vec![key])));
+        for emptied in &tree.heap.slabs {
+            assert_eq!(emptied.footprint(), size_of::<slab::Slab>(), "after {count} records");
+        }
+    }
+}
+
+#[test]
 fn large_values_are_shared_and_not_copied() {
     let version = Version { group: HOME, index: LogIndex(1) };
     let mut tree = Tree::new(HOME, Shape::DEFAULT);
