@@ -9,6 +9,7 @@ mod facts;
 #[cfg(test)]
 mod fixtures;
 mod health;
+mod hosts;
 mod level;
 mod memory;
 mod overview;
@@ -26,6 +27,7 @@ mod view;
 
 pub use facts::{Facts, lag};
 pub use health::{Health, Report, before_restart, judge, missing, names, names_of};
+pub use hosts::share_host;
 pub use level::Levels;
 pub use overview::Overview;
 pub use storage::can_return;

@@ -58,7 +58,12 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
 }
 
 pub(crate) fn warnings(view: &View) -> Vec<String> {
-    memory::warnings(view).into_iter().chain(storage::warnings(view)).chain(splits::warnings(view)).collect()
+    memory::warnings(view)
+        .into_iter()
+        .chain(storage::warnings(view))
+        .chain(splits::warnings(view))
+        .chain(crate::hosts::warning(view))
+        .collect()
 }
 
 fn headline(view: &View) -> String {

@@ -1,6 +1,6 @@
 //! Translates admin requests into directory commands, or into an error with a remedy.
 //!
-//! Only node health and hosts are checked here. The directory checks the rest when it applies the command, so
+//! Only node health is checked here. The directory checks the rest when it applies the command, so
 //! concurrent requests are safe.
 
 use std::collections::BTreeMap;
@@ -10,7 +10,6 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Purpose};
 
 use super::health::Health;
-use super::hosts::{Hosts, SEPARATED_MIN};
 use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
 use super::placement::balanced_leaders;
 
@@ -51,7 +50,6 @@ pub fn action_for(
         Order::Drain { node } => {
             let name = desk.known(*node)?;
             desk.may_leave(*node)?;
-            desk.keeps_hosts(*node, &name)?;
             let done = format!(
                 "{name} is being drained. Stop it once `haystackctl plans` shows that the drain is complete"
             );
@@ -76,7 +74,6 @@ pub fn action_for(
                      as up"
                 ));
             }
-            desk.keeps_hosts(*old, &name)?;
             let done =
                 format!("{to} is taking over the replicas of {name}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Drain { node: *old, heir: Some(*new) }, done)
@@ -87,7 +84,6 @@ pub fn action_for(
             if *degree as usize > nodes && *degree > map.degree {
                 return Err(Rejection::TooFewNodes { nodes }.to_string());
             }
-            desk.has_hosts_for(*degree)?;
             let done =
                 format!("the replication factor is now {degree}; see `haystackctl plans` for progress");
             decide(DirectoryCommand::Degree { degree: *degree }, done)
@@ -139,39 +135,6 @@ impl Desk<'_> {
         let others = others.filter(|other| *other != node && self.fit(*other)).count();
         if others < self.map.degree as usize && named(self.map).any(|named| named == node) {
             return Err(Rejection::NoSpare { others, degree: self.map.degree }.to_string());
-        }
-        Ok(())
-    }
-
-    /// The hosts of the nodes that are not leaving, including nodes that are down.
-    fn hosts(&self, without: Option<NodeId>) -> Hosts<'_> {
-        let stays = |state| !matches!(state, NodeState::Gone | NodeState::Draining);
-        let nodes = self.map.nodes.iter().filter(|record| stays(record.state)).map(|record| &record.info);
-        Hosts::of(nodes.filter(|info| Some(info.node) != without))
-    }
-
-    /// Checks that host separation, if it is possible now, remains possible without `node`.
-    fn keeps_hosts(&self, node: NodeId, name: &str) -> Result<(), String> {
-        let degree = self.map.degree as usize;
-        let is_needed = self.hosts(None).can_separate(degree) && !self.hosts(Some(node)).can_separate(degree);
-        if is_needed && named(self.map).any(|named| named == node) {
-            return Err(format!(
-                "without {name}, one host could hold a majority of a partition's replicas: first add a node on its \
-                 host or on a new host. To continue on fewer hosts, stop {name} and run `haystackctl remove {name}`"
-            ));
-        }
-        Ok(())
-    }
-
-    /// Checks that raising the replication factor to `degree` does not end host separation.
-    fn has_hosts_for(&self, degree: u32) -> Result<(), String> {
-        let hosts = self.hosts(None);
-        let is_raised = degree > self.map.degree.max(SEPARATED_MIN as u32);
-        if is_raised && hosts.can_separate(SEPARATED_MIN) && !hosts.can_separate(degree as usize) {
-            return Err(format!(
-                "with {degree} replicas, one host would hold a majority of them: first add nodes on the hosts that \
-                 have the fewest, or on new hosts"
-            ));
         }
         Ok(())
     }

@@ -255,11 +255,21 @@ impl<'a> Survey<'a> {
         2 * known > next.len()
     }
 
-    /// Whether host separation is enforced for a group that is to have `degree` replicas.
-    fn separates(&self, group: GroupId, degree: usize) -> bool {
-        // The directory shrinks to three replicas if five cannot be separated.
-        let degree = if group == GroupId::DIRECTORY { degree.min(SEPARATED_MIN) } else { degree };
-        self.hosts.can_separate(degree) && !mutated!(self.balancing, RepairIgnoresHost)
+    /// Whether a replica is on a draining node, and no other replica needs a repair.
+    fn only_drains(&self, replicas: &[usize]) -> bool {
+        let nodes = || replicas.iter().map(|at| &self.nodes[*at]);
+        nodes().any(|node| node.state == NodeState::Draining)
+            && nodes().all(|node| node.state == NodeState::Draining || !node.lost)
+    }
+
+    /// The hosts of the nodes that can take replicas now or in a moment.
+    fn available_hosts(&self) -> Hosts<'a> {
+        let is_available = |at: &usize| match self.nodes[*at].state {
+            NodeState::Joining | NodeState::Up => true,
+            NodeState::Draining => false,
+            _ => self.nodes[*at].answers,
+        };
+        Hosts::of((0..self.nodes.len()).filter(is_available).map(|at| self.infos[at]))
     }
 
     /// Whether a change gives a host a majority, or enlarges one. A majority that already exists blocks no repair.
@@ -269,9 +279,23 @@ impl<'a> Survey<'a> {
 
     /// The next view of a group that is to have `degree` replicas.
     pub(super) fn next_view(&self, group: GroupId, current: &[usize], degree: usize) -> Next {
+        // The directory shrinks to three replicas if five cannot be separated.
+        let fewest = if group == GroupId::DIRECTORY { degree.min(SEPARATED_MIN) } else { degree };
+        let separates = self.hosts.can_separate(fewest) && !mutated!(self.balancing, RepairIgnoresHost);
+        match self.find_view(group, current, degree, separates) {
+            // An administrator requested the drain, so it does not wait for another host as a repair does.
+            Next::NoHost if self.only_drains(current) && !self.available_hosts().can_separate(fewest) => {
+                self.find_view(group, current, degree, false)
+            }
+            next => next,
+        }
+    }
+
+    /// The next view of a group. `separates` says whether host separation is enforced.
+    fn find_view(&self, group: GroupId, current: &[usize], degree: usize, separates: bool) -> Next {
         let mut next = current.to_vec();
         let mut unchanged = Next::Fine;
-        while let Some(step) = self.step(group, &next, degree) {
+        while let Some(step) = self.step(group, &next, degree, separates) {
             let trial = match step {
                 Step::Short => {
                     unchanged = Next::NoSpare;
@@ -302,7 +326,7 @@ impl<'a> Survey<'a> {
         if next != current {
             // A new view must not include removed nodes.
             next.retain(|at| self.nodes[*at].state != NodeState::Gone);
-            if self.separates(group, degree) && self.crowds(current, &next) {
+            if separates && self.crowds(current, &next) {
                 return Next::NoHost;
             }
             return Next::Change { purpose: self.purpose(current), replicas: next };
@@ -323,14 +347,13 @@ impl<'a> Survey<'a> {
         }
     }
 
-    fn step(&self, group: GroupId, next: &[usize], degree: usize) -> Option<Step> {
+    fn step(&self, group: GroupId, next: &[usize], degree: usize, separates: bool) -> Option<Step> {
         let lost = next.iter().copied().find(|at| self.nodes[*at].lost);
         let leaver = next.iter().copied().find(|at| self.nodes[*at].leaves);
         let staying = next.iter().filter(|at| self.nodes[**at].stays()).count();
         if staying < degree {
             let out = lost.or(leaver);
             let replaced = |out: Option<usize>| out.filter(|_| lost.is_some() || next.len() >= degree);
-            let separates = self.separates(group, degree);
             // If no host can take over the first lost replica, one may still be able to take over another.
             let other_lost = next.iter().copied().filter(|at| self.nodes[*at].lost).skip(1);
             for out in core::iter::once(out).chain(other_lost.map(Some)) {

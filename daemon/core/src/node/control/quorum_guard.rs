@@ -73,10 +73,13 @@ impl QuorumGuard<'_> {
         let is_kept =
             |node: &NodeId| (*node == self.me || self.outlives_this_node(*node)) && !self.is_draining(*node);
         let kept: Vec<NodeId> = voters.iter().copied().filter(is_kept).collect();
+        // Host separation never blocks a drain, unless the group also needs a repair.
+        let draining = voters.iter().filter(|node| self.is_draining(**node)).count();
+        let only_drains = draining > 0 && kept.len() + draining == voters.len();
         let has_target = self.running().any(|node| {
             !voters.contains(&node)
                 && !self.is_draining(node)
-                && !hosts::excludes(self.map, &kept, node, degree)
+                && (only_drains || !hosts::excludes(self.map, &kept, node, degree))
         });
         if has_target && self.has_majority(&self.map.directory.replicas) {
             Verdict::AwaitRepair

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use haystack_client::{GroupStatus, NodeId, NodeStatus};
+use haystack_status::share_host;
 
 use super::super::status::{View, names};
 
@@ -18,10 +19,6 @@ fn hosts(view: &View) -> BTreeSet<String> {
 /// The members that run on the host with this name or IP address.
 fn members_on(view: &View, host: &str) -> BTreeSet<NodeId> {
     let named = || view.members().filter(|row| host == row.host || host.parse() == Ok(row.addr.ip()));
-    // A daemon without a `host` may run beside instances, which always have one.
-    let share_host = |a: &NodeStatus, b: &NodeStatus| {
-        if a.host.is_empty() || b.host.is_empty() { a.addr.ip() == b.addr.ip() } else { a.host == b.host }
-    };
     view.members()
         .filter(|row| named().any(|other| share_host(row, other)))
         .filter_map(|row| row.node)

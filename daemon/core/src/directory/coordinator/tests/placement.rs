@@ -8,6 +8,7 @@ use haystack_wire::rng::Rng;
 
 use super::*;
 use crate::directory::admin::{Action, action_for};
+use crate::directory::hosts::Hosts;
 use crate::directory::loads::{NodeLoad, PartitionLoad};
 use crate::directory::placement::bootstrap_map;
 
@@ -251,16 +252,41 @@ fn cluster_on_one_host_still_repairs() {
 }
 
 #[test]
-fn requests_that_would_end_host_separation_are_refused() {
+fn requests_that_end_host_separation_complete() {
+    for (order, on_last_node, total) in [
+        (Order::Drain { node: id(5) }, 0, 24),
+        (Order::Replace { old: id(5), new: id(1) }, 0, 24),
+        (Order::Degree { degree: 5 }, 8, 40),
+    ] {
+        let mut model = Model::new("aaabc", 8, 3);
+        model.pass(4);
+        model.checks_hosts = false;
+        model.order(&order).unwrap();
+        model.pass(30);
+        let counts = model.counts();
+        assert_eq!((counts[3], counts[4], counts.iter().sum::<u64>()), (8, on_last_node, total), "{order:?}");
+        assert_eq!(named(model.map()).any(|node| node == id(5)), on_last_node > 0, "{order:?}");
+        assert_eq!(model.held_up(), "", "{order:?}");
+    }
+}
+
+#[test]
+fn nodes_of_the_third_host_drain_and_stop_one_after_the_other() {
+    let mut model = Model::new("abcabc", 8, 3);
+    for number in [3, 6] {
+        model.checks_hosts = number == 3;
+        model.order(&Order::Drain { node: id(number) }).unwrap();
+        model.pass(20);
+        assert!(named(model.map()).all(|node| node != id(number)), "{}", model.held_up());
+        model.members.get_mut(&id(number)).unwrap().health = Health::Ended;
+    }
+}
+
+#[test]
+fn drain_keeps_host_separation_where_possible() {
     let mut model = Model::new("aaabc", 8, 3);
     model.pass(4);
     assert_eq!(model.map().directory.replicas.len(), 3, "five replicas would give host a a majority");
-    for order in
-        [Order::Drain { node: id(5) }, Order::Replace { old: id(5), new: id(1) }, Order::Degree { degree: 5 }]
-    {
-        let why = model.order(&order).unwrap_err();
-        assert!(why.contains("majority") && why.contains("first add"), "{why}");
-    }
     model.order(&Order::Drain { node: id(1) }).unwrap();
     model.pass(30);
     assert_eq!(model.counts(), [0, 4, 4, 8, 8]);
@@ -281,8 +307,17 @@ fn random_host_failures_and_requests_give_no_host_a_majority() {
             let orders = [Order::Drain { node: old }, Order::Replace { old, new }, Order::Degree { degree }];
             model.set_health(host, Health::Silent);
             model.pass(rng.below(30));
-            // A refusal is as good as a separated result.
-            model.order(&orders[rng.below(3) as usize]).ok();
+            let order = &orders[rng.below(3) as usize];
+            let nodes = model.members.values().map(|member| &member.info);
+            let keeps_separation = match order {
+                Order::Degree { degree } => Hosts::of(nodes).can_separate(*degree as usize),
+                _ => Hosts::of(nodes.filter(|info| info.node != old && !info.host.starts_with(host)))
+                    .can_separate(model.map().degree as usize),
+            };
+            if keeps_separation {
+                // The request may be refused for another reason, such as too few nodes.
+                model.order(order).ok();
+            }
             model.pass(rng.below(100));
             model.set_health(host, Health::Alive);
             model.pass(60);
