@@ -1,5 +1,6 @@
 //! Host separation: no host may hold a majority of a group's replicas, provided that the cluster has enough hosts.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -31,6 +32,27 @@ impl<'a> Host<'a> {
     }
 }
 
+/// The map's nodes in order, where a node without a `host` label takes the label of another node at its IP address. If
+/// that address has several labels, it takes the first in sort order.
+///
+/// Bootstrap must not use this, because every release has to derive the same first voters.
+pub(crate) fn labelled(map: &PartitionMap) -> Vec<Cow<'_, NodeInfo>> {
+    let mut labels: BTreeMap<IpAddr, &str> = BTreeMap::new();
+    for row in map.nodes.iter().filter(|row| row.state != NodeState::Gone && !row.info.host.is_empty()) {
+        let label = labels.entry(row.info.addr.ip()).or_insert(&row.info.host);
+        *label = (*label).min(row.info.host.as_str());
+    }
+    let infos = map.nodes.iter().map(|row| &row.info);
+    infos
+        .map(|info| match labels.get(&info.addr.ip()) {
+            Some(label) if info.host.is_empty() && info.is_located() => {
+                Cow::Owned(NodeInfo { host: (*label).to_owned(), ..info.clone() })
+            }
+            _ => Cow::Borrowed(info),
+        })
+        .collect()
+}
+
 /// The number of nodes on each known host.
 pub(super) struct Hosts<'a>(BTreeMap<Host<'a>, usize>);
 
@@ -60,9 +82,10 @@ pub(super) fn excess(nodes: &[&NodeInfo], replicas: &[usize]) -> usize {
 
 /// Whether host separation keeps `candidate` out of a group of `degree` replicas that already has the replicas `kept`.
 pub(crate) fn excludes(map: &PartitionMap, kept: &[NodeId], candidate: NodeId, degree: usize) -> bool {
-    let host_of = |node: NodeId| map.record(node).map(|row| Host::of(&row.info));
+    let infos = labelled(map);
+    let host_of = |node: NodeId| infos.iter().find(|info| info.node == node).map(|info| Host::of(info));
     let Some(host) = host_of(candidate) else { return false };
-    let lasting = map.nodes.iter().filter(|row| row.state != NodeState::Gone);
+    let lasting = map.nodes.iter().zip(&infos).filter(|(row, _)| row.state != NodeState::Gone);
     kept.iter().filter(|node| host_of(**node) == Some(host)).count() >= degree / 2
-        && Hosts::of(lasting.map(|row| &row.info)).can_separate(degree)
+        && Hosts::of(lasting.map(|(_, info)| &**info)).can_separate(degree)
 }

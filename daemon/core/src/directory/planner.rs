@@ -17,7 +17,7 @@ use haystack_wire::ids::{GroupId, NodeId, ViewId};
 use haystack_wire::message::plan::{Plan, PlanId, Purpose};
 
 use super::health::Health;
-use super::hosts::excess;
+use super::hosts::{excess, labelled};
 use super::machine::{DirectoryMachine, Proposal};
 use super::placement::{directory_degree, separated_directory_degree};
 pub use goal::{Balancing, Goal, Search};
@@ -79,7 +79,8 @@ struct Present {
 /// Computes the plans to open and abort. Takes a few milliseconds in the largest cluster.
 pub fn plan(situation: &Situation<'_>) -> Intent {
     let Some(map) = situation.directory.map() else { return Intent::default() };
-    let mut survey = Survey::new(situation, map);
+    let infos = labelled(map);
+    let mut survey = Survey::new(situation, map, &infos);
     let mut intent = Intent::default();
     if let Some(why) = survey.own_network() {
         intent.held_up = why;

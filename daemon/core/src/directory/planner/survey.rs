@@ -1,5 +1,6 @@
 //! Summarizes node health and load, and derives each group's next view from them.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -116,12 +117,17 @@ pub(super) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    pub(super) fn new(situation: &Situation<'a>, map: &'a PartitionMap) -> Self {
+    /// `infos` describes the map's nodes, in the map's order.
+    pub(super) fn new(
+        situation: &Situation<'a>,
+        map: &'a PartitionMap,
+        infos: &'a [Cow<'a, NodeInfo>],
+    ) -> Self {
         let health = |node| situation.health.get(node).copied().unwrap_or(Health::Silent);
         let paused = map.settings.pause_repairs;
         let standing = map.nodes.iter().map(|row| Standing::new(row.state, health(&row.info.node), paused));
         let settled = situation.calm == Calm::Long;
-        let counted = map.nodes.iter().filter(|row| match row.state {
+        let counted = map.nodes.iter().zip(infos).filter(|(row, _)| match row.state {
             // In memory mode a node is gone as soon as it stops, although its host may only be rebooting.
             NodeState::Gone => !settled && !row.info.node.is_durable(),
             NodeState::Draining => named(map).any(|node| node == row.info.node),
@@ -130,13 +136,13 @@ impl<'a> Survey<'a> {
         let limits = &situation.balancing.weights.limits;
         Self {
             map,
-            infos: map.nodes.iter().map(|row| &row.info).collect(),
+            infos: infos.iter().map(|info| &**info).collect(),
             nodes: standing.collect(),
             settled,
             avoided: situation.avoided,
             heirs: situation.directory.heirs(),
             balancing: situation.balancing,
-            hosts: Hosts::of(counted.map(|row| &row.info)),
+            hosts: Hosts::of(counted.map(|(_, info)| &**info)),
             keeps_sets: keeps_sets(map.partitions.len(), map.nodes.len()),
             partners: Partners::default(),
             limits: map.nodes.iter().map(|row| limits.get(&row.info.node).copied()).collect(),

@@ -13,6 +13,7 @@ use haystack_wire::message::directory::{NodeState, Standing};
 
 use super::Context;
 use super::cluster::Cluster;
+use crate::directory::hosts::labelled;
 use crate::directory::placement::separated_directory_degree;
 use crate::group::Group;
 use crate::node::types::Unready;
@@ -123,8 +124,9 @@ impl Readiness {
             return if is_current { Ok(()) } else { Err(Unready::CatchingUp) };
         }
         let is_usable = |state| matches!(state, NodeState::Joining | NodeState::Up);
-        let nodes: Vec<_> =
-            map.nodes.iter().filter(|record| is_usable(record.state)).map(|record| &record.info).collect();
+        let infos = labelled(map);
+        let usable = map.nodes.iter().zip(&infos).filter(|(record, _)| is_usable(record.state));
+        let nodes: Vec<_> = usable.map(|(_, info)| &**info).collect();
         let is_replicated = |id: GroupId, voters: &[NodeId], target: usize| {
             let live = live(voters);
             let is_complete = live == voters.len() && live >= target;

@@ -243,6 +243,21 @@ fn removing_a_lost_hosts_nodes_lets_the_repair_use_two_hosts() {
 }
 
 #[test]
+fn node_shares_the_host_at_its_address_unless_it_has_another_label() {
+    for (label, is_blocked) in [("", true), ("d", false)] {
+        let mut model = Model::new("abc", 8, 3);
+        let mut added = NodeInfo { host: label.to_owned(), addr: info(1).addr, ..on_host(4, 'a') };
+        added.addr.set_port(7401);
+        model.members.insert(added.node, member(added, Health::Alive));
+        model.pass(100);
+        assert_eq!(model.counts(), if is_blocked { [4, 8, 8, 4] } else { [6; 4] });
+        model.set_health('c', Health::Silent);
+        model.pass(100);
+        assert_eq!(model.held_up().contains("one host a majority"), is_blocked);
+    }
+}
+
+#[test]
 fn cluster_on_one_host_still_repairs() {
     let mut model = Model::new("aaaa", 8, 3);
     model.checks_hosts = false;
