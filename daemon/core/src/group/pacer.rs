@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
+use haystack_wire::message::directory::PartitionMap;
 
 use super::replica::Replica;
 use super::transfer::Transfer;
@@ -26,6 +27,14 @@ const SAMPLE: Duration = Duration::from_millis(200);
 /// A voter limits writes only if it could replicate `tail_transfer` bytes in this time: 8 MiB/s by default. A slower
 /// voter is probably faulty, and the group does not need it.
 const VOTER_TIME_MAX: Duration = Duration::from_secs(32);
+/// A voter is *slow* while it limits writes to less than `tail_transfer` bytes in this time: 32 MiB/s by default.
+const SLOW_VOTER_TIME: Duration = Duration::from_secs(8);
+/// The total time for which a slow voter may limit writes.
+const SLOW_VOTER_PATIENCE: Duration = Duration::from_secs(30);
+/// That total is forgotten once the slow voter has not limited writes for this long.
+const SLOW_VOTER_MEMORY: Duration = Duration::from_secs(600);
+/// During a move that `snapshot_rate` caps, the lowest rate spends the transfer budget in this time: 8 MiB/s by default.
+const CAPPED_MOVE_TIME: Duration = Duration::from_secs(32);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -83,12 +92,51 @@ impl Progress {
     }
 }
 
+/// How long slow voters have limited writes. This outlasts [`Progress`], because a paced voter keeps catching up and
+/// falling behind again.
+#[derive(Debug, Default)]
+struct SlowVoters {
+    /// Each voter's total time, and when that total last grew.
+    totals: BTreeMap<NodeId, (Duration, Instant)>,
+    reviewed_at: Instant,
+    /// The time between the last two reviews.
+    interval: Duration,
+}
+
+impl SlowVoters {
+    fn begin_review(&mut self, now: Instant) {
+        self.interval = now.saturating_since(self.reviewed_at).min(STALLED_AFTER);
+        self.reviewed_at = now;
+        self.totals.retain(|_, (_, at)| now < *at + SLOW_VOTER_MEMORY);
+    }
+
+    /// Whether a slow voter may still limit writes. Only replay uses up its time, so that a returning voter gets its
+    /// copy. Once the time is used up, copies are not paced either: they would limit writes even more than replay did.
+    fn may_limit(&mut self, node: NodeId, is_replaying: bool) -> bool {
+        let total = self.totals.get(&node).map_or(Duration::ZERO, |(total, _)| *total);
+        let has_time = total < SLOW_VOTER_PATIENCE;
+        if has_time && is_replaying {
+            self.totals.insert(node, (total + self.interval, self.reviewed_at));
+        }
+        has_time
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Pacer {
     peers: BTreeMap<NodeId, Progress>,
+    slow_voters: SlowVoters,
+    /// The cluster's replication factor.
+    degree: u32,
+    /// Whether `snapshot_rate` is set.
+    is_capped: bool,
 }
 
 impl Pacer {
+    pub(super) const fn on_map(&mut self, map: &PartitionMap) {
+        (self.degree, self.is_capped) = (map.degree, map.settings.snapshot_rate != 0);
+    }
+
     /// Notes that `node` has written `bytes` of its snapshot to disk. Zero means that another checkpoint comes first.
     pub(super) fn on_saving(&mut self, now: Instant, node: NodeId, bytes: u64) {
         if let Some(progress) = self.peers.get_mut(&node)
@@ -117,8 +165,20 @@ impl Pacer {
         let tolerated = |lag: &Lag| log.limits().tail_transfer / if lag.is_voter { 8 } else { 256 };
         let behind = || log.lags(now).filter(|lag| lag.needs_snapshot || lag.bytes > tolerated(lag));
         self.peers.retain(|node, _| behind().any(|lag| lag.node == *node));
-        let rate = behind().filter_map(|lag| self.rate_for(now, replica, transfer, lag)).min();
-        rate.filter(|_| !mutated!(replica, CopyUnpaced))
+        self.slow_voters.begin_review(now);
+        let rates = behind().filter_map(|lag| {
+            let rate = self.rate_for(now, replica, transfer, lag)?;
+            let is_slow = lag.is_voter && rate < per_second(log.limits().tail_transfer, SLOW_VOTER_TIME);
+            (!is_slow || self.slow_voters.may_limit(lag.node, !lag.needs_snapshot)).then_some(rate)
+        });
+        rates.min().filter(|_| !mutated!(replica, CopyUnpaced))
+    }
+
+    /// The lowest write rate during a copy. A group that has all its voters is in no danger, so its writes take priority
+    /// over a copy that an administrator has slowed down.
+    fn copy_floor(&self, budget: u64, healthy_voters: usize) -> u64 {
+        let is_capped_move = self.is_capped && healthy_voters >= self.degree as usize;
+        per_second(budget, if is_capped_move { CAPPED_MOVE_TIME } else { COPY_MAX }).max(1)
     }
 
     fn rate_for(&mut self, now: Instant, replica: &Replica, transfer: &Transfer, lag: Lag) -> Option<u64> {
@@ -149,10 +209,47 @@ impl Pacer {
         // when short values replace long ones, each byte of log uses more than a byte of the budget.
         let room = (budget / 8 * 7).saturating_sub(used).saturating_mul(lag.bytes) / used;
         let time = progress.time_left(now, store.snapshot_bytes(), lag.node.is_durable())?;
-        Some(per_second(room, time).max(rate_min))
+        let lacks_state =
+            |node| replica.broadcast.lags(now).any(|lag| lag.node == node && lag.needs_snapshot);
+        let healthy =
+            replica.replicas().iter().filter(|node| replica.responds(**node) && !lacks_state(**node));
+        Some(per_second(room, time).max(self.copy_floor(budget, healthy.count())))
     }
 }
 
 fn per_second(bytes: u64, time: Duration) -> u64 {
     bytes.saturating_mul(1000) / (time.as_millis() as u64).max(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VOTER: NodeId = NodeId([1; 16]);
+
+    /// The seconds, out of `seconds`, in which a slow voter limits writes. The voter lags in every other second.
+    fn limited(voters: &mut SlowVoters, seconds: u64, is_replaying: bool) -> usize {
+        let limits = |second: &u64| {
+            voters.begin_review(voters.reviewed_at + Duration::from_secs(1));
+            second & 1 == 0 && voters.may_limit(VOTER, is_replaying)
+        };
+        (0..seconds).filter(limits).count()
+    }
+
+    #[test]
+    fn slow_voter_limits_writes_for_a_bounded_time_even_if_it_keeps_catching_up() {
+        let mut voters = SlowVoters::default();
+        assert_eq!(limited(&mut voters, 200, false), 100, "the first copy is paced throughout");
+        assert_eq!(limited(&mut voters, 300, true), 30);
+        assert_eq!(limited(&mut voters, 300, false), 0);
+        assert_eq!(limited(&mut voters, 300, true), 30, "the voter gets another chance");
+    }
+
+    #[test]
+    fn only_a_capped_move_raises_the_lowest_write_rate() {
+        let floor = |is_capped, voters| {
+            Pacer { degree: 3, is_capped, ..Pacer::default() }.copy_floor(256 << 20, voters)
+        };
+        assert_eq!([floor(true, 3), floor(true, 2), floor(false, 3)], [8 << 20, 512 << 10, 512 << 10]);
+    }
 }

@@ -195,6 +195,7 @@ impl Group {
     /// only once a majority of its voters has the whole log.
     pub fn on_map(&mut self, map: &PartitionMap, sink: &mut Sink) {
         self.replica.set_map(map.epoch, map.settings.min_replicas_for_writes);
+        self.pacer.on_map(map);
         let (history, view, slots, replicas) = match map.partition(self.id()) {
             _ if self.id() == GroupId::DIRECTORY => {
                 (map.history, map.directory.view, None, &map.directory.replicas)
