@@ -119,6 +119,25 @@ fn leaders_of_many_partitions_together_stay_within_one_followers_memory_limit() 
 }
 
 #[test]
+fn forbidden_write_takes_no_room_among_the_delayed_writes() {
+    let (mut sim, group) = (Fixture::new(&[MIB; 3], 1).sim, GroupId(1));
+    let leads = |node: &&mut Node| node.worker.group(group).is_some_and(Group::leads);
+    let leader = sim.nodes.iter_mut().flatten().find(leads).unwrap();
+    let body = RequestBody::Command(RequestBody::command(&Command::OpenSession));
+    let request = Request { id: 1, group, history: HistoryId(0), body };
+    leader.worker.hold_writes(group);
+    for write in [false, true] {
+        leader.on_request(
+            sim.now,
+            Requester::Client(LinkId(u64::MAX)),
+            Rights { write, ..Rights::ALL },
+            &request,
+        );
+        assert_eq!(leader.worker.hold_writes(group), usize::from(write));
+    }
+}
+
+#[test]
 fn burst_of_overwrites_is_throttled_but_not_refused_as_full() {
     let mut cluster = Fixture::new(&[MIB; 3], 1);
     let accepted = (0..2000).filter(|_| cluster.write("same", Some(VALUE))).count();

@@ -12,7 +12,7 @@ use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::data::Kind;
 
 use super::Worker;
-use crate::group::{Group, Handled, ReplyTo};
+use crate::group::{Group, Handled, ReplyTo, is_permitted};
 use crate::storage::Journal;
 
 /// The interval at which waiting writes are released.
@@ -80,11 +80,18 @@ impl Worker {
             && let RequestBody::Command(command) = &request.body
             && Kind::of(command) != Kind::Query
             && self.group(request.group).is_some_and(Group::leads)
+            && is_permitted(rights, request)
         {
             let bytes = command.len() + WRITE_OVERHEAD;
             return self.delay(Waiting { to, rights, request: request.clone(), since: now, bytes });
         }
         self.submit(now, to, rights, request)
+    }
+
+    /// Makes the group's writes wait until the next release, and returns how many are waiting.
+    #[cfg(test)]
+    pub(in crate::node) fn hold_writes(&mut self, group: GroupId) -> usize {
+        self.throttle.queues.entry(group).or_default().writes.len()
     }
 
     #[cold]
