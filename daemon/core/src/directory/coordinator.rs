@@ -4,6 +4,7 @@
 //! Suspicion is only a hint. A node becomes `Down` after staying silent for a grace period (the hold-down), and `Gone`
 //! only on proof that its process has ended.
 
+mod backup_wait;
 mod changes;
 mod leaders;
 mod rebalancer;
@@ -14,7 +15,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, NodeId};
 use haystack_wire::message::directory::{NODES_LIMIT, NodeInfo, NodeRecord, NodeState, PartitionMap};
-use haystack_wire::message::plan::{PlanId, Plans};
+use haystack_wire::message::plan::{PlanId, Plans, Purpose};
 use haystack_wire::message::splitting::{LoadReport, Oversized, PartitionReport};
 use haystack_wire::message::view::{GroupReport, ViewMessage};
 
@@ -24,6 +25,7 @@ use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, 
 use super::splitter::Splitter;
 use crate::config::SplitLimits;
 use crate::mutation::Mutations;
+use backup_wait::BackupWait;
 use changes::Changes;
 use leaders::LeaderBalancer;
 use rebalancer::Rebalancer;
@@ -61,6 +63,7 @@ pub struct Coordinator {
     changes: Changes,
     leaders: LeaderBalancer,
     loads: Loads,
+    backup_wait: BackupWait,
     splitter: Splitter,
 }
 
@@ -76,6 +79,7 @@ impl Coordinator {
             changes: Changes::default(),
             leaders: LeaderBalancer::default(),
             loads: Loads::default(),
+            backup_wait: BackupWait::default(),
             splitter: Splitter::default(),
         }
     }
@@ -253,8 +257,11 @@ impl Coordinator {
         wanted.retain(|command| self.is_new(now, command));
         let health = members.iter().map(|(node, member)| (*node, member.health)).collect();
         self.loads.refresh(now, map);
-        wanted.extend(self.splitter.review(now, directory, &health, &self.loads));
-        self.rebalancer.review(now, directory, &self.loads, self.leaders.pinned());
+        let is_changing =
+            directory.plans().values().any(|plan| matches!(plan.purpose, Purpose::Split | Purpose::Balance));
+        let awaits_backup = self.backup_wait.review(now, self.loads.has_backup(map), is_changing);
+        wanted.extend(self.splitter.review(now, directory, &health, &self.loads, awaits_backup));
+        self.rebalancer.review(now, directory, &self.loads, self.leaders.pinned(), awaits_backup);
         wanted.extend(self.changes.judge(now, directory, health, &mut self.rebalancer));
         wanted
     }

@@ -76,6 +76,7 @@ impl Splitter {
         directory: &DirectoryMachine,
         health: &BTreeMap<NodeId, Health>,
         loads: &Loads,
+        awaits_backup: bool,
     ) -> Option<DirectoryCommand> {
         let Some(map) = directory.map().filter(|_| directory.mode().splitting.auto_split) else {
             *self = Self::new(self.limits, self.mutations);
@@ -101,7 +102,7 @@ impl Splitter {
             .or_else(|| {
                 (checks_balance && stable_for >= self.limits.nodes_after).then(|| triggers.by_balance())?
             })
-            .filter(|_| self.proposed.is_none() && !loads.has_backup(map));
+            .filter(|_| self.proposed.is_none() && !awaits_backup);
         self.oversized = triggers.oversized();
         let (proposal, reason) = split?;
         self.proposed = Some((proposal.group, now + PROPOSAL_TIMEOUT));

@@ -91,6 +91,7 @@ impl Rebalancer {
         directory: &DirectoryMachine,
         loads: &Loads,
         pinned: &BTreeMap<GroupId, NodeId>,
+        awaits_backup: bool,
     ) {
         let Some(map) = directory.map() else { return };
         let shape = Shape {
@@ -132,7 +133,7 @@ impl Rebalancer {
         if now >= self.next_search {
             self.balancing.search = self.wanted_search();
         }
-        self.balancing.is_paused = loads.has_backup(map)
+        self.balancing.is_paused = awaits_backup
             || now < self.awaits_splits_until
             || (now < self.awaits_reports_until && self.estimator.lacks_reports(map));
     }

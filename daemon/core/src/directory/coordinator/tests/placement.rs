@@ -388,6 +388,19 @@ fn backup_delays_rebalancing_but_not_repairs() {
 }
 
 #[test]
+fn continuous_backups_and_rebalancing_take_turns() {
+    let mut model = Model::new("abc", 8, 3);
+    model.has_backup = true;
+    for (host, wait) in [("d", 600), ("e", 1200)] {
+        model.join(host);
+        model.pass(wait - 100);
+        assert_eq!(model.counts().last(), Some(&0));
+        model.pass(160);
+        assert!(model.counts().iter().all(|count| *count >= 4), "{:?}", model.counts());
+    }
+}
+
+#[test]
 fn unequal_nodes_fill_evenly_and_then_ignore_noise() {
     for seed in 0..40 {
         let mut rng = Rng::from_u64(seed);

@@ -213,6 +213,14 @@ fn fourth_node_of_a_small_cluster_causes_splits_only_if_no_node_is_drained() {
 }
 
 #[test]
+fn continuous_backups_postpone_a_split_only_for_a_while() {
+    let mut model = Model::new(GIB + MIB, |_| 1);
+    model.has_backup = true;
+    model.pass(700);
+    assert_eq!(model.reasons, [SplitReason::Size]);
+}
+
+#[test]
 fn split_waits_for_a_backup_a_failed_replica_and_the_opt_in() {
     let obstacles: [fn(&mut Model, bool); 3] = [
         |model, blocks| model.has_backup = blocks,
