@@ -58,6 +58,16 @@ impl Sizes {
         slots.iter().map(|slot| slot.bytes + slot.records * RECORD_OVERHEAD)
     }
 
+    /// How much of the backup fits on the disk of the daemon that sent `status`, in the unit of [`Self::memory`]. `None` if
+    /// the whole backup fits, or the daemon uses no disk.
+    pub(super) fn disk_room(&self, status: &Status) -> Option<u64> {
+        let needed = counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
+        let bytes: u64 = self.slots.iter().map(|slot| slot.bytes).sum();
+        let overhead: u64 = self.slots.iter().map(|slot| slot.records * RECORD_OVERHEAD).sum();
+        (free < bytes).then(|| (u128::from(free) * u128::from(bytes + overhead) / u128::from(bytes)) as u64)
+    }
+
     /// Returns the reason if the daemon that sent `status` would refuse the longest value.
     pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
         let (name, (longest, key)) = (&status.name, &self.longest);

@@ -60,7 +60,8 @@ impl Splits {
         let total: u64 = all.clone().sum();
         // Splits cannot be undone, so make none for a backup that would still be refused. Empty partitions are spread by
         // count, which gives the smallest node an equal share.
-        let spare = smallest.checked_sub((total * degree.min(nodes) / nodes).max(all.max()?))?;
+        let share = (total * degree.min(nodes) / nodes).max(all.max()?);
+        let spare = smallest.checked_sub(share)?;
         let spreads = nodes > degree;
         let must_spread =
             spreads && statuses.iter().any(|status| sizes.misfit(view, status, false).is_some());
@@ -68,6 +69,10 @@ impl Splits {
         if must_spread {
             // A node may get one partition more than its equal share.
             size = size.min(spare.max(smallest / PIECES_PER_NODE_MAX));
+        }
+        if let Some(room) = statuses.iter().filter_map(|status| sizes.disk_room(status)).min() {
+            // The smallest disk must hold an equal share and one more partition.
+            size = size.min(room.checked_sub(share).filter(|spare| *spare >= total / PIECES_MAX)?);
         }
         let splits = Self { size: size.max(total / PIECES_MAX), spreads };
         let mut ranges = view.partitions().filter_map(|group| group.slots);
@@ -84,6 +89,33 @@ impl Splits {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::{node, status_of, view_of};
+    use crate::lines::Record;
+
+    #[test]
+    fn nothing_is_split_unless_every_disk_has_room_for_its_share() {
+        let mut sizes = Sizes::new();
+        for number in 0..900 {
+            sizes.add(&Record {
+                key: format!("k{number:03}").into(),
+                value: vec![0; 96].into(),
+                ttl_ms: None,
+            });
+        }
+        for (free, splits) in [(29_000, false), (30_100, false), (40_000, true)] {
+            let statuses = [1, 2, 3].map(|number| {
+                let mut status = Status { degree: 1, ..status_of(number) };
+                status.counters.extend(MemoryUsage { used: 0, limit: 1 << 30 }.to_counters(node(number)));
+                status
+                    .counters
+                    .extend(SplitSettings { auto_split: true, partition_size: None }.to_counters());
+                status.counters.push(("storage.free_bytes".into(), free));
+                status
+            });
+            let needed = Splits::needed(&sizes, &view_of([statuses[0].clone()]), &statuses);
+            assert_eq!(needed.map(|needed| needed.size), splits.then_some(13_400), "{free}");
+        }
+    }
 
     #[test]
     fn accepted_split_that_does_not_happen_is_requested_again() {
