@@ -1,6 +1,6 @@
 //! The `haystackd` executable.
 
-/// With a million small records, mimalloc uses 10% less memory than glibc's allocator, which fragments more.
+/// mimalloc fragments the heap less than glibc's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
