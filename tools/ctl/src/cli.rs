@@ -358,6 +358,9 @@ fn near_miss(error: &Error) -> String {
         ("del", _) if known == COMMANDS => ". Did you mean `delete`?".to_owned(),
         ("decr", _) if known == COMMANDS => ". Did you mean `incr KEY -1`?".to_owned(),
         ("keys", _) if known == COMMANDS => ". Did you mean `list`?".to_owned(),
+        ("partitions", _) if known == ["replicas"] => {
+            ". Did you mean `config set auto_split yes`?".to_owned()
+        }
         (_, near) if near.is_empty() && known == ["replicas"] => {
             ". To set a key, use `put KEY VALUE`".to_owned()
         }

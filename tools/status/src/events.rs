@@ -67,8 +67,10 @@ pub(crate) fn subject(
         ClusterEvent::Planned { plan, group, purpose, replicas } => {
             let replicas: Vec<String> = replicas.iter().map(name).collect();
             let (group, purpose) = (group_name(*group), purpose_word(*purpose));
-            let why = reason.map(|reason| format!(" because {}", explanation(reason))).unwrap_or_default();
-            format!("plan {plan}: {group} to {} ({purpose}){why}", replicas.join(", "))
+            match reason {
+                Some(reason) => format!("plan {plan}: split {group} because {}", explanation(reason)),
+                None => format!("plan {plan}: {group} to {} ({purpose})", replicas.join(", ")),
+            }
         }
         ClusterEvent::Done { plan, group } | ClusterEvent::Aborted { plan, group } => {
             format!("plan {plan}: {}", group_name(*group))

@@ -36,7 +36,7 @@ pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
         text.push_str(&format!("{}\n", groups_in_short(view)));
     }
     let facts = storage::line(view).into_iter().chain(level::line(view)).chain(redis::lines(view));
-    for line in facts.chain(changes::lines(view)) {
+    for line in facts.chain(splits::lines(view)).chain(changes::lines(view)) {
         text.push_str(&format!("{line}\n"));
     }
     for (names, waits_for) in waits(view) {

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use haystack_client::Status;
+use haystack_client::{NodeStatus, Status};
 use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanId, Purpose};
-use haystack_wire::message::splitting::{Oversized, SplitReason};
+use haystack_wire::message::splitting::{Oversized, SplitReason, SplitSettings};
 
+use crate::units;
 use crate::view::{View, group_name};
 
 /// The reasons for recent splits, collected from statuses.
@@ -45,6 +47,30 @@ pub(crate) const fn explanation(reason: SplitReason) -> &'static str {
     }
 }
 
+/// If the cluster splits automatically, says at which size, and whether nodes are still without data.
+pub(crate) fn lines(view: &View) -> Vec<String> {
+    let Some(SplitSettings { auto_split: true, partition_size }) = SplitSettings::from_status(&view.base)
+    else {
+        return Vec::new();
+    };
+    let default = || "1 GiB, or a quarter of the median memory limit if that is less".to_owned();
+    let mut lines = vec![format!(
+        "partitions split automatically above {}",
+        partition_size.map_or_else(default, units::about)
+    )];
+    let is_unused = |row: &NodeStatus| {
+        let mut replicas = view.partitions().flat_map(|group| &group.replicas);
+        row.up && row.state == Some(NodeState::Up) && replicas.all(|replica| Some(replica.node) != row.node)
+    };
+    if view.nodes.iter().any(is_unused) {
+        lines.push(
+            "some nodes hold no partition yet. Splits and moves for them begin after 1 to 10 minutes of stable \
+             membership, or at once with `haystackctl rebalance`".to_owned(),
+        );
+    }
+    lines
+}
+
 /// A warning for each partition that is too large but cannot be split.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     Oversized::from_status(&view.base).map(|Oversized { group, slot }| {
@@ -55,4 +81,22 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
             slot.0
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::{status_of, view_of};
+
+    #[test]
+    fn status_of_an_automatic_cluster_gives_the_split_size_and_explains_empty_nodes() {
+        let mut status = status_of(1);
+        assert!(lines(&view_of([status.clone()])).is_empty());
+        status
+            .counters
+            .extend(SplitSettings { auto_split: true, partition_size: Some(8 << 20) }.to_counters());
+        assert_eq!(lines(&view_of([status.clone()])), ["partitions split automatically above 8.0 MiB"]);
+        status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
+        assert!(lines(&view_of([status]))[1].contains("haystackctl rebalance"));
+    }
 }

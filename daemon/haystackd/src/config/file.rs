@@ -165,6 +165,11 @@ fn unknown_key(name: &str) -> String {
                 "unknown key `{name}`: set `resp` for Redis clients, or `listen` for the cluster, to \"IP:PORT\""
             )
         }
+        _ if ["auto_split", "partition_size"].contains(&name) => {
+            format!(
+                "unknown key `{name}`: it is a cluster setting, so run `haystackctl config set {name} VALUE`"
+            )
+        }
         Some(near) => format!("unknown key `{name}`: did you mean `{near}`?"),
         None => format!("unknown key `{name}`. The keys are {}", KEYS.join(", ")),
     }

@@ -34,9 +34,14 @@ pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Fail
     })?;
     let hosts_max = FOUNDERS_LIMIT / usize::from(count);
     if hosts.len() > hosts_max {
+        // Fewer than three hosts tolerate no failure.
+        let alternative = if hosts_max < 3 {
+            String::new()
+        } else {
+            format!(", or list {hosts_max} hosts and add the others with --join")
+        };
         return Err(Failure::usage(format!(
-            "a cluster starts with at most {FOUNDERS_LIMIT} daemons: lower --instances, or list {hosts_max} hosts and add \
-             the others with --join"
+            "a cluster starts with at most {FOUNDERS_LIMIT} daemons: lower --instances{alternative}"
         )));
     }
     let daemons = |host: Address| {
