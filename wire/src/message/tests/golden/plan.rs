@@ -142,7 +142,7 @@ pub(super) fn replies() -> Vec<(AdminReply, String)> {
 fn views_match_golden_bytes() {
     let samples = borrowed(views());
     check(&samples);
-    has_all_kinds(&samples, 0, 7);
+    has_all_kinds(&samples, 0, 10);
     let sign = |division| StopSign { plan: PLAN, view: VIEW, replicas: vec![A, B], division };
     let division = Division { at: Slot(0x1000), new: GroupId(9) };
     check(&[
