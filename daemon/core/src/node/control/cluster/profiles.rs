@@ -87,8 +87,12 @@ impl Profiles {
             return;
         }
         if profile.cluster == self.cluster {
-            if self.marks.len() < NODES_LIMIT || self.marks.contains_key(&from) {
-                self.marks.extend(profile.synced.map(|mark| (from, mark)));
+            if let Some(mark) = profile.synced
+                && (self.marks.len() < NODES_LIMIT || self.marks.contains_key(&from))
+                && self.marks.insert(from, mark).is_some_and(|old| old.boot != mark.boot)
+            {
+                // In a rolling restart, this node may stop before its next tick.
+                self.store(cx);
             }
             self.learn_mode(cx, profile.epoch, profile.mode);
         }
