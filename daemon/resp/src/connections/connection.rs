@@ -23,6 +23,8 @@ const COMMANDS_BUDGET: usize = 64;
 const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 /// Input that is read ahead while commands run. Beyond it, TCP slows the client down.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// This much output is sent at once, without waiting for the rest of its pipeline.
+const FLUSH_BYTES: usize = 4096;
 /// An empty output buffer keeps this much memory.
 const KEPT_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.
@@ -287,7 +289,7 @@ impl Connection {
 
     /// Whether the output may wait briefly for more replies, so that they share a system call.
     pub(super) fn may_delay_output(&self) -> bool {
-        self.awaited.is_some() && !self.run.is_empty() && (1..KEPT_BYTES).contains(&self.output().len())
+        self.awaited.is_some() && !self.run.is_empty() && (1..FLUSH_BYTES).contains(&self.output().len())
     }
 
     pub(super) fn has_news(&mut self) -> bool {

@@ -179,21 +179,19 @@ impl Connection {
         position: u64,
     ) -> Option<Work> {
         let resumed = || Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
-        match command.kind {
-            Kind::Data(_) => None,
-            Kind::Local(Local::Cluster) if self.port == Port::Standalone => None,
+        let needs_map = match command.kind {
+            Kind::Data(_) => return None,
+            Kind::Local(Local::Cluster) if self.port == Port::Standalone => return None,
             Kind::Local(Local::Cluster)
-            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => {
-                shared.topology().is_none().then(|| Work::Map(resumed()))
-            }
-            Kind::Alone(Alone::Script) if scripts::is_flush(words) => {
-                shared.topology().is_none().then(|| Work::Map(resumed()))
-            }
-            _ => {
-                let read = self.script_lookup(shared, command, words)?;
-                Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
-            }
+            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => true,
+            Kind::Alone(Alone::Script) => scripts::is_flush(words),
+            _ => false,
+        };
+        if needs_map {
+            return shared.topology().is_none().then(|| Work::Map(resumed()));
         }
+        let read = self.script_lookup(shared, command, words)?;
+        Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
     }
 
     pub(super) const fn unit(&self, steps: Vec<Step>) -> Unit {

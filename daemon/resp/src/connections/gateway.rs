@@ -26,7 +26,7 @@ use crate::limits::BUFFERED_BYTES_MAX;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
-/// How long replies may wait for those to the rest of their pipeline.
+/// How long a reply may be buffered while the rest of its pipeline runs.
 const OUTPUT_DELAY_MAX: Duration = Duration::from_millis(3);
 /// The shortest time between two requests for a newer partition map.
 const MAP_REQUEST_PAUSE: Duration = Duration::from_millis(50);

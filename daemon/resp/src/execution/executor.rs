@@ -86,7 +86,7 @@ impl Executor {
         self.reads.is_sharing(now)
     }
 
-    /// Starts the reads that have waited for those of other connections.
+    /// Starts the next shared batch of pipelined reads, if one is due.
     pub(crate) fn flush(&mut self, now: Instant, backend: &mut Backend) {
         if self.reads.has_batch() {
             self.reads.start_shared(now, backend);
