@@ -155,7 +155,23 @@ impl<'a> Target<'a> {
             };
             let open = ask::plans(&mut target.connection, view.admin_target());
             let is_done = intended == 0 && open.is_ok_and(|open| open.plans.is_empty());
-            Ok((!is_done).then(|| format!("replicas are moving (epoch {})", view.base.epoch)))
+            if !is_done {
+                return Ok(Some(format!("replicas are moving (epoch {})", view.base.epoch)));
+            }
+            // The coordinator also has no plans while rebalancing is postponed, so check the result itself.
+            let crowded = match target.ask_all(view) {
+                Ok(statuses) => {
+                    statuses.into_iter().find(|status| sizes.misfit(view, status, false).is_some())
+                }
+                Err(pending) => return Ok(Some(pending)),
+            };
+            let Some(Status { name, .. }) = crowded else { return Ok(None) };
+            let refusal = target.order(view, Order::Rebalance, false)?.err();
+            Ok(refusal.or_else(|| {
+                Some(format!(
+                    "{name} has no room for its share of the backup; add nodes, memory or disk space"
+                ))
+            }))
         })
     }
 
