@@ -13,6 +13,7 @@ pub mod maintenance;
 pub mod membership;
 pub mod memory;
 pub mod plan;
+pub mod rows;
 pub mod snapshot;
 pub mod splitting;
 pub mod turn;

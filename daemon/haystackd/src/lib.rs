@@ -81,8 +81,7 @@ fn start(asked: Asked) -> Result<(), Failure> {
         Cli::ScriptWorker => {
             // Name the process, which `ps` would otherwise show as `exe`.
             let _ = rustix::thread::set_name(c"haystackd-lua");
-            haystack_script::serve(i32::from_ne_bytes(random::bytes()?))
-                .map_err(Failure::system("run scripts"))
+            haystack_script::serve().map_err(Failure::system("run scripts"))
         }
         Cli::CheckConfig { file } => run::check_config(&file),
     }

@@ -1,5 +1,9 @@
 //! Layer 2: what each command means, as a function on a private copy of its keys.
 
+pub(crate) mod access;
+pub(crate) mod context;
+mod families;
+pub(crate) mod family;
 mod float;
 pub(crate) mod glob;
 pub(crate) mod op;

@@ -4,6 +4,7 @@ pub(crate) mod backend;
 pub(crate) mod cursors;
 mod evaluation;
 pub(crate) mod executor;
+mod inputs;
 mod job;
 mod queues;
 mod reads;

@@ -42,3 +42,7 @@ pub const SCRIPT_STEP_TIME: Duration = Duration::from_millis(16);
 pub const SCRIPT_STEP_BYTES: usize = 1 << 20;
 /// The most steps by which a script's limits grow.
 pub const SCRIPT_STEPS_MAX: usize = 64;
+/// The most elements of a collection that one command reads.
+pub const READ_ROWS_MAX: u64 = 200_000;
+/// How often a command, transaction or script may run again because it needs data that it has not read yet.
+pub const PASSES_MAX: u32 = 1000;

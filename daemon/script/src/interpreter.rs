@@ -30,8 +30,6 @@ pub struct Interpreter {
     runner: Function,
     /// Compiled scripts by hash, each with whether it declares itself read-only.
     compiled: BTreeMap<Hash, (Function, bool)>,
-    /// The first seed of `math.random` in the next Lua state. It advances with each run, so that no seed repeats.
-    seed: i32,
 }
 
 fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
@@ -43,6 +41,10 @@ fn redis_call(lua: &Lua, arguments: &[Value]) -> Result<(Value, bool)> {
     let mut budget = Budget::new();
     let words = arguments.iter().map(|argument| budget.word(argument)).collect::<Result<Option<Vec<_>>>>()?;
     let mut running = running(lua)?;
+    if running.scope.is_interrupted() {
+        // Unlike an error reply, this also ends a loop around `redis.pcall`.
+        return Err(Error::runtime("the script is interrupted"));
+    }
     let reply = match words {
         Some(words) => running.scope.call(&words),
         None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
@@ -90,11 +92,11 @@ impl Interpreter {
     ///
     /// # Errors
     /// If there is no memory for it.
-    pub fn new(seed: i32) -> std::result::Result<Self, String> {
-        Self::try_new(seed).map_err(|error| explain(&error))
+    pub fn new() -> std::result::Result<Self, String> {
+        Self::try_new().map_err(|error| explain(&error))
     }
 
-    fn try_new(seed: i32) -> Result<Self> {
+    fn try_new() -> Result<Self> {
         let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::new())?;
         let native = lua.create_table()?;
         native.set("null", Value::NULL)?;
@@ -113,8 +115,8 @@ impl Interpreter {
             Ok(())
         };
         native.set("set_protocol", lua.create_function(set_protocol)?)?;
-        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call((native, seed))?;
-        Ok(Self { lua, runner, compiled: BTreeMap::new(), seed })
+        let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
+        Ok(Self { lua, runner, compiled: BTreeMap::new() })
     }
 
     /// Runs a script.
@@ -136,14 +138,15 @@ impl Interpreter {
     /// As for [`Self::new`].
     pub fn tidy(&mut self) -> std::result::Result<(), String> {
         if self.needs_tidying() {
-            *self = Self::new(self.seed)?;
+            *self = Self::new()?;
         }
         Ok(())
     }
 
     fn try_run(&mut self, call: Call) -> Result<Outcome> {
         self.lua.set_memory_limit(call.memory_limit() + RETAINED_BYTES_MAX)?;
-        let Call { source, hash, only_loads, keys, arguments, protocol, mut scope } = call;
+        let keys = values::strings(&self.lua, call.key_names())?;
+        let Call { source, hash, only_loads, arguments, protocol, mut scope, .. } = call;
         let (function, declares_no_writes) = match self.compile(hash, &source)? {
             Ok(_) if only_loads => {
                 let reply = scope.load(hash, source);
@@ -153,9 +156,8 @@ impl Interpreter {
             Err(error) => return Ok(scope.finish(&Reply::error(error), protocol)),
         };
         scope.is_read_only |= declares_no_writes;
-        self.seed = self.seed.wrapping_add(1);
         let arguments =
-            (function, values::strings(&self.lua, &keys)?, values::strings(&self.lua, &arguments)?);
+            (function, keys, values::strings(&self.lua, arguments.iter())?, scope.seed as u32 % (1 << 31));
         self.lua.set_app_data(Running { scope, protocol: Protocol::V2 });
         let result = self.runner.call::<(bool, Value)>(arguments);
         let running =

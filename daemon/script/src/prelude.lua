@@ -1,5 +1,5 @@
 -- The environment of scripts. Scripts of all users share this state, so nothing that they can reach may be changeable.
-local native, seed = ...
+local native = ...
 local call, rawset, setfenv, xpcall = native.call, rawset, setfenv, xpcall
 
 -- A userdata, since rawset and the table library write to a table whatever its metatable says.
@@ -18,15 +18,14 @@ getmetatable("").__metatable = false
 rawset(string, "dump", nil)
 
 -- Seeding takes longer than a short script, so it waits until a script looks up one of the generator's functions.
-local generator, is_seeded = { random = math.random, randomseed = math.randomseed }, false
+local generator, pending_seed = { random = math.random, randomseed = math.randomseed }, nil
 rawset(math, "random", nil)
 rawset(math, "randomseed", nil)
 setmetatable(math, {
   __index = function(_, name)
-    if generator[name] and not is_seeded then
-      seed = (seed + 1) % 2 ^ 31
-      generator.randomseed(seed)
-      is_seeded = true
+    if generator[name] and pending_seed then
+      generator.randomseed(pending_seed)
+      pending_seed = nil
     end
     return generator[name]
   end,
@@ -164,13 +163,13 @@ local function describe(problem)
 end
 
 -- Runs a compiled script. Returns true and its result, or false and its error.
-return function(script, keys, arguments)
+return function(script, keys, arguments, seed)
   if not is_reusable then
     environment = setmetatable({}, environment_meta)
   end
   -- The previous script may have set these to nil, after which an assignment would be refused.
   rawset(environment, "KEYS", keys or {})
   rawset(environment, "ARGV", arguments or {})
-  is_reusable, is_seeded = true, false
+  is_reusable, pending_seed = true, seed
   return xpcall(setfenv(script, environment), describe)
 end

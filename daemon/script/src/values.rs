@@ -13,8 +13,11 @@ fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
 }
 
 /// Converts words to a Lua array. Returns `None` for no words, since Lua code creates an empty table more cheaply.
-pub(crate) fn strings(lua: &Lua, words: &[Bytes]) -> Result<Option<Table>> {
-    (!words.is_empty()).then(|| lua.create_sequence_from(words.iter().map(LuaString::wrap))).transpose()
+pub(crate) fn strings(
+    lua: &Lua,
+    words: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
+) -> Result<Option<Table>> {
+    (words.len() > 0).then(|| lua.create_sequence_from(words.map(LuaString::wrap))).transpose()
 }
 
 /// Converts a command's reply to the Lua value that `redis.pcall` returns.

@@ -122,7 +122,7 @@ fn run_batch(
 ///
 /// # Errors
 /// If a pipe or the timer fails.
-pub fn serve(seed: i32) -> io::Result<()> {
+pub fn serve() -> io::Result<()> {
     // Block the daemon's signals: a service manager may send them to workers too, but running scripts must finish
     // before the daemon stops. Replacing the inherited mask also unblocks the timer's signal.
     SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
@@ -138,7 +138,7 @@ pub fn serve(seed: i32) -> io::Result<()> {
     };
     let confined =
         confine().map_err(|error| format!("the daemon cannot confine scripts with seccomp: {error}"));
-    let mut interpreter = confined.and_then(|()| Interpreter::new(seed));
+    let mut interpreter = confined.and_then(|()| Interpreter::new());
     let mut len = [0; LENGTH_BYTES];
     while input.read_exact(&mut len).is_ok() {
         let mut body = vec![0; u32::from_be_bytes(len) as usize];

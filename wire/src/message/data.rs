@@ -11,6 +11,7 @@ use bytes::Bytes;
 
 use super::admin::SlotRange;
 use super::client::Pair;
+use super::rows::Excerpt;
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 pub use codec::{Kind, stamp, unstamp};
@@ -395,4 +396,13 @@ pub enum Response {
     },
     /// The number of keys. During a mass expiry it includes some that have expired.
     Count(u64),
+    /// Like [`Self::Observed`], for keys of which some hold collections.
+    Fetched {
+        /// The applied index at which the keys were read.
+        at: LogIndex,
+        /// The stored data. A collection has an empty value.
+        keys: Vec<Observed>,
+        /// One excerpt for each key that holds a collection.
+        excerpts: Vec<Excerpt>,
+    },
 }

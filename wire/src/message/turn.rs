@@ -9,23 +9,30 @@ use bytes::Bytes;
 use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::rows::{SELECTIONS_MAX, Selection};
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;
 
 const KEYS: Many<Plain> = Many::of(KEYS_MAX, 1, Plain);
+const SELECTIONS: Many<Plain> = Many::of(SELECTIONS_MAX, 3, Plain);
 
 /// A request about keys of one partition. It travels like a [`Query`](super::data::Query), and may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TurnRequest {
-    /// Like [`Query::Observe`](super::data::Query::Observe), but the leader does not confirm that it still leads. The
-    /// answer may be stale, so a commit or a second read must validate it.
-    Peek {
+    /// Like [`Query::Observe`](super::data::Query::Observe), but if any key holds a collection, the answer is
+    /// [`Response::Fetched`](super::data::Response::Fetched).
+    Fetch {
+        /// Whether the leader answers without confirming that it still leads. The answer may then be stale, so a commit
+        /// or a second read must validate it.
+        is_peek: bool,
         /// The keys to read.
         keys: Vec<Wanted>,
+        /// The rows to read.
+        selections: Vec<Selection>,
     },
-    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Observe`. Other writes wait
+    /// Waits behind earlier writers of the keys, reserves them, and then reads them like `Fetch`. Other writes wait
     /// until the holder commits, releases the turn or times out.
     Take {
         /// A random number that identifies the turn. Only retries of this request may repeat it in a partition.
@@ -34,6 +41,8 @@ pub enum TurnRequest {
         hold_ms: u32,
         /// The keys to reserve and read.
         keys: Vec<Wanted>,
+        /// The rows to read.
+        selections: Vec<Selection>,
     },
     /// Ends or cancels a turn without a commit. Answered like an `Observe` of no keys.
     Release {
@@ -48,7 +57,7 @@ impl TurnRequest {
     /// The keys that the request names.
     pub fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let (keys, key) = match self {
-            Self::Peek { keys } | Self::Take { keys, .. } => (&keys[..], None),
+            Self::Fetch { keys, .. } | Self::Take { keys, .. } => (&keys[..], None),
             Self::Release { key, .. } => (&[][..], Some(key)),
         };
         keys.iter().map(|wanted| &wanted.key).chain(key)
@@ -117,8 +126,8 @@ impl Envelope {
 }
 
 tagged!(TurnRequest {
-    37 => Peek { keys: KEYS },
-    38 => Take { turn: Fixed, hold_ms: Amount, keys: KEYS },
+    37 => Fetch { is_peek: Flag, keys: KEYS, selections: SELECTIONS },
+    38 => Take { turn: Fixed, hold_ms: Amount, keys: KEYS, selections: SELECTIONS },
     39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
 });
 

@@ -192,11 +192,11 @@ impl Requests {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {
-            TurnRequest::Peek { keys } if cx.replica.is_settled() => {
+            TurnRequest::Fetch { is_peek: true, keys, .. } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
                 self.blocked.serve_read(cx, Read { reply_to, id, target: Target::Observe(keys) }, time);
             }
-            TurnRequest::Take { turn, hold_ms, keys }
+            TurnRequest::Take { turn, hold_ms, keys, .. }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
             {
                 let work = Work::Take { keys, hold: Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()) };
@@ -208,7 +208,7 @@ impl Requests {
                 );
             }
             // A `Peek` at a new leader, and a repeated or late `Take`, are ordinary reads.
-            TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. } => {
+            TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. } => {
                 return self.on_read(cx, reply_to, id, Target::Observe(keys));
             }
             TurnRequest::Release { turn, .. } => {

@@ -26,7 +26,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
 /// A turn delays other writers, so taking or releasing one needs the right to write.
 fn permits_turn_request(rights: Rights, request: &Bytes) -> bool {
     match decode_whole(request, "turn request") {
-        Ok(TurnRequest::Peek { .. }) | Err(_) => rights.read,
+        Ok(TurnRequest::Fetch { .. }) | Err(_) => rights.read,
         Ok(TurnRequest::Take { .. }) => rights.read && rights.write,
         Ok(TurnRequest::Release { .. }) => rights.write,
     }

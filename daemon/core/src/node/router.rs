@@ -79,6 +79,7 @@ impl Latencies {
             Outcome::Refused(_) => &mut self.refused,
             Outcome::Response(response) => match **response {
                 Response::Items { .. }
+                | Response::Fetched { .. }
                 | Response::Observed { .. }
                 | Response::Count(_)
                 | Response::Page { .. }

@@ -550,8 +550,13 @@ mod tests {
             for query in [
                 encode_whole(&Query::Read { keys: keys() }),
                 encode_whole(&Query::Observe { keys: keys() }),
-                encode_whole(&TurnRequest::Peek { keys: keys() }),
-                encode_whole(&TurnRequest::Take { turn: 1, hold_ms: 1, keys: keys() }),
+                encode_whole(&TurnRequest::Fetch { is_peek: true, keys: keys(), selections: Vec::new() }),
+                encode_whole(&TurnRequest::Take {
+                    turn: 1,
+                    hold_ms: 1,
+                    keys: keys(),
+                    selections: Vec::new(),
+                }),
             ] {
                 assert_eq!(exceeds_level(&query, LEVEL_DATA), extra > 0);
                 assert!(!exceeds_level(&query, LEVEL_LIMITS));

@@ -293,6 +293,7 @@ impl Store {
             }
             Change::Expire(_) if mutated!(self.limits, RenewalIgnored) || self.records.get(key).is_none() => {
             }
+            Change::Edit(_) => {}
             Change::Expire(expiry) => self.set_expiry(key, *expiry),
             Change::Delete => {
                 self.set_expiry(key, Expiry::Never);

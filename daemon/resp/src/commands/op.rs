@@ -3,14 +3,18 @@
 mod direct;
 mod parse;
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use haystack_wire::message::data::{Expiry, parse_number};
 
+use super::context::value_too_long;
+use super::family::{Access, Prefetch, Request};
 use super::float::Float;
 use super::view::{Entry, View};
-use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply};
+use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
 pub(crate) use direct::Plan;
-pub(crate) use parse::{Context, Name, Time, check_database, integer};
+pub(crate) use parse::{Name, Time};
 
 /// A command with valid arguments.
 #[derive(Clone, Debug)]
@@ -58,6 +62,8 @@ pub(crate) enum Op {
         to: Bytes,
         replaces: bool,
     },
+    /// A command that checks its arguments when it runs.
+    Family(Arc<Request>),
 }
 
 /// The property of a key that a read command returns.
@@ -143,15 +149,25 @@ impl Op {
                 visit(from, true);
                 visit(to, false);
             }
+            Self::Family(request) => {
+                request.keys.iter().for_each(|key| visit(key, request.definition.prefetch == Prefetch::Value))
+            }
         }
     }
 
-    pub(crate) const fn writes(&self) -> bool {
-        !matches!(self, Self::Read(..) | Self::MultiGet(_) | Self::Exists(_))
+    pub(crate) fn writes(&self) -> bool {
+        match self {
+            Self::Read(..) | Self::MultiGet(_) | Self::Exists(_) => false,
+            Self::Family(request) => request.definition.access != Access::Read,
+            _ => true,
+        }
     }
 
     /// Whether the command needs read access. Conditional writes and counters do not, as in the native protocol.
-    pub(crate) const fn reads(&self) -> bool {
+    pub(crate) fn reads(&self) -> bool {
+        if let Self::Family(request) = self {
+            return request.definition.access != Access::Write;
+        }
         !self.writes()
             || matches!(
                 self,
@@ -164,23 +180,29 @@ impl Op {
 
     /// Runs the command on a view that has all its keys.
     pub(crate) fn execute(&self, view: &mut View) -> Reply {
-        self.try_execute(view).unwrap_or_else(|error| error)
+        let reply = self.try_execute(view).unwrap_or_else(|error| error);
+        view.end_command();
+        reply
     }
 
     fn try_execute(&self, view: &mut View) -> Result<Reply, Reply> {
         let truth = |truth: bool| Reply::Integer(truth.into());
         Ok(match self {
             Self::Read(key, read) => read.execute(view, key),
-            Self::MultiGet(keys) => {
-                Reply::Array(keys.iter().map(|key| Read::Value.execute(view, key)).collect())
-            }
+            Self::Family(request) => request.run(view)?,
+            Self::MultiGet(keys) => Reply::Array(
+                keys.iter()
+                    .map(|key| view.string(key).ok().flatten().map_or(Reply::Nil, Reply::Bulk))
+                    .collect(),
+            ),
             Self::Exists(keys) => Reply::count(keys.iter().filter_map(|key| view.get(key)).count()),
             Self::Set { key, value, deadline, condition, reply } => {
-                let previous = value_of(view, key);
+                let is_read = *reply == SetReply::Previous || matches!(condition, Some(When::Equal(_)));
+                let previous = if is_read { view.string(key)? } else { None };
                 let holds = match condition {
                     None => true,
-                    Some(When::Absent) => previous.is_none(),
-                    Some(When::Present) => previous.is_some(),
+                    Some(When::Absent) => view.get(key).is_none(),
+                    Some(When::Present) => view.get(key).is_some(),
                     Some(When::Equal(expected)) => previous.as_ref() == Some(expected),
                 };
                 if holds {
@@ -209,40 +231,47 @@ impl Op {
             }
             Self::Delete(keys) => Reply::count(keys.iter().filter(|key| view.delete(key)).count()),
             Self::DeleteIfEqual(key, value) => {
-                truth(value_of(view, key).as_ref() == Some(value) && view.delete(key))
+                truth(view.string(key)?.as_ref() == Some(value) && view.delete(key))
             }
             Self::GetExpire(key, deadline) => {
-                let reply = Read::Value.execute(view, key);
-                expire(view, key, *deadline)?;
+                let reply = view.string(key)?.map_or(Reply::Nil, Reply::Bulk);
+                expire(view, key, *deadline);
                 reply
             }
             Self::Expire { key, ttl_ms, flags } => {
                 let is_allowed = view.get(key).is_some_and(|entry| flags.allow(entry.ttl_ms, *ttl_ms));
-                truth(is_allowed && expire(view, key, Deadline::after(*ttl_ms))?)
+                truth(is_allowed && expire(view, key, Deadline::after(*ttl_ms)))
             }
-            Self::Persist(key) => truth(expire(view, key, Deadline::Set(Expiry::Never))?),
+            Self::Persist(key) => truth(expire(view, key, Deadline::Set(Expiry::Never))),
             Self::Increment(key, by) => {
-                let old = value_of(view, key)
-                    .map_or(Some(0), |value| parse_number(&value))
-                    .ok_or(NOT_AN_INTEGER)?;
+                let old =
+                    view.string(key)?.map_or(Some(0), |value| parse_number(&value)).ok_or(NOT_AN_INTEGER)?;
                 let new =
                     old.checked_add(*by).ok_or(Reply::error("ERR increment or decrement would overflow"))?;
                 view.put(key, decimal(new), Expiry::Keep)?;
                 Reply::Integer(new)
             }
             Self::IncrementFloat(key, by) => {
-                let sum =
-                    Bytes::from(Float::parse(value_of(view, key).as_deref().unwrap_or(b"0"))?.add(*by)?);
+                let sum = Bytes::from(Float::parse(view.string(key)?.as_deref().unwrap_or(b"0"))?.add(*by)?);
                 view.put(key, sum.clone(), Expiry::Keep)?;
                 Reply::Bulk(sum)
             }
             Self::Splice { key, offset, value, limit } => {
                 Reply::count(splice(view, key, *offset, value, *limit)?)
             }
-            Self::Copy { from, to, replaces } => truth(copy(view, from, to, *replaces)?),
+            Self::Copy { from, to, replaces } => {
+                let is_copied = view.get(from).is_some() && (*replaces || view.get(to).is_none());
+                if is_copied {
+                    view.copy(from, to)?;
+                }
+                truth(is_copied)
+            }
             Self::Rename { from, to, replaces } => {
                 view.get(from).ok_or(Reply::error("ERR no such key"))?;
-                let is_renamed = from != to && copy(view, from, to, *replaces)? && view.delete(from);
+                let is_renamed = from != to && (*replaces || view.get(to).is_none());
+                if is_renamed {
+                    view.rename(from, to)?;
+                }
                 if *replaces { OK } else { truth(is_renamed) }
             }
         })
@@ -250,8 +279,8 @@ impl Op {
 }
 
 impl Read {
-    const fn needs_value(&self) -> bool {
-        matches!(self, Self::Value | Self::Length | Self::Range(..) | Self::Token(_))
+    pub(crate) const fn needs_value(&self) -> bool {
+        matches!(self, Self::Value | Self::Length | Self::Range(..) | Self::Token(_) | Self::Fail(_))
     }
 
     fn execute(&self, view: &mut View, key: &Bytes) -> Reply {
@@ -263,12 +292,15 @@ impl Read {
     /// The reply for a key in this state.
     pub(crate) fn reply(&self, entry: Option<Entry>) -> Reply {
         match (self, entry) {
+            (_, Some(Entry { kind: Some(_), .. })) if self.needs_value() => WRONG_TYPE,
             (Self::Value, Some(entry)) => Reply::Bulk(entry.value),
             (Self::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
             (Self::Range(start, end), entry) => {
                 Reply::Bulk(entry.map(|entry| range(&entry.value, *start, *end)).unwrap_or_default())
             }
-            (Self::Type, entry) => Reply::Status(if entry.is_some() { "string" } else { "none" }.into()),
+            (Self::Type, entry) => Reply::Status(
+                entry.map_or("none", |entry| entry.kind.map_or("string", |kind| kind.name())).into(),
+            ),
             (Self::Ttl { .. }, None) => Reply::Integer(-2),
             (Self::Ttl { base_ms, unit_ms }, Some(entry)) => {
                 let rounded = |ms: u64| {
@@ -292,10 +324,6 @@ fn decimal(number: i64) -> Bytes {
     Bytes::copy_from_slice(itoa::Buffer::new().format(number).as_bytes())
 }
 
-fn value_of(view: &View, key: &Bytes) -> Option<Bytes> {
-    view.get(key).map(|entry| entry.value.clone())
-}
-
 /// The substring for `GETRANGE`. Both offsets are inclusive, and count from the end if negative.
 fn range(value: &Bytes, start: i64, end: i64) -> Bytes {
     let len = value.len() as i64;
@@ -317,19 +345,13 @@ fn write(view: &mut View, key: &Bytes, value: Bytes, deadline: Deadline) -> Resu
 }
 
 /// Updates a key's expiry, and returns whether anything changed.
-fn expire(view: &mut View, key: &Bytes, deadline: Deadline) -> Result<bool, Reply> {
-    let entry =
-        view.get(key).filter(|entry| entry.ttl_ms.is_some() || deadline != Deadline::Set(Expiry::Never));
-    let Some(value) = entry.map(|entry| entry.value.clone()) else { return Ok(false) };
-    write(view, key, value, deadline).map(|()| true)
-}
-
-/// Copies the entry of `from` to `to`, and returns whether the copy was made.
-fn copy(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
-    let Some(entry) = view.get(from).filter(|_| replaces || view.get(to).is_none()).cloned() else {
-        return Ok(false);
-    };
-    view.put(to, entry.value, entry.ttl_ms.map_or(Expiry::Never, Expiry::After)).map(|()| true)
+fn expire(view: &mut View, key: &Bytes, deadline: Deadline) -> bool {
+    let Deadline::Set(expiry) = deadline else { return view.delete(key) };
+    let is_changed = view.get(key).is_some_and(|entry| entry.ttl_ms.is_some() || expiry != Expiry::Never);
+    if is_changed {
+        view.expire(key, expiry);
+    }
+    is_changed
 }
 
 /// Overwrites part of a value or appends to it, and returns the value's new length.
@@ -340,14 +362,14 @@ fn splice(
     value: &Bytes,
     limit: usize,
 ) -> Result<usize, Reply> {
-    let old = value_of(view, key).unwrap_or_default();
+    let old = view.string(key)?.unwrap_or_default();
     if offset.is_some() && value.is_empty() || view.is_exhausted() {
         return Ok(old.len());
     }
     let start = offset.unwrap_or(old.len());
     let end = start.saturating_add(value.len());
     if end > limit {
-        return Err(parse::value_too_long(end, limit));
+        return Err(value_too_long(end, limit));
     }
     let mut new = BytesMut::zeroed(end.max(old.len()));
     new[..old.len()].copy_from_slice(&old);

@@ -1,6 +1,6 @@
 //! The messages between the gateway and a script interpreter.
 //!
-//! A script runs on a copy of its declared keys, and has no effect but its [`Outcome`]. It can therefore run in another
+//! A script runs on a partial copy of the store, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
 use std::collections::BTreeMap;
@@ -8,23 +8,24 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::keys::Rights;
 use haystack_wire::message::data::Expiry;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
-use super::op::Context;
+use super::access::{SCRIPT_PREFIX, check_key};
+use super::context::Context;
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
-use super::view::View;
+use super::view::{Effects, View};
 use crate::limits::{
     SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
     SCRIPT_TIME_MAX,
 };
-use crate::protocol::reply::{Protocol, Reply, echoed};
+use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
 
-/// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
-pub(crate) const RESERVED_PREFIX: &str = "{haystack}.script.";
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
 
@@ -52,7 +53,7 @@ impl Hash {
 
     /// The key that stores the loaded script.
     pub(crate) fn key(self) -> Bytes {
-        format!("{RESERVED_PREFIX}{self}").into()
+        format!("{SCRIPT_PREFIX}{self}").into()
     }
 }
 
@@ -72,8 +73,8 @@ pub struct Call {
     pub hash: Hash,
     /// Whether to compile and [load](Scope::load) the script without running it.
     pub only_loads: bool,
-    /// The script's `KEYS` table.
-    pub keys: Vec<Bytes>,
+    /// The stored keys that the script declares.
+    pub(crate) keys: Vec<Bytes>,
     /// The script's `ARGV` table.
     pub arguments: Vec<Bytes>,
     /// The protocol of the caller's connection.
@@ -83,6 +84,26 @@ pub struct Call {
 }
 
 impl Call {
+    /// The script's `KEYS` table.
+    pub fn key_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        self.keys.iter().map(|key| Database::split(key).1)
+    }
+
+    /// Whether the caller's rights allow these effects on a view. The interpreter checks this too, but is not trusted.
+    pub(crate) fn permits(&self, effects: &Effects, view: &View) -> bool {
+        let may_use = |key: &Bytes| {
+            let (database, name) = Database::split(key);
+            if self.only_loads {
+                self.keys.contains(key)
+            } else {
+                self.scope.check_key(database, name).is_ok()
+            }
+        };
+        // The missed rows of a renamed collection are read under its old key, which the view has.
+        effects.missed_keys().all(|key| view.has(key) || may_use(key))
+            && effects.written_keys().all(|key| self.scope.writes() && may_use(key))
+    }
+
     /// The CPU time that the script may use.
     pub fn time_limit(&self) -> Duration {
         SCRIPT_TIME_MAX + SCRIPT_STEP_TIME * self.input_steps() as u32
@@ -94,8 +115,9 @@ impl Call {
     }
 
     fn input_steps(&self) -> usize {
-        let values = self.keys.iter().filter_map(|key| Some(&self.scope.view.get(key)?.value));
-        let bytes: usize = values.chain(&self.arguments).map(Bytes::len).sum();
+        let bytes = self.scope.view.read_bytes()
+            + self.scope.view.written_bytes()
+            + self.arguments.iter().map(Bytes::len).sum::<usize>();
         (bytes / SCRIPT_STEP_INPUT_BYTES).min(SCRIPT_STEPS_MAX)
     }
 }
@@ -103,9 +125,16 @@ impl Call {
 /// The keys of a running script, and its rights.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Scope {
-    pub(crate) view: View,
+    #[serde(skip)]
+    view: View,
     pub(crate) context: Context,
-    pub(crate) may_read: bool,
+    /// The seed of the script's random numbers. It stays the same when the script runs again with more data.
+    pub seed: u64,
+    /// Whether the script stops at its first miss, instead of continuing on a guess.
+    pub(crate) is_strict: bool,
+    /// The caller's name and key prefixes.
+    user: (String, Vec<Bytes>),
+    may_read: bool,
     pub(crate) may_write: bool,
     /// Whether the script was called, or has declared itself, as read-only.
     pub is_read_only: bool,
@@ -116,7 +145,10 @@ pub struct Scope {
 pub struct Outcome {
     /// The reply, already encoded so that the gateway never decodes nested values from the interpreter.
     pub(crate) reply: Bytes,
-    pub(crate) written: View,
+    pub(crate) effects: Effects,
+    /// The view, which stays in the interpreter for the next script of the sequence.
+    #[serde(skip)]
+    view: View,
 }
 
 /// For the first scripts of a [`Batch`], in order: the outcome, or the reason why the script was aborted.
@@ -138,21 +170,19 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Sets the wall clock of all calls. A script that has waited must not see an earlier time than its keys' writers did.
-    pub(crate) fn set_time(&mut self, unix_ms: u64) {
-        self.sequences
-            .iter_mut()
-            .flat_map(|(_, calls)| calls)
-            .for_each(|call| call.scope.context.unix_ms = unix_ms);
-    }
-
     pub(crate) const fn has_room(&self) -> bool {
         self.bytes < BATCH_BYTES_MAX
     }
 
-    /// Adds a sequence of as many of the calls as fit, and returns their number.
-    pub(crate) fn add<'a>(&mut self, view: &View, mut calls: impl Iterator<Item = &'a Call>) -> usize {
-        let (mut part, mut added) = (View::default(), Vec::new());
+    /// Adds a sequence of as many of the calls as fit, and returns their number. The calls get their declared keys and
+    /// the `undeclared` ones.
+    pub(crate) fn add<'a>(
+        &mut self,
+        view: &View,
+        undeclared: impl Iterator<Item = &'a Bytes>,
+        mut calls: impl Iterator<Item = Call>,
+    ) -> usize {
+        let (mut part, mut added) = (View::journaled(), Vec::new());
         while self.has_room()
             && let Some(call) = calls.next()
         {
@@ -160,43 +190,38 @@ impl Batch {
                 self.bytes += call.source.len();
                 call.source.clone()
             });
-            for key in &call.keys {
-                if part.has(key) {
-                    continue;
-                }
-                let entry = view.get(key);
-                self.bytes += entry.map_or(0, |entry| entry.value.len());
-                part.load(key, entry.cloned());
-            }
+            self.bytes += call.keys.iter().map(|key| part.borrow_key(view, key)).sum::<usize>();
             self.bytes +=
                 size_of::<Call>() + words::size_of_words(&call.keys) + words::size_of_words(&call.arguments);
-            added.push(call.clone());
+            added.push(call);
         }
+        self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
         let count = added.len();
         self.sequences.push((part, added));
         count
     }
 
-    /// Runs the scripts in order. It stops early once their outcomes are large, or `run` returns `None`, which it must
-    /// not do for the first script.
+    /// Runs the scripts in order. It stops early once their outcomes are large, a script is aborted, or `run` returns
+    /// `None`, which it must not do for the first script.
     pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, String>>) -> Outcomes {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (mut view, calls) in self.sequences {
-            let is_single = calls.len() == 1;
-            for (following, mut call) in (0..calls.len()).rev().zip(calls) {
+            for mut call in calls {
                 call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
-                call.scope.view = if is_single { std::mem::take(&mut view) } else { view.part(&call.keys) };
-                let keys = (following > 0).then(|| call.keys.clone());
-                let Some(outcome) = (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) else {
-                    return outcomes;
-                };
-                if let Ok(Outcome { reply, written }) = &outcome {
-                    bytes += reply.len() + written.written_bytes();
-                    if let Some(keys) = keys {
-                        view.merge(written.clone(), &keys);
+                view.seed = call.scope.seed;
+                call.scope.view = view;
+                match (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) {
+                    Some(Ok(mut outcome)) => {
+                        bytes += outcome.reply.len() + outcome.effects.bytes();
+                        view = std::mem::take(&mut outcome.view);
+                        outcomes.push(Ok(outcome));
+                    }
+                    // An aborted script's writes cannot be undone here, so the gateway sends the view again.
+                    ended => {
+                        outcomes.extend(ended);
+                        return outcomes;
                     }
                 }
-                outcomes.push(outcome);
             }
         }
         outcomes
@@ -204,6 +229,28 @@ impl Batch {
 }
 
 impl Scope {
+    pub(crate) fn new(context: Context, user: &str, prefixes: &[Bytes], rights: Rights) -> Self {
+        Self {
+            view: View::default(),
+            context,
+            seed: 0,
+            is_strict: false,
+            user: (user.to_owned(), prefixes.to_vec()),
+            may_read: rights.read,
+            may_write: rights.write,
+            is_read_only: false,
+        }
+    }
+
+    fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
+        check_key(&self.user.0, &self.user.1, database, name)
+    }
+
+    /// Whether the script cannot continue until the gateway has read more data. Its reply will be discarded.
+    pub const fn is_interrupted(&self) -> bool {
+        self.view.misses.has_interrupted
+    }
+
     pub(crate) const fn writes(&self) -> bool {
         self.may_write && !self.is_read_only
     }
@@ -226,24 +273,26 @@ impl Scope {
                 return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
             }
             Kind::Data(name) => name.parse(command.name, words, self.context)?,
-            Kind::Local(local @ (Local::Echo | Local::Ping | Local::Select | Local::Time)) => {
+            Kind::Local(Local::Select) => {
+                self.context.database = self.context.parse_database(&words[1])?;
+                return Ok(OK);
+            }
+            Kind::Local(local @ (Local::Echo | Local::Ping | Local::Time)) => {
                 return stateless::answer(local, words, self.context.unix_ms);
             }
             _ => return Err(Reply::error("ERR This Redis command is not allowed from script")),
         };
-        if let Some(key) = command.keys(words).find(|key| !self.view.has(key)) {
-            return Err(Reply::error(format!(
-                "ERR Script attempted to access the undeclared key '{}': pass every key in KEYS",
-                echoed(key)
-            )));
-        }
+        command.keys(words).try_for_each(|name| self.check_key(self.context.database, name))?;
         if op.writes() && !self.may_write || op.reads() && !self.may_read {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",
                 command.name
             )));
         }
-        Ok(op.execute(&mut self.view))
+        let mut is_ready = true;
+        op.for_each_key(|key, needs_value| is_ready &= self.view.require(key, needs_value).is_ok());
+        let reply = is_ready.then(|| op.execute(&mut self.view));
+        reply.filter(|_| !self.is_strict || self.view.misses.is_empty()).ok_or_else(|| self.view.interrupt())
     }
 
     /// Completes `SCRIPT LOAD` for a script that compiles, and returns the reply. The source is stored unless it is
@@ -263,8 +312,7 @@ impl Scope {
     pub fn finish(mut self, reply: &Reply, protocol: Protocol) -> Outcome {
         let mut encoded = Vec::new();
         reply.encode(protocol, &mut encoded);
-        self.view.retain_written();
-        Outcome { reply: encoded.into(), written: self.view }
+        Outcome { reply: encoded.into(), effects: self.view.take_effects(), view: self.view }
     }
 }
 
@@ -273,9 +321,13 @@ mod tests {
     use super::*;
 
     fn call(argument_bytes: usize) -> Call {
-        let context = Context { unix_ms: 0, value_limit: 1 << 20 };
-        let scope =
-            Scope { view: View::default(), context, may_read: true, may_write: true, is_read_only: false };
+        let context = Context {
+            unix_ms: 0,
+            value_limit: 1 << 20,
+            database: Database::default(),
+            has_collections: true,
+        };
+        let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
         let (keys, arguments) = (vec!["k".into()], vec![vec![0; argument_bytes].into()]);
         Call {
             source: Bytes::new(),
@@ -300,7 +352,7 @@ mod tests {
     fn script_sees_only_the_writes_of_its_own_sequence() {
         let mut batch = Batch::default();
         for len in [2, 1] {
-            batch.add(&View::default(), std::iter::repeat_n(&call(0), len));
+            batch.add(&View::default(), std::iter::empty(), std::iter::repeat_n(call(0), len));
         }
         let outcomes = batch.run(|Call { mut scope, protocol, .. }| {
             let reply = scope.call(&["incr".into(), "k".into()]);

@@ -2,15 +2,13 @@
 
 use bytes::Bytes;
 
-use super::op::check_database;
 use super::table::Local;
-use crate::protocol::reply::{OK, Reply, wrong_arity};
+use crate::protocol::reply::{Reply, wrong_arity};
 
 pub(crate) fn answer(local: Local, words: &[Bytes], unix_ms: u64) -> Result<Reply, Reply> {
     match (local, &words[1..]) {
         (Local::Ping, []) => Ok(Reply::Status("PONG".into())),
         (Local::Ping | Local::Echo, [text]) => Ok(Reply::Bulk(text.clone())),
-        (Local::Select, [index]) => check_database(index).map(|()| OK),
         (Local::Time, _) => Ok(Reply::Array(
             [unix_ms / 1000, unix_ms % 1000 * 1000].map(|part| Reply::bulk(part.to_string())).into(),
         )),

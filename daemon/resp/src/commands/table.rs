@@ -4,7 +4,10 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
-use super::op::{Name, Time, integer};
+use super::context::integer;
+use super::families::FAMILIES;
+use super::family::{Access, Definition, Keys};
+use super::op::{Name, Time};
 use crate::id_map::IdMap;
 use crate::protocol::reply::{Reply, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -12,7 +15,7 @@ use crate::protocol::words::lowercase;
 /// Bytes of its arguments that the error about an unknown command repeats, as in Redis.
 const ECHOED_ARGUMENT_BYTES: usize = 128;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Command {
     pub(crate) name: &'static str,
     /// The exact number of words in a request. If negative, its absolute value is the minimum number.
@@ -88,7 +91,15 @@ const fn alone(name: &'static str, arity: i32, alone: Alone) -> Command {
 }
 
 /// All supported commands, in alphabetical order.
-pub(crate) static COMMANDS: &[Command] = &[
+pub(crate) static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+    let of_families = FAMILIES.iter().copied().flatten().map(|it| data(it.name, it.arity, Name::Family(it)));
+    let mut commands: Vec<Command> = BASIC_COMMANDS.iter().cloned().chain(of_families).collect();
+    commands.sort_by_key(|command| command.name);
+    commands
+});
+
+/// The commands on connections, keys and strings.
+static BASIC_COMMANDS: &[Command] = &[
     local("acl", -2, Local::Acl),
     data("append", 3, Name::Append),
     local("asking", 1, Local::Hint),
@@ -168,32 +179,8 @@ pub(crate) static COMMANDS: &[Command] = &[
 ];
 
 /// Features of Redis that are missing, and their common commands.
-const UNSUPPORTED: [(&str, &str); 10] = [
-    (
-        "hashes",
-        "hdel hexists hexpire hget hgetall hincrby hincrbyfloat hkeys hlen hmget hmset hrandfield hscan hset hsetnx hstrlen hvals",
-    ),
-    (
-        "lists",
-        "blmove blmpop blpop brpop brpoplpush lindex linsert llen lmove lmpop lpop lpos lpush lpushx lrange lrem lset ltrim rpop rpoplpush rpush rpushx",
-    ),
-    (
-        "sets",
-        "sadd scard sdiff sdiffstore sinter sintercard sinterstore sismember smembers smismember smove spop srandmember srem sscan sunion sunionstore",
-    ),
-    (
-        "sorted sets",
-        "bzpopmax bzpopmin zadd zcard zcount zincrby zinterstore zmscore zpopmax zpopmin zrange zrangebylex zrangebyscore zrank zrem zremrangebyrank zremrangebyscore zrevrange zrevrangebyscore zrevrank zscan zscore zunionstore",
-    ),
-    (
-        "streams",
-        "xack xadd xautoclaim xclaim xdel xgroup xinfo xlen xpending xrange xread xreadgroup xrevrange xtrim",
-    ),
-    (
-        "pub/sub",
-        "psubscribe publish pubsub punsubscribe spublish ssubscribe subscribe sunsubscribe unsubscribe",
-    ),
-    ("bitmaps", "bitcount bitfield bitop bitpos getbit setbit"),
+const UNSUPPORTED: [(&str, &str); 4] = [
+    ("consumer groups", "xack xautoclaim xclaim xgroup xpending xreadgroup"),
     ("HyperLogLog", "pfadd pfcount pfmerge"),
     ("geospatial indexes", "geoadd geodist geohash geopos georadius geosearch"),
     ("functions", "fcall fcall_ro"),
@@ -265,6 +252,11 @@ impl Command {
             Kind::Data(Name::MSet | Name::MSetNx) => [1, -1, 2],
             Kind::Data(Name::Del | Name::Exists | Name::MGet) | Kind::Watch => [1, -1, 1],
             Kind::Data(Name::Copy | Name::Rename | Name::RenameNx) => [1, 2, 1],
+            Kind::Data(Name::Family(definition)) => match definition.keys {
+                Keys::Between(first, last) => [first as i64, last as i64, 1],
+                Keys::DestinationAndCounted => [1, 1, 1],
+                Keys::Counted(_) | Keys::Found(_) => [0; 3],
+            },
             Kind::Data(_) => [1, 1, 1],
             _ => [0; 3],
         }
@@ -272,19 +264,31 @@ impl Command {
 
     /// The keys among the words of a request. A script call with an invalid key count has none.
     pub(crate) fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
+        let mut more = &[][..];
         let (keys, step) = match (self.kind, self.key_range()) {
+            (Kind::Data(Name::Family(definition)), _) => {
+                let [first, second] = definition.keys.positions(words);
+                more = &words[second];
+                (&words[first], 1)
+            }
             (Kind::Eval { .. }, _) => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
             (_, [0, ..]) => (&[][..], 1),
             (_, [_, -1, step]) => (&words[1..], step as usize),
             (_, [_, last, _]) => (&words[1..=last as usize], 1),
         };
-        keys.iter().step_by(step)
+        keys.iter().step_by(step).chain(more)
     }
 
     /// The command's flags, as `COMMAND` reports them.
     pub(crate) const fn flags(&self) -> &'static [&'static str] {
         use Name::{Exists, Get, GetRange, MGet, StrLen, Token, Ttl, Type};
         match self.kind {
+            Kind::Data(Name::Family(Definition { access, keys, .. })) => match (access, keys) {
+                (Access::Read, Keys::Between(..)) => &["readonly"],
+                (Access::Read, _) => &["readonly", "movablekeys"],
+                (_, Keys::Between(..)) => &["write"],
+                _ => &["write", "movablekeys"],
+            },
             Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
             | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::Scan) => &["readonly"],
             Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],

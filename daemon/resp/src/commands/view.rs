@@ -1,20 +1,38 @@
-//! A private copy of some keys, on which commands are evaluated.
+//! A private, partial copy of the store, on which commands are evaluated (docs/internals/collections.md#partial-views).
+
+mod collection;
+mod journal;
+mod needs;
+mod pending;
+mod stored;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
+use haystack_wire::message::rows::{Base, Edit, Index, RowState, Select, Type};
+use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::reply::Reply;
+use crate::protocol::reply::{Reply, WRONG_TYPE};
+pub(crate) use collection::{Collection, check_edited_rows};
+pub(crate) use journal::Effects;
+pub(crate) use needs::{Misses, Need, Needs};
+use pending::{Pending, RowChange};
+pub(crate) use stored::Stored;
 
 /// Bytes of all values that may be written to one view. This bounds its memory, and the time of repeated appends.
 const WRITTEN_BYTES_MAX: usize = 64 << 20;
+/// How often rows may be read or written in one view. This bounds the time of an evaluation.
+const WORK_MAX: u64 = 1_000_000;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
-    /// The key's value, or empty if no command needs it.
+    /// The key's value. It is empty for a collection, and if no command needs it.
     pub(crate) value: Bytes,
+    /// The type of the collection, or `None` for a string.
+    pub(crate) kind: Option<Type>,
     pub(crate) ttl_ms: Option<u64>,
     /// The fencing token: the log position of the last write, or `None` if that write is not committed yet.
     pub(crate) token: Option<u64>,
@@ -23,66 +41,325 @@ pub(crate) struct Entry {
 impl From<Item> for Entry {
     fn from(item: Item) -> Self {
         let token = (item.version != UNCOMMITTED).then_some(item.version.index.0);
-        Self { value: item.value, ttl_ms: item.ttl_ms, token }
+        Self { value: item.value, kind: None, ttl_ms: item.ttl_ms, token }
+    }
+}
+
+/// A collection with its uncommitted changes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Draft {
+    /// The key that holds the stored rows, unless the collection is new.
+    origin: Option<Bytes>,
+    stored: Arc<Stored>,
+    metadata: Bytes,
+    pending: [Pending; 2],
+}
+
+impl Draft {
+    fn new(origin: Option<Bytes>, stored: Arc<Stored>, metadata: Bytes) -> Box<Self> {
+        Box::new(Self { origin, stored, metadata, pending: Default::default() })
+    }
+
+    fn rows(&self, index: Index) -> u64 {
+        self.pending[index as usize].len(self.stored.index(index))
+    }
+
+    /// Whether the collection has lost its last element, which deletes it.
+    fn is_emptied(&self) -> bool {
+        self.stored.kind != Type::Stream && self.rows(self.stored.kind.main_index()) == 0
+    }
+
+    fn edit(&self, key: &Bytes, expiry: Expiry) -> Edit {
+        let base = match &self.origin {
+            None => Base::Empty,
+            Some(origin) if origin == key => Base::Own,
+            Some(origin) => Base::Moved(origin.clone()),
+        };
+        let rows = Index::ALL.into_iter().zip(&self.pending).flat_map(|(index, pending)| {
+            pending.net_changes().map(move |(subkey, value)| RowState {
+                index,
+                subkey: subkey.clone(),
+                value: value.clone(),
+            })
+        });
+        Edit { kind: self.stored.kind, base, metadata: self.metadata.clone(), expiry, rows: rows.collect() }
     }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Cell {
     entry: Option<Entry>,
+    draft: Option<Box<Draft>>,
+    /// Whether the key holds a string whose value was not read.
+    lacks_value: bool,
+    /// Whether the key was not read, and is only guessed to have been absent.
+    is_guess: bool,
     is_written: bool,
-    keeps_deadline: bool,
+    has_new_deadline: bool,
+}
+
+impl Cell {
+    fn guess() -> Self {
+        Self { is_guess: true, ..Self::default() }
+    }
+
+    fn bytes(&self) -> usize {
+        self.entry.as_ref().map_or(0, |entry| entry.value.len())
+            + self.draft.as_ref().map_or(0, |draft| draft.stored.read_bytes)
+    }
+
+    /// Replaces the key's contents, and keeps its expiry.
+    fn fill(&mut self, value: Bytes, draft: Option<Box<Draft>>) {
+        let entry = self.entry.get_or_insert_default();
+        (entry.value, entry.kind) = (value, draft.as_ref().map(|draft| draft.stored.kind));
+        (self.draft, self.lacks_value) = (draft, false);
+    }
+
+    fn expire(&mut self, expiry: Expiry) {
+        if let Some(entry) = self.entry.as_mut().filter(|_| expiry != Expiry::Keep) {
+            entry.ttl_ms = if let Expiry::After(ms) = expiry { Some(ms) } else { None };
+            self.has_new_deadline = true;
+        }
+    }
+
+    /// Deletes the key, and returns its previous state.
+    fn take(&mut self) -> Self {
+        std::mem::replace(self, Self { is_written: true, has_new_deadline: true, ..Self::default() })
+    }
+}
+
+/// A change to one key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+enum Write {
+    Put(Bytes, Expiry),
+    Expire(Expiry),
+    Delete,
+    /// Renames this other key to the written one.
+    Take(Bytes),
+    /// Makes the key an empty collection. It keeps its metadata and expiry.
+    Clear(Type),
+    Metadata(Bytes),
+    Row(Index, Bytes, RowChange),
+}
+
+impl Write {
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Put(bytes, _) | Self::Take(bytes) | Self::Metadata(bytes) => bytes.len(),
+            Self::Row(_, subkey, change) => {
+                size_of::<Self>() + subkey.len() + change.value.as_ref().map_or(0, Bytes::len)
+            }
+            Self::Expire(_) | Self::Delete | Self::Clear(_) => 0,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct View {
     cells: BTreeMap<Bytes, Cell>,
+    pub(crate) misses: Misses,
+    /// The writes of the running script. Only an interpreter's view has a journal.
+    journal: Option<Vec<(Bytes, Write)>>,
+    /// The collections that have been empty at some point of the running command.
+    emptied: Vec<Bytes>,
+    read_bytes: usize,
     written_bytes: usize,
     writes: u64,
+    /// The number of rows read and written.
+    work: u64,
+    /// The state of the random number generator.
+    pub(crate) seed: u64,
     /// Whether a command has asked for the fencing token of an uncommitted write.
     pub(crate) lacks_token: bool,
 }
 
+fn exhausted() -> Reply {
+    Reply::error("ERR the transaction or script reads or writes too much data")
+}
+
 impl View {
-    /// Adds the stored state of a key, unless the view has the key already.
+    /// Adds the stored state of a string or an absent key, unless the view has the key already.
     pub(crate) fn load(&mut self, key: &Bytes, entry: Option<Entry>) {
-        self.cells.entry(key.clone()).or_insert(Cell { entry, is_written: false, keeps_deadline: true });
+        self.cells.entry(key.clone()).or_insert(Cell { entry, ..Cell::default() });
+    }
+
+    /// Adds the stored state of any key.
+    pub(crate) fn load_read(
+        &mut self,
+        key: &Bytes,
+        entry: Option<Entry>,
+        stored: Option<&Arc<Stored>>,
+        has_value: bool,
+    ) {
+        let draft =
+            stored.map(|stored| Draft::new(Some(key.clone()), Arc::clone(stored), stored.metadata.clone()));
+        let lacks_value = !has_value && entry.is_some() && draft.is_none();
+        self.cells.insert(key.clone(), Cell { entry, draft, lacks_value, ..Cell::default() });
     }
 
     pub(crate) fn has(&self, key: &Bytes) -> bool {
         self.cells.contains_key(key)
     }
 
+    /// Prepares the use of a key that may not have been read. An unknown key is guessed to be absent.
+    pub(crate) fn require(&mut self, key: &Bytes, needs_value: bool) -> Result<(), Reply> {
+        let cell = match self.cells.get(key) {
+            Some(cell) => cell,
+            None => self.cells.entry(key.clone()).or_insert_with(Cell::guess),
+        };
+        let is_lacking = cell.lacks_value && needs_value;
+        if cell.is_guess || is_lacking {
+            self.misses.guess(key).value |= needs_value;
+        }
+        if is_lacking { Err(self.interrupt()) } else { Ok(()) }
+    }
+
+    /// Ends a command that cannot continue after a miss. No client sees the returned error.
+    pub(crate) fn interrupt(&mut self) -> Reply {
+        self.misses.has_interrupted = true;
+        Reply::error("ERR the data has not been read yet")
+    }
+
     pub(crate) fn get(&self, key: &Bytes) -> Option<&Entry> {
         self.cells.get(key)?.entry.as_ref()
+    }
+
+    /// The value of a key that must hold a string or nothing.
+    pub(crate) fn string(&mut self, key: &Bytes) -> Result<Option<Bytes>, Reply> {
+        self.require(key, true)?;
+        self.get(key)
+            .map(|entry| if entry.kind.is_none() { Ok(entry.value.clone()) } else { Err(WRONG_TYPE) })
+            .transpose()
+    }
+
+    /// Opens a key that must hold a collection of this type or nothing.
+    pub(crate) fn collection(&mut self, key: Bytes, kind: Type) -> Result<Collection<'_>, Reply> {
+        let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
+        if cell.is_guess {
+            self.misses.guess(&key).select(Select::Preview, 1);
+        }
+        if cell.entry.as_ref().is_some_and(|entry| entry.kind != Some(kind)) {
+            return Err(WRONG_TYPE);
+        }
+        Ok(Collection { view: self, key, kind })
+    }
+
+    fn draft_mut(&mut self, key: &Bytes) -> Option<&mut Draft> {
+        self.cells.get_mut(key)?.draft.as_deref_mut()
     }
 
     pub(crate) fn is_written(&self, key: &Bytes) -> bool {
         self.cells.get(key).is_some_and(|cell| cell.is_written)
     }
 
+    /// A random number below `bound`, by SplitMix64. Unlike the gateway's generator, it costs nothing to seed.
+    pub(crate) const fn random(&mut self, bound: u64) -> u64 {
+        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.seed ^ self.seed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+        (((mixed ^ mixed >> 31) as u128 * bound as u128) >> 64) as u64
+    }
+
     pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Reply> {
-        self.written_bytes = self.written_bytes.saturating_add(value.len());
-        if self.is_exhausted() {
-            return Err(Reply::error("ERR the transaction or script writes too much data"));
-        }
-        self.writes += 1;
-        let cell = self.cells.entry(key.clone()).or_default();
-        let ttl_ms = match expiry {
-            Expiry::Keep => cell.entry.as_ref().and_then(|entry| entry.ttl_ms),
-            Expiry::Never => None,
-            Expiry::After(ms) => Some(ms),
-        };
-        let keeps_deadline = cell.keeps_deadline && expiry == Expiry::Keep;
-        *cell = Cell { entry: Some(Entry { value, ttl_ms, token: None }), is_written: true, keeps_deadline };
-        Ok(())
+        self.apply(key, Write::Put(value, expiry));
+        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
+    }
+
+    /// Changes the expiry of a key that exists. A string's value must have been read, since it is written again.
+    pub(crate) fn expire(&mut self, key: &Bytes, expiry: Expiry) {
+        self.apply(key, Write::Expire(expiry));
     }
 
     /// Returns whether the key existed.
     pub(crate) fn delete(&mut self, key: &Bytes) -> bool {
-        let cell = self.cells.get_mut(key).filter(|cell| cell.entry.is_some());
-        self.writes += u64::from(cell.is_some());
-        cell.map(|cell| *cell = Cell { entry: None, is_written: true, keeps_deadline: false }).is_some()
+        let existed = self.get(key).is_some();
+        if existed {
+            self.apply(key, Write::Delete);
+        }
+        existed
+    }
+
+    /// Replaces `to` with a copy of another key, including its expiry.
+    pub(crate) fn copy(&mut self, from: &Bytes, to: &Bytes) -> Result<(), Reply> {
+        self.require(from, true)?;
+        let Some(Entry { value, kind, ttl_ms, .. }) = self.get(from).cloned() else { return Ok(()) };
+        let expiry = ttl_ms.map_or(Expiry::Never, Expiry::After);
+        let Some(kind) = kind else { return self.put(to, value, expiry) };
+        let mut source = self.collection(from.clone(), kind)?;
+        check_edited_rows(Index::ALL.into_iter().map(|index| source.rows(index)).sum())?;
+        let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
+        let (indexes, metadata) = ([names?, order?], Bytes::copy_from_slice(source.metadata()));
+        self.delete(to);
+        let mut target = self.collection(to.clone(), kind)?;
+        target.set_metadata(metadata);
+        for (index, rows) in Index::ALL.into_iter().zip(indexes) {
+            rows.into_iter().for_each(|row| target.insert(index, row));
+        }
+        self.expire(to, expiry);
+        Ok(())
+    }
+
+    /// Moves a key that exists to another name. Within a slot, a collection's rows stay where they are.
+    pub(crate) fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), Reply> {
+        if self.draft_mut(from).is_some() && slot_of(from) == slot_of(to) {
+            self.apply(to, Write::Take(from.clone()));
+        } else {
+            self.copy(from, to)?;
+            self.delete(from);
+        }
+        Ok(())
+    }
+
+    /// Every change goes through here. It may come from an untrusted interpreter, or follow a wrong guess.
+    fn apply(&mut self, key: &Bytes, write: Write) {
+        self.written_bytes += write.bytes();
+        (self.writes, self.work) = (self.writes + 1, self.work + 1);
+        if self.is_exhausted() {
+            return;
+        }
+        if let Some(journal) = &mut self.journal {
+            self.written_bytes += key.len();
+            journal.push((key.clone(), write.clone()));
+        }
+        let taken =
+            if let Write::Take(from) = &write { self.cells.get_mut(from).map(Cell::take) } else { None };
+        let Some(cell) = self.cells.get_mut(key) else { return };
+        match (write, &mut cell.draft) {
+            (Write::Put(value, expiry), _) => {
+                cell.fill(value, None);
+                cell.expire(expiry);
+            }
+            (Write::Expire(expiry), _) => cell.expire(expiry),
+            (Write::Delete, _) => drop(cell.take()),
+            (Write::Take(_), _) => {
+                *cell = Cell { has_new_deadline: true, is_guess: false, ..taken.unwrap_or_default() }
+            }
+            (Write::Clear(kind), old) => {
+                let metadata = old.take().map(|old| old.metadata).unwrap_or_default();
+                cell.fill(Bytes::new(), Some(Draft::new(None, Arc::new(Stored::empty(kind)), metadata)));
+            }
+            (Write::Metadata(metadata), Some(draft)) => draft.metadata = metadata,
+            (Write::Row(index, subkey, change), Some(draft)) => {
+                draft.pending[index as usize].set(subkey, change)
+            }
+            (Write::Metadata(_) | Write::Row(..), None) => return,
+        }
+        cell.is_written = true;
+        if let Some(entry) = &mut cell.entry {
+            entry.token = None;
+        }
+        if cell.draft.as_ref().is_some_and(|draft| draft.is_emptied()) {
+            self.emptied.push(key.clone());
+        }
+    }
+
+    /// Deletes the collections that the command has left empty.
+    pub(crate) fn end_command(&mut self) {
+        while let Some(key) = self.emptied.pop() {
+            if self.draft_mut(&key).is_some_and(|draft| draft.is_emptied()) {
+                self.delete(&key);
+            }
+        }
     }
 
     pub(crate) const fn written_bytes(&self) -> usize {
@@ -94,33 +371,9 @@ impl View {
         self.writes
     }
 
-    /// Whether a write was refused for its size. The view must not be committed then.
+    /// Whether the view has exceeded its limits, and ignores writes. It must not be committed then.
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.written_bytes > WRITTEN_BYTES_MAX
-    }
-
-    /// A copy of some keys, in which none counts as written.
-    pub(crate) fn part(&self, keys: &[Bytes]) -> Self {
-        let mut part = Self::default();
-        keys.iter().for_each(|key| part.load(key, self.get(key).cloned()));
-        part
-    }
-
-    /// Forgets the keys that were not written.
-    pub(crate) fn retain_written(&mut self) {
-        self.cells.retain(|_, cell| cell.is_written);
-    }
-
-    /// Applies the writes to `keys` that were made in a [partial copy](Self::part).
-    pub(crate) fn merge(&mut self, mut part: Self, keys: &[Bytes]) {
-        self.written_bytes = self.written_bytes.saturating_add(part.written_bytes.min(WRITTEN_BYTES_MAX + 1));
-        self.lacks_token |= part.lacks_token;
-        for key in keys {
-            if let (Some(new), Some(cell)) = (part.cells.remove(key), self.cells.get_mut(key)) {
-                self.writes += 1;
-                *cell = Cell { keeps_deadline: cell.keeps_deadline && new.keeps_deadline, ..new };
-            }
-        }
+        self.written_bytes > WRITTEN_BYTES_MAX || self.work > WORK_MAX
     }
 
     /// The net changes. A new expiry is written with the value, so that it changes the version.
@@ -130,12 +383,15 @@ impl View {
             let mut push = |action| ops.push(Op { key: key.clone(), action });
             match &cell.entry {
                 Some(Entry { value, ttl_ms, .. }) => {
-                    let expiry = if cell.keeps_deadline {
-                        Expiry::Keep
-                    } else {
+                    let expiry = if cell.has_new_deadline {
                         ttl_ms.map_or(Expiry::Never, Expiry::After)
+                    } else {
+                        Expiry::Keep
                     };
-                    push(Action::Put { value: value.clone(), expiry });
+                    push(match &cell.draft {
+                        Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry))),
+                        None => Action::Put { value: value.clone(), expiry },
+                    });
                 }
                 None if existed(key) => push(Action::Delete),
                 // `WATCH` must notice a key that was created and deleted again.

@@ -70,6 +70,8 @@ pub(super) struct Connection {
     pub(super) running_bytes: usize,
     /// The connection's writes of unknown outcome, at most one per partition.
     pub(super) doubts: Vec<Doubt>,
+    /// Whether a script has reached the partition of such a write through an undeclared key.
+    pub(super) settles_before_scripts: bool,
     /// Commands that start before this stream offset were queued behind a failed command, and are refused.
     pub(super) refused_below: u64,
     output: Vec<u8>,
@@ -109,6 +111,7 @@ impl Connection {
             deadline: shared.now,
             running_bytes: 0,
             doubts: Vec::new(),
+            settles_before_scripts: false,
             refused_below: 0,
             output: Vec::new(),
             sent: 0,

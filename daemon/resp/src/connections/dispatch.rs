@@ -11,7 +11,8 @@ use super::scripts::{self, check_flush_mode};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
-use crate::commands::op::{Op, integer};
+use crate::commands::context::integer;
+use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::backend::Failure;
 use crate::execution::scan::{Goal, Walk};
@@ -114,7 +115,7 @@ impl Connection {
         let command = Command::of(words)?;
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
             let user = self.user()?;
-            command.keys(words).try_for_each(|key| user.check_key(key))?;
+            command.keys(words).try_for_each(|key| user.check_key(self.session.database, key))?;
         }
         Ok(command)
     }
@@ -125,7 +126,7 @@ impl Connection {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
             Kind::Data(name) => {
-                if let Ok(op) = name.parse(command.name, &words, shared.context()) {
+                if let Ok(op) = name.parse(command.name, &words, shared.context(self.session.database)) {
                     check_op(self.user()?, command, &op)?;
                 }
             }
@@ -166,7 +167,7 @@ impl Connection {
         let Kind::Data(name) = command.kind else {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
-        let op = name.parse(command.name, words, shared.context())?;
+        let op = name.parse(command.name, words, shared.context(self.session.database))?;
         check_op(self.user()?, command, &op).map(|()| Step::Op(op))
     }
 
@@ -206,7 +207,8 @@ impl Connection {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
             }
             Kind::Watch => {
-                let mut unit = self.unit(vec![Step::Op(Op::Exists(words[1..].to_vec()))]);
+                let keys = words[1..].iter().map(|name| self.session.database.key(name)).collect();
+                let mut unit = self.unit(vec![Step::Op(Op::Exists(keys))]);
                 unit.is_watch = true;
                 Ok(Work::Unit(unit, Form::Watch))
             }

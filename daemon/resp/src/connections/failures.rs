@@ -16,8 +16,8 @@ impl Connection {
     /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
         let count = if let Form::Run(count) = form { *count } else { 1 };
-        // A commit may have ended before any script, so its ticket says nothing about the commands from there on.
-        let covered = (0..count).take_while(|at| !matches!(self.run.get(*at), Some(Step::Script(_)))).count();
+        // A commit may have ended before any step that can miss data, so its ticket says nothing from there on.
+        let covered = (0..count).take_while(|at| !self.run.get(*at).is_some_and(Step::may_miss)).count();
         for at in 0..count {
             let reply = match failure {
                 Failure::Refused(_) => failure.reply(),
@@ -57,6 +57,7 @@ impl Connection {
         }
         match failure {
             Failure::Refused(_) | Failure::Skipped => return,
+            Failure::Unsettled => self.settles_before_scripts = true,
             Failure::Uncertain(doubt) => self.doubts.extend(doubt.clone()),
             _ => {}
         }

@@ -9,6 +9,7 @@ use haystack_client::Error;
 use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
@@ -165,6 +166,11 @@ impl Gateway {
         self.node_epoch = epoch;
     }
 
+    /// Sets the cluster's feature level. Until then, the gateway assumes the highest.
+    pub const fn set_level(&mut self, level: u32) {
+        self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
+    }
+
     fn next_map_request(&self) -> Option<Instant> {
         self.shared
             .backend
@@ -296,9 +302,7 @@ impl Gateway {
 
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
-        let (id, mut batch) = self.shared.executor.poll_scripts()?;
-        batch.set_time(self.shared.unix_ms);
-        Some((id, batch))
+        self.shared.executor.poll_scripts(self.shared.unix_ms)
     }
 
     /// Takes the outcomes of a batch, or the reason why its interpreter ended.

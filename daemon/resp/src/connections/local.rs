@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::connection::Connection;
 use super::shared::{Port, Shared};
-use crate::commands::op::integer;
+use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command, Local, command_names};
 use crate::commands::{glob, stateless};
 use crate::execution::backend::Failure;
@@ -103,8 +103,10 @@ fn followers_in_majority(shared: &Shared) -> i64 {
 impl Connection {
     pub(super) fn local(&mut self, shared: &Shared, local: Local, words: &[Bytes]) -> Result<Reply, Reply> {
         match local {
-            Local::Echo | Local::Ping | Local::Select | Local::Time => {
-                stateless::answer(local, words, shared.unix_ms)
+            Local::Echo | Local::Ping | Local::Time => stateless::answer(local, words, shared.unix_ms),
+            Local::Select => {
+                self.session.database = shared.context(self.session.database).parse_database(&words[1])?;
+                Ok(OK)
             }
             Local::Acl => match (&*lowercase(&words[1]), &self.session.user) {
                 (b"whoami", Some(user)) => Ok(Reply::bulk(user.name.clone())),

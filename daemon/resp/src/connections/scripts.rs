@@ -8,10 +8,10 @@ use super::awaited::{Form, Work};
 use super::connection::Connection;
 use super::loads::{Loads, no_script};
 use super::shared::Shared;
+use crate::commands::access::SCRIPT_PREFIX;
 use crate::commands::op::Op;
-use crate::commands::script::{Call, Hash, RESERVED_PREFIX, Scope};
+use crate::commands::script::{Call, Hash, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
-use crate::commands::view::View;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::Step;
 use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
@@ -58,7 +58,7 @@ impl Connection {
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             *shared.pool.scripts.write() = Default::default();
-            return Walk::new(Goal::Delete, &[RESERVED_PREFIX.into()], None).map(Box::new).map(Work::Walk);
+            return Walk::new(Goal::Delete, &[SCRIPT_PREFIX.into()], None).map(Box::new).map(Work::Walk);
         }
         let mut loads = Loads::default();
         Ok(match self.script_step(shared, words, &mut loads, 0)? {
@@ -117,23 +117,18 @@ impl Connection {
             shared.cache_script(call.hash, &call.source);
             call
         };
-        (call.keys, call.arguments) = (keys.to_vec(), arguments.to_vec());
+        call.keys = keys.iter().map(|name| self.session.database.key(name)).collect();
+        call.arguments = arguments.to_vec();
         call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
         Ok(Step::Script(call))
     }
 
     fn call(&self, shared: &Shared, hash: Hash, source: Bytes) -> Result<Box<Call>, Reply> {
-        let (rights, context) = (self.user()?.rights, shared.context());
+        let (user, context) = (self.user()?, shared.context(self.session.database));
         if source.len() > context.value_limit {
             return Err(Reply::error(format!("ERR the script is longer than {} bytes", context.value_limit)));
         }
-        let scope = Scope {
-            view: View::default(),
-            context,
-            may_read: rights.read,
-            may_write: rights.write,
-            is_read_only: false,
-        };
+        let scope = Scope::new(context, &user.name, &user.prefixes, user.rights);
         let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.session.protocol);
         Ok(Box::new(Call { source, hash, only_loads: false, keys, arguments, protocol, scope }))
     }

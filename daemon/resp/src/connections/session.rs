@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::database::Database;
 
 use super::library::Library;
 use super::users::User;
@@ -17,6 +18,7 @@ use crate::protocol::words::size_of_words;
 pub(super) struct Session {
     pub(super) user: Option<Arc<User>>,
     pub(super) protocol: Protocol,
+    pub(super) database: Database,
     pub(super) name: String,
     /// The name and version of the client's library.
     pub(super) library: [String; 2],

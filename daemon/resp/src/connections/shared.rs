@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 
 use super::pool::Pool;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
-use crate::commands::op::Context;
+use crate::commands::context::Context;
 use crate::execution::backend::Backend;
 use crate::execution::executor::Executor;
 use crate::limits::{self, CONNECTIONS_MAX};
@@ -90,8 +91,13 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    pub(super) const fn context(&self) -> Context {
-        Context { unix_ms: self.unix_ms, value_limit: self.config.value_limit }
+    pub(super) const fn context(&self, database: Database) -> Context {
+        Context {
+            unix_ms: self.unix_ms,
+            value_limit: self.config.value_limit,
+            database,
+            has_collections: self.backend.has_collections,
+        }
     }
 
     pub(super) fn topology(&self) -> Option<Topology<'_>> {

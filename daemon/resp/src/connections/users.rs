@@ -5,12 +5,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
-use haystack_wire::message::client::KEY_LIMIT;
 use ring::digest::{SHA256, digest};
 
-use crate::commands::script::RESERVED_PREFIX;
-use crate::protocol::reply::{Reply, echoed};
+use crate::commands::access::check_key;
+use crate::protocol::reply::Reply;
 use crate::protocol::words;
 
 const HASH_TAG: &str = "sha256:";
@@ -147,17 +147,8 @@ impl User {
         if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
     }
 
-    pub(crate) fn check_key(&self, key: &Bytes) -> Result<(), Reply> {
-        let refusal = if key.len() > KEY_LIMIT {
-            format!("ERR the key has {} bytes; the maximum is {KEY_LIMIT}", key.len())
-        } else if key.starts_with(RESERVED_PREFIX.as_bytes()) {
-            format!("NOPERM keys that begin with {RESERVED_PREFIX} are reserved")
-        } else if !self.prefixes.iter().any(|prefix| key.starts_with(prefix)) {
-            format!("NOPERM User {} has no permissions to access the '{}' key", self.name, echoed(key))
-        } else {
-            return Ok(());
-        };
-        Err(Reply::error(refusal))
+    pub(crate) fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
+        check_key(&self.name, &self.prefixes, database, name)
     }
 }
 
@@ -233,7 +224,10 @@ mod tests {
             users.authenticate(b"web", b"other").is_none()
                 && users.authenticate(b"default", b"secret").is_none()
         );
-        assert!(user.check_key(&"a/c".into()).is_ok() && user.check_key(&"a".into()).is_err());
+        assert!(
+            user.check_key(Database::default(), b"a/c").is_ok()
+                && user.check_key(Database::default(), b"a").is_err()
+        );
     }
 
     #[test]

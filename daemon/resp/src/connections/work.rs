@@ -86,7 +86,7 @@ impl Connection {
             Work::Unit(unit, _) => {
                 let (home, mut is_shared) = (group(&doubt.ticket.key), false);
                 unit.for_each_key(|key, _| is_shared |= group(key) == home);
-                is_shared
+                is_shared || self.settles_before_scripts && unit.steps.iter().any(Step::may_miss)
             }
             Work::Walk(_) => true,
             Work::Reply(_) | Work::Resolve(_) | Work::Map(_) => false,
@@ -104,6 +104,9 @@ impl Connection {
             Work::Walk(walk) => return self.walk(shared, walk),
             Work::Unit(mut unit, form) => {
                 unit.is_solo = !shared.config.batches;
+                if !self.doubts.is_empty() {
+                    unit.doubted = self.doubts.iter().map(|doubt| doubt.ticket.key.clone()).collect();
+                }
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
             }
@@ -176,13 +179,12 @@ impl Connection {
             }
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.doubts.retain(|doubt| doubt.id != id);
+                self.settles_before_scripts &= !self.doubts.is_empty();
                 self.begin(shared, *work, u64::MAX);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
-                let failure = Failure::timeout(
-                    "an earlier write of this connection to the partition is still uncertain",
-                );
-                self.fail(shared, &work.into_form(), &failure);
+                self.fail(shared, &work.into_form(), &Failure::Unsettled);
+                self.settles_before_scripts = false;
             }
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => self.held = Some(request),
             (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),

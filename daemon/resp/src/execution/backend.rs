@@ -14,6 +14,7 @@ use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
@@ -95,6 +96,8 @@ pub(crate) enum Failure {
     Unmergeable,
     /// The command did not run, because it was queued behind one that failed.
     Skipped,
+    /// Nothing was applied, because the command could have overtaken an uncertain write of its connection.
+    Unsettled,
 }
 
 /// A write of unknown outcome.
@@ -135,6 +138,8 @@ pub(crate) struct Backend {
     /// When each partition last proved that it has a majority.
     answered: IdMap<GroupId, Instant>,
     old_leaders_until: Instant,
+    /// Whether the cluster's feature level allows collections.
+    pub(crate) has_collections: bool,
     flights: IdMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     doubts: Locked<Doubts>,
@@ -147,8 +152,9 @@ impl Failure {
 
     pub(crate) fn too_large() -> Self {
         Self::Refused(Reply::error(format!(
-            "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes, and read \
-             that much per partition and {RESULT_BYTES_MAX} bytes in all; split it"
+            "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes and \
+             {EDITED_ROWS_MAX} elements, and read that many bytes of strings per partition and \
+             {RESULT_BYTES_MAX} bytes in all; split it"
         )))
     }
 
@@ -197,6 +203,10 @@ impl Failure {
                 Self::timeout("its batch could not be retried").reply_as(code)
             }
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
+            Self::Unsettled => {
+                Self::timeout("an earlier write of this connection to the partition is still uncertain")
+                    .reply_as(code)
+            }
             Self::Refused(reply) => reply.clone(),
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
@@ -243,6 +253,7 @@ impl Backend {
             mutation: Mutation::default(),
             answered: IdMap::default(),
             old_leaders_until: Instant::ZERO,
+            has_collections: true,
             flights: IdMap::default(),
             ended: VecDeque::new(),
             doubts,
@@ -259,7 +270,7 @@ impl Backend {
 
     /// Whether the cluster is being upgraded from version 0.1.0, so that turns and merged writes are unavailable.
     pub(crate) fn has_old_leaders(&self, now: Instant) -> bool {
-        now < self.old_leaders_until
+        !self.has_collections && now < self.old_leaders_until
     }
 
     /// The key's partition, unless it has recently proved that it is available.
@@ -302,7 +313,7 @@ impl Backend {
             {
                 (Purpose::Write, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
-            Request::Turn(TurnRequest::Peek { .. }) => (Purpose::Peek, attempt),
+            Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
         let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
@@ -385,7 +396,7 @@ impl Backend {
         outcome: Result<Answer, Error>,
     ) {
         let outcome = match (purpose, outcome) {
-            (_, Err(Error::Refused(Refusal::Malformed))) if is_new => {
+            (_, Err(Error::Refused(Refusal::Malformed))) if is_new && !self.has_collections => {
                 self.old_leaders_until = now + OLD_LEADER_TIME;
                 Err(Failure::OldLeader)
             }

@@ -1,21 +1,25 @@
 //! Evaluates a batch of units in order, on one reading of their keys.
 
-use std::collections::BTreeMap;
-
-use bytes::Bytes;
-
 use super::backend::Failure;
-use super::snapshot::Seen;
+use super::inputs::Inputs;
 use super::unit::{Done, Step, Unit, Watch};
 use crate::commands::script::{Call, Outcome};
-use crate::commands::view::{Entry, View};
+use crate::commands::view::View;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::reply::Reply;
 
+/// The index of a unit, and of a step in it.
+type Position = (usize, usize);
+
+/// One pass over the units.
 #[derive(Debug, Default)]
 pub(super) struct Evaluation {
-    /// The state of the keys before the first unit.
-    pub(super) seen: BTreeMap<Bytes, Seen>,
+    /// The steps derive their random numbers from this.
+    seed: u64,
+    /// Where this pass and the later ones end, if that is before the last step.
+    end: Option<Position>,
+    /// The last position before the first miss at which the pass could have ended.
+    before_misses: Position,
     pub(super) view: View,
     /// The results of the finished units.
     pub(super) results: Vec<Done>,
@@ -29,10 +33,24 @@ pub(super) struct Evaluation {
 }
 
 impl Evaluation {
-    pub(super) fn new(seen: BTreeMap<Bytes, Seen>) -> Self {
-        let mut view = View::default();
-        seen.iter().for_each(|(key, seen)| view.load(key, seen.item.clone().map(Entry::from)));
-        Self { seen, view, ..Self::default() }
+    pub(super) fn new(inputs: &Inputs, seed: u64) -> Self {
+        Self { view: inputs.view(), seed, ..Self::default() }
+    }
+
+    /// Starts the next pass. With `defers_misses`, it ends before the first step that missed data, unless nothing
+    /// precedes that step.
+    pub(super) fn repeat(&mut self, inputs: &Inputs, defers_misses: bool) {
+        let end =
+            if defers_misses && self.before_misses > (0, 0) { Some(self.before_misses) } else { self.end };
+        *self = Self { end, ..Self::new(inputs, self.seed) };
+    }
+
+    const fn position(&self) -> Position {
+        (self.results.len(), self.replies.len())
+    }
+
+    const fn seed_at(&self, (unit, step): Position) -> u64 {
+        self.seed ^ ((unit as u64) << 20 | step as u64)
     }
 
     /// An upper bound on the memory of the writes and replies.
@@ -41,20 +59,29 @@ impl Evaluation {
     }
 
     /// Evaluates steps until a script must run. Returns whether all units are finished.
-    pub(super) fn advance(&mut self, units: &[Unit]) -> Result<bool, Failure> {
+    pub(super) fn advance(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, Failure> {
         while let Some(unit) = units.get(self.results.len()) {
+            if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX {
+                // A guess may have caused this. If not, the next pass fails.
+                self.view.misses.has_interrupted = true;
+                return if self.view.misses.is_empty() { Err(Failure::too_large()) } else { Ok(true) };
+            }
+            if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
+                break;
+            }
+            if self.view.misses.is_empty() && (self.replies.is_empty() || unit.is_pipeline) {
+                self.before_misses = self.position();
+            }
             let has_changed = |Watch { key, seen }: &Watch| {
-                self.view.is_written(key) || !self.seen[key].is_unchanged_since(seen)
+                self.view.is_written(key) || !inputs.seen[key].is_unchanged_since(seen)
             };
             if self.replies.is_empty() && unit.watches.iter().any(has_changed) {
                 self.results.push(Done::Aborted);
                 continue;
             }
-            if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX {
-                return Err(Failure::too_large());
-            }
             match unit.steps.get(self.replies.len()) {
                 Some(Step::Op(op)) => {
+                    self.view.seed = self.seed_at(self.position());
                     let reply = op.execute(&mut self.view);
                     self.end_step(unit, reply);
                 }
@@ -80,34 +107,52 @@ impl Evaluation {
         self.results.push(Done::Replies(std::mem::take(&mut self.replies)));
     }
 
-    /// Ends the evaluation before the next script, unless that would cut a transaction in two. Returns whether it did.
+    /// Ends the evaluation before the next step, unless that would cut a transaction in two. Returns whether it did.
     pub(super) fn stop_early(&mut self, units: &[Unit]) -> bool {
-        if !self.replies.is_empty() && units[self.results.len()].is_pipeline {
+        if !self.replies.is_empty() && !units[self.results.len()].is_pipeline {
+            return false;
+        }
+        self.end = Some(self.position());
+        if !self.replies.is_empty() {
             self.end_unit();
         }
-        self.replies.is_empty()
+        true
     }
 
-    /// The consecutive scripts that come next. They end before a unit that `WATCH` may abort.
-    pub(super) fn scripts<'a>(&self, units: &'a [Unit]) -> impl Iterator<Item = &'a Call> + use<'a> {
-        let at = self.results.len();
-        let later = units[at + 1..].iter().take_while(|unit| unit.watches.is_empty());
-        let steps = units[at].steps[self.replies.len()..].iter().chain(later.flat_map(|unit| &unit.steps));
-        steps.map_while(|step| if let Step::Script(call) = step { Some(&**call) } else { None })
+    /// The consecutive scripts that come next, with their seeds. They end before a unit that `WATCH` may abort.
+    pub(super) fn scripts<'a>(&self, units: &'a [Unit]) -> impl Iterator<Item = (&'a Call, u64)> {
+        let (first, done) = self.position();
+        let indexes =
+            (first..units.len()).take_while(move |at| *at == first || units[*at].watches.is_empty());
+        let positions = indexes.flat_map(move |at| {
+            (if at == first { done } else { 0 }..units[at].steps.len()).map(move |step| (at, step))
+        });
+        positions.take_while(|at| self.end.is_none_or(|end| *at < end)).map_while(|at| {
+            match &units[at.0].steps[at.1] {
+                Step::Script(call) => Some((&**call, self.seed_at(at))),
+                _ => None,
+            }
+        })
     }
 
     /// Takes the outcome of the next script. An abort is validated like any other reply, because reading a state that
     /// never existed may have caused it.
-    pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, String>) {
-        let Some(call) = self.scripts(units).next() else { return };
+    pub(super) fn handle_script(
+        &mut self,
+        units: &[Unit],
+        outcome: Result<Outcome, String>,
+    ) -> Result<(), Failure> {
+        let Some((call, _)) = self.scripts(units).next() else { return Ok(()) };
+        let aborted = |reason: &str| Reply::error(format!("ERR the script had no effect: {reason}"));
         let reply = match outcome {
-            Ok(Outcome { reply, written }) => {
-                // Check write access here, since the interpreter is untrusted.
-                self.view.merge(written, if call.scope.writes() { &call.keys } else { &[] });
+            Ok(Outcome { reply, effects, .. }) if call.permits(&effects, &self.view) => {
+                self.view.replay(effects);
                 Reply::Encoded(reply)
             }
-            Err(reason) => Reply::error(format!("ERR the script had no effect: {reason}")),
+            Ok(_) => return Err(Failure::Refused(aborted("it used keys that its caller may not use"))),
+            Err(reason) => aborted(&reason),
         };
         self.end_step(&units[self.results.len()], reply);
+        Ok(())
     }
 }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::message::data::{Transaction, Verdict, Wanted};
+use haystack_wire::message::data::{Action, Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
@@ -129,7 +129,7 @@ impl Executor {
     }
 
     fn admit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if !unit.writes() && !self.is_contended_read(now, backend, &unit) {
+        if !unit.writes() && !unit.must_queue && !self.is_contended_read(now, backend, &unit) {
             return self.start(now, backend, unit);
         }
         let mut silent = BTreeMap::new();
@@ -143,7 +143,8 @@ impl Executor {
             return self.enqueue(now, backend, unit);
         }
         // A write that involves an unavailable partition must hold no key of the others, in the queues or as a lock.
-        let keys = silent.into_values().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+        let keys: Vec<_> =
+            silent.into_values().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
         let (id, deadline) = (self.next_id(), Deadline::new(now, unit.deadline, unit.is_pipeline));
         self.probing
             .insert(id, (unit, Round::start(now, backend, Reader::Job(id), Mode::Confirmed, keys, deadline)));
@@ -203,6 +204,11 @@ impl Executor {
         let mut transaction =
             Transaction { then: Vec::with_capacity(unit.steps.len()), ..Transaction::default() };
         unit.ops().for_each(|op| op.add_to(&mut transaction));
+        if backend.has_collections && unit.writes() {
+            // A string command must fail on a collection before anything is written. A job then finds out the type.
+            let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
+            ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);
+        }
         let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
         let (options, deadline) = (
             CommitOptions { is_merged, ..CommitOptions::default() },
@@ -270,6 +276,11 @@ impl Executor {
         }
         match outcome {
             Ok(Answer::Executed { verdict, .. }) => match verdict {
+                Verdict::Then(results)
+                    if unit.may_have_read_collection(&results) && backend.has_collections =>
+                {
+                    self.retry(now, backend, Unit { must_read: true, ..unit })
+                }
                 Verdict::Then(results) => self.finish(&unit, Ok(unit.replies(true, &results))),
                 Verdict::Otherwise(results) => self.finish(&unit, Ok(unit.replies(false, &results))),
                 // A failed increment has discarded the whole transaction, but in Redis the other commands take effect.
@@ -359,16 +370,16 @@ impl Executor {
     }
 
     /// The next scripts to run.
-    pub(crate) fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
+    pub(crate) fn poll_scripts(&mut self, unix_ms: u64) -> Option<(BatchId, Batch)> {
         let (mut batch, mut parts) = (Batch::default(), Vec::new());
         while batch.has_room()
             && let Some(id) = self.calls.pop_front()
         {
-            let Some(job) = self.jobs.get(&id) else { continue };
+            let Some(job) = self.jobs.get_mut(&id) else { continue };
             if job.is_suspect && !parts.is_empty() {
                 self.calls.push_front(id);
             } else {
-                parts.push((id, job.add_scripts(&mut batch)));
+                parts.push((id, job.add_scripts(&mut batch, unix_ms)));
             }
             if job.is_suspect {
                 break;
@@ -393,10 +404,11 @@ impl Executor {
             // Any of the scripts may have ended the interpreter, so each runs again alone.
             Err(_) => (Vec::new(), true),
         };
-        self.scripts_aborted += outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
         let (mut outcomes, mut unstarted) = (outcomes.into_iter(), Vec::new());
         for (id, count) in parts {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
+            let is_final = self.jobs.get(&id).is_some_and(|job| job.is_suspect);
+            self.scripts_aborted += u64::from(is_final && own.iter().any(Result::is_err));
             if !own.is_empty() {
                 self.advance(now, backend, id, |job, cx| job.handle_scripts(cx, own));
             } else if let Some(job) = self.jobs.get_mut(&id) {

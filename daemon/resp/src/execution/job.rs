@@ -1,32 +1,39 @@
 //! Optimistic execution of a batch of units: read, evaluate, then commit or validate.
 //!
+//! An evaluation that misses data is repeated, in another *pass*, once that data is read.
+//!
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
 //! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::{
-    Action, Condition, Item, Op, OpResult, Test, Transaction, Verdict, Wanted,
-};
+use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
+use haystack_wire::message::rows::{EDITED_ROWS_MAX, Select};
 use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
-use super::snapshot::{Mode, Round, Seen, release_turn};
+use super::inputs::{Inputs, Supplement};
+use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
-use crate::commands::script::{Batch, Outcome};
-use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
+use crate::commands::script::{Batch, Call, Outcome};
+use crate::commands::view::Need;
+use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
+/// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
+const SHARED_PASSES_MAX: u32 = 6;
+/// Each pass reads ahead four times as far as the one before, up to this many rows.
+const AHEAD_ROWS_MAX: u32 = 4096;
 
 /// The state that jobs share.
 pub(super) struct Context<'a> {
@@ -34,6 +41,21 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
+}
+
+impl Context<'_> {
+    fn mark_contended(&mut self, key: &[u8]) {
+        self.contended.insert(Bytes::copy_from_slice(key), self.now + CONTENDED_TIME, key.len());
+    }
+}
+
+fn check_key_count(count: usize) -> Result<(), Failure> {
+    if count <= KEYS_MAX {
+        return Ok(());
+    }
+    Err(Failure::Refused(Reply::error(format!(
+        "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
+    ))))
 }
 
 pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key: &Bytes) -> bool {
@@ -56,6 +78,8 @@ enum Phase {
     Locking,
     #[default]
     Evaluating,
+    /// The job reads what the last pass has missed.
+    Supplementing(Round),
     /// The job has nothing to write, and reads its keys again to check that they are unchanged.
     Validating(Round),
     Committing,
@@ -65,8 +89,7 @@ enum Phase {
 pub(super) struct Job {
     id: u64,
     units: Vec<Unit>,
-    /// Each key, and whether its value is needed.
-    keys: BTreeMap<Bytes, bool>,
+    inputs: Inputs,
     deadline: Deadline,
     phase: Phase,
     /// The turn that the job holds or waits for.
@@ -78,19 +101,19 @@ pub(super) struct Job {
     read_bytes: usize,
     evaluation: Evaluation,
     evaluation_start: Instant,
-    /// Whether the next script must run alone, because an interpreter died during a batch that held it.
+    /// The number of this attempt's passes that have missed data.
+    passes: u32,
+    /// The wall clock that this attempt's scripts see in every pass.
+    unix_ms: Option<u64>,
+    /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
     pub(super) conflicts: u64,
 }
 
 impl Job {
     pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>) -> Self {
-        let mut keys = BTreeMap::new();
-        for unit in &units {
-            unit.for_each_key(|key, needs_value| *keys.entry(key.clone()).or_default() |= needs_value);
-        }
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self { id, units, keys, ..Self::default() };
+        let job = Self { id, inputs: Inputs::new(&units), units, ..Self::default() };
         Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 
@@ -130,19 +153,17 @@ impl Job {
 
     fn release(&mut self, cx: &mut Context<'_>) {
         if let Some(turn) = self.turn.take() {
-            release_turn(cx.now, cx.backend, turn, self.keys.keys());
+            release_turn(cx.now, cx.backend, turn, self.inputs.needs.keys());
         }
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         let may_write = self.units.iter().any(Unit::writes);
-        match self.keys.len() {
+        check_key_count(self.inputs.needs.len())?;
+        match self.inputs.needs.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
-            count if count > KEYS_MAX => Err(Failure::Refused(Reply::error(format!(
-                "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
-            )))),
             _ if self.units[0].is_queued
-                && self.keys.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
+                && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
                 Ok(self.take_turn(cx))
             }
@@ -154,23 +175,14 @@ impl Job {
         }
     }
 
-    fn round(&self, cx: &mut Context<'_>, mode: Mode, with_values: bool) -> Round {
-        let wanted =
-            |(key, needs): (&Bytes, &bool)| Wanted { key: key.clone(), needs_value: *needs && with_values };
-        Round::start(
-            cx.now,
-            cx.backend,
-            Reader::Job(self.id),
-            mode,
-            self.keys.iter().map(wanted).collect(),
-            self.deadline,
-        )
+    fn round(&self, cx: &mut Context<'_>, mode: Mode, wants: impl Into<Wants>) -> Round {
+        Round::start(cx.now, cx.backend, Reader::Job(self.id), mode, wants, self.deadline)
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
         let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { mode };
         self.turn = if let Mode::Turn { turn, .. } = mode { Some(turn) } else { None };
-        self.phase = Phase::Reading(self.round(cx, mode, true));
+        self.phase = Phase::Reading(self.round(cx, mode, &self.inputs.needs));
         Progress::Waits
     }
 
@@ -199,6 +211,10 @@ impl Job {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
                 self.on_validated(cx, round)
             }
+            Phase::Supplementing(mut round) => {
+                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                self.on_supplemented(cx, round)
+            }
             Phase::Locking => self.on_locked_read(cx, outcome?),
             Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome?),
         }
@@ -207,9 +223,9 @@ impl Job {
     /// Marks the keys that changed since the last evaluation as contended, and returns whether there are any.
     fn note_changes(&self, cx: &mut Context<'_>, round: &Round) -> bool {
         let mut has_changes = false;
-        for ((key, old), new) in self.evaluation.seen.iter().zip(&round.seen) {
+        for ((key, old), new) in self.inputs.seen.iter().zip(&round.seen) {
             if !new.is_unchanged_since(old) {
-                cx.contended.insert(Bytes::copy_from_slice(key), cx.now + CONTENDED_TIME, key.len());
+                cx.mark_contended(key);
                 has_changes = true;
             }
         }
@@ -224,10 +240,13 @@ impl Job {
             self.phase = Phase::Reading(round);
             Ok(Progress::Waits)
         } else if self.units[0].is_watch {
-            let watch = |(key, seen): (&Bytes, Seen)| Watch { key: Bytes::copy_from_slice(key), seen };
+            let watch = |(key, mut seen): (&Bytes, Seen)| {
+                seen.collection = None;
+                Watch { key: Bytes::copy_from_slice(key), seen }
+            };
             self.evaluation
                 .results
-                .push(Done::Watches(self.keys.keys().zip(round.seen).map(watch).collect()));
+                .push(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect()));
             Ok(Progress::Done)
         } else {
             self.note_changes(cx, &round);
@@ -242,38 +261,116 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if self.units[0].is_pipeline && !self.units[0].is_queued {
-            // Independent reads need no common snapshot, so they must not delay writers to get one.
-            Err(Failure::Unmergeable)
-        } else if !self.units[0].is_queued {
-            // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
-            self.evaluation.results.clear();
-            Ok(Progress::Done)
-        } else if self.has_turn() || cx.backend.has_old_leaders(cx.now) {
+        } else if self.units[0].is_queued && (self.has_turn() || cx.backend.has_old_leaders(cx.now)) {
             // Even during a turn, keys expire and an absent key appears changed if it shares a bucket with a deleted one.
-            let read = |(key, needs): (&Bytes, &bool)| Op {
+            let read = |(key, need): (&Bytes, &Need)| Op {
                 key: key.clone(),
-                action: if *needs { Action::Get } else { Action::Inspect },
+                action: if need.value { Action::Get } else { Action::Inspect },
             };
-            let reads = Transaction { then: self.keys.iter().map(read).collect(), ..Transaction::default() };
+            let reads =
+                Transaction { then: self.inputs.needs.iter().map(read).collect(), ..Transaction::default() };
             Ok(self.submit(cx, Phase::Locking, reads))
         } else {
+            self.on_changed(cx)
+        }
+    }
+
+    /// Starts over after a key has changed between two reads.
+    fn on_changed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        if self.units[0].is_queued {
             Ok(self.take_turn(cx))
+        } else if self.units[0].is_pipeline {
+            // Independent reads need no common snapshot, so they must not delay writers to get one.
+            Err(Failure::Unmergeable)
+        } else {
+            // Run the read again through the gateway's queues, where it shares a turn with the other users of its keys.
+            self.units[0].must_queue = true;
+            self.evaluation.results.clear();
+            Ok(Progress::Done)
+        }
+    }
+
+    /// Reads what the finished pass has missed.
+    fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.passes += 1;
+        if self.passes > PASSES_MAX {
+            return Err(Failure::Refused(Reply::error(format!(
+                "ERR the transaction or script needs more than {PASSES_MAX} rounds of reads that depend on each other; \
+                 declare its keys, or split it"
+            ))));
+        }
+        let missed = &mut self.evaluation.view.misses.needs;
+        let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
+        check_key_count(self.inputs.needs.len() + new_keys().count())?;
+        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        if self
+            .units
+            .iter()
+            .flat_map(|unit| &unit.doubted)
+            .any(|doubted| new_keys().any(|key| group(key) == group(doubted)))
+        {
+            return Err(Failure::Unsettled);
+        }
+        // More rows of the same versions belong to the same snapshot, whenever they are read.
+        self.is_atomic &= new_keys().next().is_none();
+        for (select, ahead) in missed.values_mut().flat_map(|need| &mut need.selects) {
+            if *ahead > 0 && matches!(select, Select::Range { .. }) {
+                *ahead = 4_u32.saturating_pow(self.passes).min(AHEAD_ROWS_MAX).max(*ahead);
+            }
+        }
+        let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { Mode::Peek };
+        self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
+        Ok(Progress::Waits)
+    }
+
+    fn on_supplemented(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+        self.read_bytes = self.inputs.bytes() + round.bytes;
+        if self.read_bytes > RESULT_BYTES_MAX {
+            return Err(Failure::too_large());
+        }
+        if !round.is_complete() {
+            self.phase = Phase::Supplementing(round);
+            return Ok(Progress::Waits);
+        }
+        let misses = std::mem::take(&mut self.evaluation.view.misses);
+        if misses.has_interrupted {
+            // The view shares the rows read so far, which would have to be copied before more are added.
+            self.evaluation.view = Default::default();
+        }
+        match self.inputs.supplement(&misses, round.seen) {
+            Supplement::Confirms => self.conclude(cx),
+            Supplement::Extends if !misses.has_interrupted && cx.backend.mutation.is("GuessCommitted") => {
+                self.conclude(cx)
+            }
+            Supplement::Extends => {
+                self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+                self.evaluate(cx)
+            }
+            Supplement::Conflicts(key) => {
+                cx.mark_contended(&key);
+                self.on_changed(cx)
+            }
         }
     }
 
     fn on_locked_read(&mut self, cx: &mut Context<'_>, answer: Answer) -> Result<Progress, Failure> {
         let results = match answer {
-            Answer::Executed { verdict: Verdict::Then(results), .. } if results.len() == self.keys.len() => {
+            Answer::Executed { verdict: Verdict::Then(results), .. }
+                if results.len() == self.inputs.needs.len() =>
+            {
                 results
             }
             // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still succeed.
             _ => return Ok(self.take_turn(cx)),
         };
         let refreshed = |(old, result): (&Seen, _)| {
-            old.refreshed(if let OpResult::Got(item) = result { item } else { None })
+            old.refreshed(
+                if let OpResult::Got(item) = result { item } else { None },
+                cx.backend.has_collections,
+            )
         };
-        let seen: Vec<Seen> = self.evaluation.seen.values().zip(results).map(refreshed).collect();
+        let seen: Option<Vec<Seen>> = self.inputs.seen.values().zip(results).map(refreshed).collect();
+        let Some(seen) = seen else { return Ok(self.take_turn(cx)) };
         self.read_bytes = seen.iter().map(Seen::bytes).sum();
         self.begin_evaluation(cx, seen, true)
     }
@@ -300,15 +397,34 @@ impl Job {
         seen: Vec<Seen>,
         is_atomic: bool,
     ) -> Result<Progress, Failure> {
-        self.evaluation = Evaluation::new(self.keys.keys().cloned().zip(seen).collect());
-        (self.is_atomic, self.evaluation_start) = (is_atomic, cx.now);
-        if self.evaluation.advance(&self.units)? { self.conclude(cx) } else { Ok(Progress::Calls) }
+        self.inputs.reset(seen);
+        self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
+        (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
+        self.evaluate(cx)
+    }
+
+    fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.evaluation_start = cx.now;
+        if self.evaluation.advance(&self.units, &self.inputs)? {
+            self.conclude(cx)
+        } else {
+            Ok(Progress::Calls)
+        }
     }
 
     /// Adds the scripts that the job waits for to an interpreter's batch, and returns how many it added.
-    pub(super) fn add_scripts(&self, batch: &mut Batch) -> usize {
-        let limit = if self.is_suspect { 1 } else { usize::MAX };
-        batch.add(&self.evaluation.view, self.evaluation.scripts(&self.units).take(limit))
+    pub(super) fn add_scripts(&mut self, batch: &mut Batch, unix_ms: u64) -> usize {
+        // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
+        let unix_ms = *self.unix_ms.get_or_insert(unix_ms);
+        let prepared = |(call, seed): (&Call, u64)| {
+            let mut call = call.clone();
+            (call.scope.context.unix_ms, call.scope.seed, call.scope.is_strict) =
+                (unix_ms, seed, self.is_suspect);
+            call
+        };
+        let (view, limit) = (&self.evaluation.view, if self.is_suspect { 1 } else { usize::MAX });
+        let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
+        batch.add(view, undeclared, self.evaluation.scripts(&self.units).take(limit).map(prepared))
     }
 
     /// Takes the outcomes of the first of those scripts. The interpreter may have stopped before the others.
@@ -319,9 +435,12 @@ impl Job {
     ) -> Result<Progress, Failure> {
         let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
         for outcome in outcomes {
+            if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
+                return Ok(Progress::Calls);
+            }
             self.is_suspect &= outcome.is_ok();
-            self.evaluation.handle_script(&self.units, outcome);
-            if self.evaluation.advance(&self.units)? {
+            self.evaluation.handle_script(&self.units, outcome)?;
+            if self.evaluation.advance(&self.units, &self.inputs)? {
                 return self.conclude(cx);
             }
         }
@@ -332,9 +451,12 @@ impl Job {
         }
     }
 
-    /// Commits the evaluation's writes, or validates its reads if it has none.
+    /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        let Evaluation { seen, view, .. } = &self.evaluation;
+        let (seen, view) = (&self.inputs.seen, &self.evaluation.view);
+        if !view.misses.is_empty() {
+            return self.supplement(cx);
+        }
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
@@ -343,16 +465,22 @@ impl Job {
             return Ok(Progress::Done);
         }
         if then.is_empty() {
-            self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, false));
+            let keys: Vec<_> =
+                seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+            self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
             return Ok(Progress::Waits);
         }
-        if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
-            return Ok(self.submit(cx, Phase::Committing, Transaction { then, ..Transaction::default() }));
+        let rows =
+            then.iter().map(|op| if let Action::Edit(edit) = &op.action { edit.rows.len() } else { 0 });
+        if rows.sum::<usize>() > EDITED_ROWS_MAX {
+            return Err(Failure::too_large());
         }
-        let test =
-            |item: &Option<Item>| item.as_ref().map_or(Test::Absent, |item| Test::Version(item.version));
-        let conditions =
-            seen.iter().map(|(key, seen)| Condition { key: key.clone(), test: test(&seen.item) }).collect();
+        let mut conditions = self.inputs.conditions();
+        if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
+            conditions.clear();
+        } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
+            conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
+        }
         Ok(self.submit(cx, Phase::Committing, Transaction { conditions, then, otherwise: Vec::new() }))
     }
 

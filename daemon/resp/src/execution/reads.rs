@@ -14,7 +14,6 @@ use haystack_wire::message::data::Wanted;
 use super::backend::{Backend, Deadline, Failure, Reader};
 use super::snapshot::{Mode, Round};
 use super::unit::{Done, Unit};
-use crate::commands::view::Entry;
 use crate::limits::RESULT_BYTES_MAX;
 
 /// While this many shared batches run, further pipelines wait and form a larger batch.
@@ -172,7 +171,7 @@ impl Reads {
             let (mut replies, mut has_changed) = (Vec::with_capacity(unit.steps.len()), false);
             for (read, seen) in unit.steps.iter().filter_map(|step| step.as_read()).zip(&mut values) {
                 has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
-                replies.push(read.reply(seen.item.map(Entry::from)));
+                replies.push(read.reply(seen.into_entry()));
             }
             // Independent reads need no common snapshot, so they run in smaller parts instead of delaying writers.
             let done = if has_changed { Err(Failure::Unmergeable) } else { Ok(Done::Replies(replies)) };

@@ -15,9 +15,9 @@ use super::backend::Failure;
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
+use crate::commands::access::SCRIPT_PREFIX;
+use crate::commands::context::integer;
 use crate::commands::glob;
-use crate::commands::op::integer;
-use crate::commands::script::RESERVED_PREFIX;
 use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::{OK, Reply, SYNTAX};
 use crate::protocol::words::lowercase;
@@ -67,7 +67,7 @@ pub(crate) struct Walk {
 }
 
 fn is_reserved(key: &[u8]) -> bool {
-    key.starts_with(RESERVED_PREFIX.as_bytes())
+    key.starts_with(SCRIPT_PREFIX.as_bytes())
 }
 
 impl Walk {
@@ -132,7 +132,7 @@ impl Walk {
 
     /// Whether the walk implements `SCRIPT FLUSH`.
     pub(crate) fn is_of_scripts(&self) -> bool {
-        self.writes() && self.prefixes.iter().any(|prefix| prefix == RESERVED_PREFIX)
+        self.writes() && self.prefixes.iter().any(|prefix| prefix == SCRIPT_PREFIX)
     }
 
     /// Whether the walk is a flush that may already have deleted keys.
@@ -197,7 +197,7 @@ impl Walk {
             if !self.is_counted {
                 return Some(Query::Count { slots });
             }
-            prefix = Bytes::from(RESERVED_PREFIX);
+            prefix = Bytes::from(SCRIPT_PREFIX);
         }
         if is_reserved(&prefix) && !(slots.first..=slots.last).contains(&slot_of(&prefix)) {
             return None;

@@ -4,25 +4,32 @@
 //! at one moment between the rounds. No transaction was partly applied then, because reads wait for its locks.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
-use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
+use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
 use haystack_wire::message::turn::{HOLD_MAX_MS, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Owner, Reader};
+use crate::commands::view::{Entry, Needs, Stored};
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
+/// The most bytes of selections in one request. The rows of any others are missed, and read later.
+const SELECTION_BYTES_MAX: usize = 512 << 10;
 
 /// The state of a key at a position of its partition's log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Seen {
     pub(super) item: Option<Item>,
+    pub(super) collection: Option<Arc<Stored>>,
     at: LogIndex,
     /// No log entry at or after this index had set the key when it was read.
     unset_from: LogIndex,
@@ -30,8 +37,20 @@ pub(super) struct Seen {
 
 impl Seen {
     /// Updates the item from a later transactional read. Such a read does not report removals, so `unset_from` is kept.
-    pub(super) fn refreshed(&self, item: Option<Item>) -> Self {
-        Self { item, ..*self }
+    ///
+    /// Returns `None` if the key may have become or changed a collection, of which such a read tells nothing.
+    pub(super) fn refreshed(&self, item: Option<Item>, has_collections: bool) -> Option<Self> {
+        let is_same = item.as_ref().map(|item| item.version) == self.version();
+        let is_known = is_same || !has_collections || item.as_ref().is_none_or(|item| !item.value.is_empty());
+        is_known.then(|| Self { item, collection: self.collection.clone().filter(|_| is_same), ..*self })
+    }
+
+    pub(super) fn version(&self) -> Option<Version> {
+        self.item.as_ref().map(|item| item.version)
+    }
+
+    pub(super) fn into_entry(self) -> Option<Entry> {
+        self.item.map(|item| Entry { kind: self.collection.map(|stored| stored.kind), ..item.into() })
     }
 
     pub(super) fn is_unchanged_since(&self, earlier: &Self) -> bool {
@@ -44,6 +63,7 @@ impl Seen {
 
     pub(super) fn bytes(&self) -> usize {
         self.item.as_ref().map_or(0, |item| item.value.len())
+            + self.collection.as_ref().map_or(0, |stored| stored.read_bytes)
     }
 }
 
@@ -89,6 +109,8 @@ pub(super) struct Round {
     mode: Mode,
     deadline: Deadline,
     keys: Vec<Wanted>,
+    /// The rows to read, in the order of their keys.
+    selections: Vec<Selection>,
     /// The state read for each key.
     pub(super) seen: Vec<Seen>,
     /// The indexes of the keys that are not requested yet, by the first slot of their partition.
@@ -99,17 +121,43 @@ pub(super) struct Round {
     pub(super) bytes: usize,
 }
 
+/// What a round reads.
+#[derive(Debug)]
+pub(super) struct Wants(Vec<Wanted>, Vec<Selection>);
+
+impl From<Vec<Wanted>> for Wants {
+    fn from(keys: Vec<Wanted>) -> Self {
+        Self(keys, Vec::new())
+    }
+}
+
+impl From<&Needs> for Wants {
+    fn from(needs: &Needs) -> Self {
+        let keys = needs.iter().map(|(key, need)| Wanted { key: key.clone(), needs_value: need.value });
+        let selections = (0..).zip(needs.values()).flat_map(|(key, need)| {
+            need.selects.iter().map(move |(select, ahead)| Selection {
+                key,
+                select: select.clone(),
+                ahead: *ahead,
+            })
+        });
+        Self(keys.collect(), selections.collect())
+    }
+}
+
 impl Round {
     pub(super) fn start(
         now: Instant,
         backend: &mut Backend,
         reader: Reader,
         mode: Mode,
-        keys: Vec<Wanted>,
+        wants: impl Into<Wants>,
         deadline: Deadline,
     ) -> Self {
+        let Wants(keys, selections) = wants.into();
         let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
-        let mut round = Self { reader, mode, deadline, keys, seen, unsent, parts, in_flight: 0, bytes: 0 };
+        let mut round =
+            Self { reader, mode, deadline, keys, selections, seen, unsent, parts, in_flight: 0, bytes: 0 };
         round.plan(backend, 0..round.keys.len());
         round.send(now, backend);
         round
@@ -122,20 +170,40 @@ impl Round {
         }
     }
 
+    /// The selections for a request that reads the keys with these indexes.
+    fn selections(&self, part: &[usize]) -> Vec<Selection> {
+        if self.selections.is_empty() {
+            return Vec::new();
+        }
+        let all = (0..).zip(part).flat_map(|(key, at)| {
+            let first = self.selections.partition_point(|it| (it.key as usize) < *at);
+            let own = self.selections[first..].iter().take_while(|it| it.key as usize == *at);
+            own.map(move |it| Selection { key, ..it.clone() })
+        });
+        let mut bytes = 0;
+        let fits = |selection: &Selection| {
+            bytes += selection.encoded_len();
+            bytes <= SELECTION_BYTES_MAX
+        };
+        all.take(SELECTIONS_MAX).take_while(fits).collect()
+    }
+
     fn send(&mut self, now: Instant, backend: &mut Backend) {
         while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
             let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
+            let selections = self.selections(&part);
             let request = match self.mode {
-                Mode::Confirmed => Request::Query(Query::Observe { keys }),
-                Mode::Peek => Request::Turn(TurnRequest::Peek { keys }),
+                Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
+                Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
+                Mode::Peek => Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections }),
                 Mode::Turn { turn, lost } => {
                     let requests =
                         backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                     let hold_ms =
                         ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                    Request::Turn(TurnRequest::Take { turn, hold_ms, keys })
+                    Request::Turn(TurnRequest::Take { turn, hold_ms, keys, selections })
                 }
             };
             backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
@@ -154,16 +222,11 @@ impl Round {
         let positions = std::mem::take(&mut self.parts[part]);
         self.in_flight -= 1;
         match outcome {
-            Ok(Answer::Response(Response::Observed { at, keys })) if keys.len() == positions.len() => {
-                for (position, observed) in positions.into_iter().zip(keys) {
-                    self.seen[position] = match observed {
-                        Observed::Present(item) => {
-                            Seen { unset_from: item.version.index + 1, item: Some(item), at }
-                        }
-                        Observed::Absent { unset_from } => Seen { item: None, at, unset_from },
-                    };
-                    self.bytes += self.seen[position].bytes();
-                }
+            Ok(Answer::Response(Response::Observed { at, keys })) => {
+                self.store(&positions, at, keys, Vec::new())?
+            }
+            Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
+                self.store(&positions, at, keys, excerpts)?
             }
             Ok(Answer::Response(Response::TooLarge)) => return Err(Failure::too_large()),
             Ok(_) => return Err(Failure::unexpected()),
@@ -171,6 +234,31 @@ impl Round {
             Err(failure) => return Err(failure),
         }
         self.send(now, backend);
+        Ok(())
+    }
+
+    fn store(
+        &mut self,
+        positions: &[usize],
+        at: LogIndex,
+        keys: Vec<Observed>,
+        excerpts: Vec<Excerpt>,
+    ) -> Result<(), Failure> {
+        if keys.len() != positions.len() {
+            return Err(Failure::unexpected());
+        }
+        for (position, observed) in positions.iter().zip(keys) {
+            let (unset_from, item) = match observed {
+                Observed::Present(item) => (item.version.index + 1, Some(item)),
+                Observed::Absent { unset_from } => (unset_from, None),
+            };
+            self.seen[*position] = Seen { item, collection: None, at, unset_from };
+            self.bytes += self.seen[*position].bytes();
+        }
+        for excerpt in excerpts {
+            let position = positions.get(excerpt.key as usize).ok_or_else(Failure::unexpected)?;
+            self.bytes += self.seen[*position].collection.insert(Arc::new(excerpt.into())).read_bytes;
+        }
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::message::data::OpResult;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
 
 use super::backend::ConnectionId;
@@ -11,6 +12,7 @@ use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::op::{Op, Plan, Read};
 use crate::commands::script::Call;
+use crate::commands::view::Need;
 use crate::protocol::reply::Reply;
 
 #[derive(Clone, Debug)]
@@ -43,8 +45,12 @@ pub(crate) struct Unit {
     pub(crate) is_pipeline: bool,
     /// Whether the unit must not share a job with other units.
     pub(crate) is_solo: bool,
+    /// Whether the unit is a read that writers have invalidated, so that it must queue like a write.
+    pub(super) must_queue: bool,
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
+    /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
+    pub(crate) doubted: Vec<Bytes>,
 }
 
 #[derive(Debug)]
@@ -74,6 +80,20 @@ impl Step {
         }
     }
 
+    /// Adds the rows that the step will probably read from one of its keys.
+    pub(super) fn prefetch(&self, need: &mut Need) {
+        match self {
+            Self::Op(Op::Family(request)) => request.prefetch(need),
+            Self::Script(_) => need.select(Select::Preview, 1),
+            Self::Op(_) | Self::Reply(_) => {}
+        }
+    }
+
+    /// Whether the step can need data that its job has not read. A job may commit the steps before it without it.
+    pub(crate) const fn may_miss(&self) -> bool {
+        matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::Copy { .. } | Op::Rename { .. }))
+    }
+
     /// The step as a read of a single key.
     pub(crate) const fn as_read(&self) -> Option<&Read> {
         if let Self::Op(Op::Read(_, read)) = self { Some(read) } else { None }
@@ -100,7 +120,9 @@ impl Unit {
             must_read: false,
             is_pipeline: false,
             is_solo: false,
+            must_queue: false,
             is_queued: false,
+            doubted: Vec::new(),
         }
     }
 
@@ -162,6 +184,15 @@ impl Unit {
             && !self.is_watch
             && self.watches.is_empty()
             && (self.writes() || self.key_uses() == 1)
+    }
+
+    /// Whether the unit is a read whose native result may have come from a collection, which has an empty value.
+    pub(super) fn may_have_read_collection(&self, results: &[OpResult]) -> bool {
+        let mut needs_value = false;
+        if matches!(results, [OpResult::Got(Some(item))] if item.value.is_empty()) && !self.writes() {
+            self.for_each_key(|_, needs| needs_value |= needs);
+        }
+        needs_value
     }
 
     /// Builds the unit's replies from the results of its native transaction.

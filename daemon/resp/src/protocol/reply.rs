@@ -49,12 +49,18 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// Pairs of key and value.
     Map(Vec<(Reply, Reply)>),
+    /// Pairs such as members and their scores: an array of pairs in RESP3, and a flat array in RESP2.
+    Pairs(Vec<(Reply, Reply)>),
+    /// A map that RESP2 gets as an array of pairs, not as a flat array.
+    NestedMap(Vec<(Reply, Reply)>),
     /// A reply that is already encoded for its connection.
     Encoded(Bytes),
 }
 
 pub(crate) const OK: Reply = Reply::Status(Cow::Borrowed("OK"));
 pub(crate) const SYNTAX: Reply = Reply::Error(Cow::Borrowed("ERR syntax error"));
+pub(crate) const WRONG_TYPE: Reply =
+    Reply::Error(Cow::Borrowed("WRONGTYPE Operation against a key holding the wrong kind of value"));
 pub(crate) const NOT_AN_INTEGER: Reply =
     Reply::Error(Cow::Borrowed("ERR value is not an integer or out of range"));
 
@@ -81,8 +87,8 @@ impl Reply {
         Self::Bulk(bytes.into())
     }
 
-    pub(crate) fn count(count: usize) -> Self {
-        Self::Integer(count as i64)
+    pub(crate) fn count(count: impl TryInto<i64>) -> Self {
+        Self::Integer(count.try_into().unwrap_or(i64::MAX))
     }
 
     pub(crate) fn fields<const N: usize>(fields: [(&'static str, Self); N]) -> Self {
@@ -106,7 +112,9 @@ impl Reply {
                 Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
                 Self::Text(text) | Self::BigNumber(text) => text.len(),
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
-                Self::Map(pairs) => pairs.iter().map(|(key, value)| key.size() + value.size()).sum(),
+                Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                    pairs.iter().map(|(key, value)| key.size() + value.size()).sum()
+                }
                 Self::Integer(_) | Self::Nil | Self::NilArray | Self::Boolean(_) | Self::Double(_) => 0,
             }
     }
@@ -133,7 +141,14 @@ impl Reply {
                 put_number(out, if is_v3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len());
                 items.iter().for_each(|item| item.encode(protocol, out));
             }
-            Self::Map(pairs) => {
+            Self::Pairs(pairs) | Self::NestedMap(pairs) if is_v3 == matches!(self, Self::Pairs(_)) => {
+                put_number(out, b'*', pairs.len());
+                for (first, second) in pairs {
+                    put_number(out, b'*', 2);
+                    [first, second].into_iter().for_each(|item| item.encode(protocol, out));
+                }
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
                 let (kind, len) = if is_v3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
                 put_number(out, kind, len);
                 pairs

@@ -70,7 +70,7 @@ impl std::fmt::Debug for Driver {
 
 impl Driver {
     pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
-        let interpreter = Interpreter::new(1).expect("there is memory");
+        let interpreter = Interpreter::new().expect("there is memory");
         let (links, scripts) = (BTreeMap::new(), Vec::new());
         Self { gateway, settings, dice, ledger, links, interpreter, scripts, alarm: None }
     }

@@ -130,7 +130,7 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.work_time(),
             Self::Query(Query::Read { keys } | Query::Observe { keys })
-            | Self::Turn(TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. })
+            | Self::Turn(TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. })
             | Self::Part(Part { call: Call::Prepare { keys, .. }, .. }) => work_time(keys.len()),
             Self::Part(Part { call: Call::Finish { updates, unchanged, .. }, .. }) => {
                 work_time(updates.len() + unchanged.len())

@@ -112,8 +112,14 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
+        Action::Edit(edit) => key.len() + haystack_wire::codec::Encode::encoded_len(&**edit),
         // Deadlines are not counted, so that a full partition can still renew locks and expire keys.
-        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) | Action::Touch(_) => 0,
+        Action::Get
+        | Action::GetNonEmpty
+        | Action::Inspect
+        | Action::Delete
+        | Action::Expire(_)
+        | Action::Touch(_) => 0,
     }
 }
 

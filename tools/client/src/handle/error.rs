@@ -138,6 +138,7 @@ impl ClientError {
             Failure::NotANumber(key) => Self::NotANumber { key },
             Failure::Overflow(key) => Self::Overflow { key },
             Failure::TooLarge => Self::TooLarge,
+            Failure::Empty => Self::unexpected(failure),
         }
     }
 

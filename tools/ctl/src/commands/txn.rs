@@ -81,6 +81,8 @@ fn shape(op: &Op, result: &OpResult) -> Value {
         Action::Increment(_) => "incr",
         Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
         Action::Expire(_) | Action::Touch(_) => "persist",
+        Action::GetNonEmpty => "get",
+        Action::Edit(_) => "edit",
     };
     let mut object = fields(op, result);
     object.insert("op".into(), name.into());

@@ -10,7 +10,9 @@ use super::{
 use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
 use crate::ids::SessionId;
 use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
-use crate::message::format::{Amount, Blob, Counter, Flag, Format, Many, Maybe, Plain, record, tagged};
+use crate::message::format::{
+    Amount, Blob, Boxed, Counter, Flag, Format, Many, Maybe, Plain, record, tagged,
+};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -170,6 +172,7 @@ tagged!(Response {
     10 => Skipped(key: KEY),
     11 => Observed { at: Plain, keys: PER_KEY },
     12 => Count(keys: Amount),
+    13 => Fetched { at: Plain, keys: PER_KEY, excerpts: PER_KEY },
 });
 
 tagged!(Test {
@@ -189,13 +192,15 @@ tagged!(Action {
     5 => Increment(by: Signed),
     6 => Expire(expiry: Plain),
     7 => Touch(expiry: Plain),
+    8 => Edit(edit: Boxed),
+    9 => GetNonEmpty,
 });
 
 tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl) });
-tagged!(Change { 1 => Put { value: VALUE, expiry: Plain }, 2 => Expire(expiry: Plain), 3 => Delete });
+tagged!(Change { 1 => Put { value: VALUE, expiry: Plain }, 2 => Expire(expiry: Plain), 3 => Delete, 4 => Edit(edit: Boxed) });
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
-tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge });
+tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });
 tagged!(Observed { 1 => Present(item: Plain), 2 => Absent { unset_from: Plain } });
 tagged!(Pattern { 1 => Key(key: KEY), 2 => Prefix(prefix: KEY) });
 tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
+use crate::message::rows::Edit;
 use crate::slot::slot_of;
 
 /// Tests conditions and atomically runs one of two lists of operations. Counter increments and writes with a time to
@@ -79,10 +80,17 @@ pub enum Action {
     Expire(Expiry),
     /// Like [`Self::Expire`], but also rewrites the value, so that its version changes.
     Touch(Expiry),
+    /// Creates or changes a collection. It must be the only write to its key in the transaction, and needs feature
+    /// level 4. Yields [`OpResult::Done`].
+    Edit(Box<Edit>),
+    /// Like [`Self::Get`], but the transaction fails with [`Failure::Empty`] if the key exists with an empty value, as
+    /// every collection does. Needs feature level 4.
+    GetNonEmpty,
 }
 
 /// When a key expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub enum Expiry {
     /// Keeps the current expiry. A new key does not expire.
     Keep,
@@ -106,6 +114,8 @@ pub enum Change {
     Expire(Expiry),
     /// Removes the key.
     Delete,
+    /// Creates or changes a collection.
+    Edit(Box<Edit>),
 }
 
 /// The result of one operation.
@@ -143,6 +153,8 @@ pub enum Failure {
     /// The data that the transaction reads and writes exceeds
     /// [`TRANSACTION_BYTES_MAX`](super::TRANSACTION_BYTES_MAX).
     TooLarge,
+    /// An [`Action::GetNonEmpty`] found an empty value.
+    Empty,
 }
 
 /// Parses a value as a signed 64-bit integer in canonical decimal form: no plus sign, leading zeros or spaces.
@@ -179,20 +191,21 @@ impl Test {
 impl Action {
     /// Whether the action's result depends on the stored value.
     pub const fn needs_value(&self) -> bool {
-        matches!(self, Self::Get | Self::Increment(_) | Self::Touch(_))
+        matches!(self, Self::Get | Self::GetNonEmpty | Self::Increment(_) | Self::Touch(_))
     }
 
     /// The expiry that the action sets, if any.
     pub const fn expiry(&self) -> Option<Expiry> {
         match self {
             Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
-            Self::Get | Self::Inspect | Self::Delete | Self::Increment(_) => None,
+            Self::Edit(edit) => Some(edit.expiry),
+            Self::Get | Self::GetNonEmpty | Self::Inspect | Self::Delete | Self::Increment(_) => None,
         }
     }
 
     /// Whether the action only reads.
     pub const fn is_read(&self) -> bool {
-        matches!(self, Self::Get | Self::Inspect)
+        matches!(self, Self::Get | Self::GetNonEmpty | Self::Inspect)
     }
 }
 
@@ -217,6 +230,7 @@ impl Change {
     pub const fn expiry(&self) -> Option<Expiry> {
         match self {
             Self::Put { expiry, .. } | Self::Expire(expiry) => Some(*expiry),
+            Self::Edit(edit) => Some(edit.expiry),
             Self::Delete => None,
         }
     }
@@ -228,6 +242,9 @@ impl Change {
             Self::Put { value, expiry } => {
                 Some(Item { value: value.clone(), version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before) })
             }
+            Self::Edit(edit) => {
+                Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: edit.expiry.ttl_ms(before) })
+            }
             Self::Expire(expiry) => item.map(|item| Item { ttl_ms: expiry.ttl_ms(before), ..item }),
             Self::Delete => None,
         }
@@ -236,6 +253,8 @@ impl Change {
     /// The net effect of applying `earlier` and then `self`.
     fn after(self, earlier: Self) -> Self {
         match (earlier, self) {
+            // Leaders refuse a transaction that combines an edit with another write to its key.
+            (Self::Edit(_), later) | (_, later @ Self::Edit(_)) => later,
             (_, Self::Delete) | (Self::Delete, Self::Expire(_)) => Self::Delete,
             (Self::Delete, Self::Put { value, expiry }) => {
                 Self::Put { value, expiry: expiry.after(Expiry::Never) }
@@ -327,13 +346,17 @@ impl Op {
     /// Evaluates the operation against the stored item, and returns its result and change.
     ///
     /// # Errors
-    /// If an increment fails.
+    /// If an increment or a `GetNonEmpty` fails.
     #[inline]
     pub fn perform(&self, item: Option<Item>) -> Result<(OpResult, Option<Change>), Failure> {
         let Self { key, action } = self;
         let done = OpResult::Done { previous: item.as_ref().map(|item| item.version) };
         Ok(match action {
-            Action::Get => (OpResult::Got(item), None),
+            Action::GetNonEmpty if item.as_ref().is_some_and(|item| item.value.is_empty()) => {
+                return Err(Failure::Empty);
+            }
+            Action::Edit(edit) => (done, Some(Change::Edit(edit.clone()))),
+            Action::Get | Action::GetNonEmpty => (OpResult::Got(item), None),
             Action::Inspect => (OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })), None),
             Action::Put { value, expiry } => {
                 (done, Some(Change::Put { value: value.clone(), expiry: *expiry }))

@@ -32,7 +32,7 @@ fn wanted(names: &str) -> Vec<Wanted> {
 }
 
 fn take(turn: u64, names: &str) -> TurnRequest {
-    TurnRequest::Take { turn, hold_ms: HOLD_MS, keys: wanted(names) }
+    TurnRequest::Take { turn, hold_ms: HOLD_MS, keys: wanted(names), selections: Vec::new() }
 }
 
 fn release(turn: u64) -> TurnRequest {
@@ -183,7 +183,10 @@ fn peek_needs_no_read_round_but_take_does() {
     let mut three = Three::with_leases(Duration::ZERO);
     three.copies = true;
     three.pass(Duration::from_secs(3));
-    for (message, is_answered) in [(TurnRequest::Peek { keys: wanted("a") }, true), (take(1, "a"), false)] {
+    for (message, is_answered) in [
+        (TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }, true),
+        (take(1, "a"), false),
+    ] {
         let (reply_to, mut sink) = (ReplyTo { received: three.now, ..ORIGIN }, Sink::new());
         three.groups[0].on_request(
             three.now,
@@ -201,7 +204,9 @@ fn peek_needs_no_read_round_but_take_does() {
 
 #[test]
 fn peek_and_take_wait_for_locks_and_for_expiry() {
-    for message in [TurnRequest::Peek { keys: wanted("ab") }, take(1, "ab")] {
+    for message in
+        [TurnRequest::Fetch { is_peek: true, keys: wanted("ab"), selections: Vec::new() }, take(1, "ab")]
+    {
         let mut leader = Leader::new();
         let then =
             vec![Op { key: "a".into(), action: Action::Put { value: "v".into(), expiry: Expiry::After(5) } }];
@@ -276,7 +281,7 @@ fn no_write_is_appended_between_a_turn_and_its_lock() {
 fn silent_holder_times_out_while_the_partition_clock_is_zero() {
     for (hold_ms, lasts) in [(237, 237), (u32::MAX, HOLD_MAX_MS)] {
         let mut leader = Leader::new();
-        let message = TurnRequest::Take { turn: 1, hold_ms, keys: wanted("a") };
+        let message = TurnRequest::Take { turn: 1, hold_ms, keys: wanted("a"), selections: Vec::new() };
         leader.send(&message);
         leader.send(&take(2, "a"));
         leader.pass(lasts - 1);
@@ -324,7 +329,11 @@ fn role_change_drops_turns_and_refuses_each_waiter_once() {
 #[test]
 fn turn_requests_for_another_groups_key_are_refused() {
     let refused = Outcome::Refused(Refusal::WrongGroup { slot: slot_of(b"a"), epoch: Epoch(5) });
-    for message in [TurnRequest::Peek { keys: wanted("a") }, take(1, "a"), release(1)] {
+    for message in [
+        TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() },
+        take(1, "a"),
+        release(1),
+    ] {
         assert_eq!(Alone::new(0, 1).ask(RequestBody::Command(encode_whole(&message))), refused);
     }
 }

@@ -259,7 +259,7 @@ impl Store {
                     added += record_bytes(key, value);
                     removed += bytes_of(old);
                 }
-                (None, Change::Expire(_)) => {}
+                (None, Change::Expire(_) | Change::Edit(_)) => {}
             }
         }
         // Pending entries can change the outcome, so the overdraft must cover the worst case. A transaction that only
@@ -293,6 +293,12 @@ fn written_value(action: &Action) -> Option<&[u8]> {
     match action {
         Action::Put { value, .. } => Some(value),
         Action::Increment(_) => Some(NUMBER),
-        Action::Get | Action::Inspect | Action::Delete | Action::Expire(_) | Action::Touch(_) => None,
+        Action::Edit(_)
+        | Action::GetNonEmpty
+        | Action::Get
+        | Action::Inspect
+        | Action::Delete
+        | Action::Expire(_)
+        | Action::Touch(_) => None,
     }
 }

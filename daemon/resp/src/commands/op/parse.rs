@@ -1,22 +1,16 @@
 //! Checks the arguments of the commands that read and write keys. The errors, and their order, are those of Redis.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
-use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::{Expiry, TTL_MAX_MS, parse_number};
-use serde::{Deserialize, Serialize};
+use haystack_wire::message::data::{Expiry, TTL_MAX_MS};
 
 use super::{Deadline, ExpireFlags, Op, Read, SetReply, When};
+use crate::commands::context::{Context, integer};
+use crate::commands::family::{self, Definition};
 use crate::commands::float::Float;
-use crate::protocol::reply::{NOT_AN_INTEGER, Reply, SYNTAX, echoed, wrong_arity};
+use crate::protocol::reply::{Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
-
-/// Inputs to command parsing other than the arguments.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Context {
-    /// The wall clock time, used to convert absolute expiry times.
-    pub(crate) unix_ms: u64,
-    pub(crate) value_limit: usize,
-}
 
 /// The unit of a time argument, and whether it is relative or absolute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +31,7 @@ pub(crate) enum Name {
     DelIfEq,
     Exists,
     Expire(Time),
+    Family(&'static Definition),
     Get,
     GetDel,
     GetEx,
@@ -59,33 +54,6 @@ pub(crate) enum Name {
     Token,
     Ttl(Time),
     Type,
-}
-
-pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
-    parse_number(word).ok_or(NOT_AN_INTEGER)
-}
-
-pub(crate) fn check_database(index: &[u8]) -> Result<(), Reply> {
-    match i32::try_from(integer(index)?) {
-        Ok(0) => Ok(()),
-        Ok(_) => Err(Reply::error("ERR DB index is out of range")),
-        Err(_) => {
-            Err(Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647"))
-        }
-    }
-}
-
-pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {
-    let setting = if bytes <= VALUE_LIMIT {
-        "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
-    } else {
-        "No setting allows this size, since `value_limit` is at most"
-    };
-    Reply::error(format!(
-        "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
-         {setting} {}KiB",
-        VALUE_LIMIT >> 10
-    ))
 }
 
 impl Time {
@@ -126,9 +94,14 @@ enum TtlOption<'a> {
 impl Name {
     pub(crate) fn parse(self, command: &'static str, words: &[Bytes], context: Context) -> Result<Op, Reply> {
         let request = Request { command, words, context };
-        let (key, limit) = (|| words[1].clone(), context.value_limit);
+        let (key, limit) = (|| request.key(1), context.value_limit);
+        let keys = || (1..words.len()).map(|at| request.key(at)).collect();
         let never = Deadline::Set(Expiry::Never);
         Ok(match self {
+            Self::Family(definition) => {
+                context.check_level()?;
+                Op::Family(Arc::new(family::Request::new(definition, words, context)))
+            }
             Self::Get => Op::Read(key(), Read::Value),
             Self::StrLen => Op::Read(key(), Read::Length),
             Self::GetRange => Op::Read(key(), Read::Range(integer(&words[2])?, integer(&words[3])?)),
@@ -138,8 +111,8 @@ impl Name {
                 let base_ms = if time.is_absolute() { context.unix_ms } else { 0 };
                 Op::Read(key(), Read::Ttl { base_ms, unit_ms: time.unit_ms() })
             }
-            Self::MGet => Op::MultiGet(words[1..].to_vec()),
-            Self::Exists => Op::Exists(words[1..].to_vec()),
+            Self::MGet => Op::MultiGet(keys()),
+            Self::Exists => Op::Exists(keys()),
             Self::Set => request.set()?,
             Self::SetNx => request.store(2, never, Some(When::Absent), SetReply::OneOrZero)?,
             Self::GetSet => request.store(2, never, None, SetReply::Previous)?,
@@ -151,11 +124,11 @@ impl Name {
             )?,
             Self::MSet | Self::MSetNx if words.len().is_multiple_of(2) => return Err(wrong_arity(command)),
             Self::MSet | Self::MSetNx => {
-                let pair = |at: usize| Ok((words[at].clone(), request.value(at + 1)?));
+                let pair = |at: usize| Ok((request.key(at), request.value(at + 1)?));
                 let pairs = (1..words.len()).step_by(2).map(pair).collect::<Result<_, Reply>>()?;
                 Op::MultiSet { pairs, only_new: self == Self::MSetNx }
             }
-            Self::Del => Op::Delete(words[1..].to_vec()),
+            Self::Del => Op::Delete(keys()),
             Self::DelIfEq => Op::DeleteIfEqual(key(), request.value(2)?),
             Self::GetDel => Op::GetExpire(key(), Deadline::Passed),
             Self::GetEx => request.get_ex()?,
@@ -180,16 +153,19 @@ impl Name {
             }
             Self::Copy => request.copy()?,
             Self::Rename | Self::RenameNx => {
-                Op::Rename { from: key(), to: words[2].clone(), replaces: self == Self::Rename }
+                Op::Rename { from: key(), to: request.key(2), replaces: self == Self::Rename }
             }
         })
     }
 }
 
 impl<'a> Request<'a> {
+    fn key(&self, at: usize) -> Bytes {
+        self.context.database.key(&self.words[at])
+    }
+
     fn value(&self, at: usize) -> Result<Bytes, Reply> {
-        let (value, limit) = (&self.words[at], self.context.value_limit);
-        if value.len() > limit { Err(value_too_long(value.len(), limit)) } else { Ok(value.clone()) }
+        self.context.check_value(self.words[at].len()).map(|()| self.words[at].clone())
     }
 
     fn invalid_time(&self) -> Reply {
@@ -241,7 +217,7 @@ impl<'a> Request<'a> {
         condition: Option<When>,
         reply: SetReply,
     ) -> Result<Op, Reply> {
-        Ok(Op::Set { key: self.words[1].clone(), value: self.value(value_at)?, deadline, condition, reply })
+        Ok(Op::Set { key: self.key(1), value: self.value(value_at)?, deadline, condition, reply })
     }
 
     fn set(&self) -> Result<Op, Reply> {
@@ -262,7 +238,7 @@ impl<'a> Request<'a> {
     }
 
     fn get_ex(&self) -> Result<Op, Reply> {
-        let (key, mut rest, mut ttl) = (self.words[1].clone(), self.words[2..].iter(), None);
+        let (key, mut rest, mut ttl) = (self.key(1), self.words[2..].iter(), None);
         while let Some(word) = rest.next() {
             ttl = Some(Self::ttl_option(&lowercase(word), &mut rest, (b"persist", Expiry::Never), ttl)?);
         }
@@ -274,15 +250,15 @@ impl<'a> Request<'a> {
     }
 
     fn copy(&self) -> Result<Op, Reply> {
-        let (mut rest, mut replaces) = (self.words[3..].iter(), false);
+        let (mut rest, mut replaces, mut database) = (self.words[3..].iter(), false, self.context.database);
         while let Some(word) = rest.next() {
             match &*lowercase(word) {
                 b"replace" => replaces = true,
-                b"db" => check_database(rest.next().ok_or(SYNTAX)?)?,
+                b"db" => database = self.context.parse_database(rest.next().ok_or(SYNTAX)?)?,
                 _ => return Err(SYNTAX),
             }
         }
-        let (from, to) = (self.words[1].clone(), self.words[2].clone());
+        let (from, to) = (self.key(1), database.key(&self.words[2]));
         if from == to {
             return Err(Reply::error("ERR source and destination objects are the same"));
         }

@@ -115,6 +115,7 @@ impl Model {
             }
             _ if !exists => return,
             Change::Expire(expiry) => *expiry,
+            Change::Edit(edit) => edit.expiry,
             Change::Delete => {
                 self.record(index, key, EventKind::Deleted);
                 Expiry::Never

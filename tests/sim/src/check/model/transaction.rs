@@ -35,7 +35,7 @@ impl Draft {
     fn run(&mut self, Op { key, action }: &Op) -> Result<OpResult, Failure> {
         let previous = self.item.as_ref().map(|item| item.version);
         match (action, self.item.clone()) {
-            (Action::Get, item) => return Ok(OpResult::Got(item)),
+            (Action::Get | Action::GetNonEmpty, item) => return Ok(OpResult::Got(item)),
             (Action::Inspect, item) => {
                 return Ok(OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })));
             }
@@ -49,7 +49,7 @@ impl Draft {
             (Action::Expire(expiry), _) => self.expire(*expiry),
             (Action::Touch(expiry), Some(item)) => self.put(item.value, *expiry),
             (Action::Delete, Some(_)) => *self = Self { item: None, expiry: Expiry::Never, is_changed: true },
-            (Action::Touch(_) | Action::Delete, None) => {}
+            (Action::Edit(_), _) | (Action::Touch(_) | Action::Delete, None) => {}
         }
         Ok(OpResult::Done { previous })
     }

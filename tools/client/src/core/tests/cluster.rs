@@ -171,7 +171,7 @@ impl Cluster {
             }
             RequestBody::Command(bytes) if TurnRequest::matches(bytes) => {
                 let keys = match decode_whole(bytes, "TurnRequest").unwrap() {
-                    TurnRequest::Peek { keys } | TurnRequest::Take { keys, .. } => keys,
+                    TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. } => keys,
                     TurnRequest::Release { .. } => Vec::new(),
                 };
                 group.query(epoch, Query::Read { keys }).unwrap_or_else(Outcome::Refused)

@@ -330,7 +330,10 @@ fn a_queued_take_is_resent_at_once_and_does_not_change_the_response_time() {
     let mut sim = ClientSim::ready(1);
     sim.daemons[0].default_act = Act::Keep;
     let keys = vec![Wanted { key: key(0), needs_value: true }];
-    let op = sim.begin(Request::Turn(TurnRequest::Take { turn: 1, hold_ms: 250, keys }), 5000);
+    let op = sim.begin(
+        Request::Turn(TurnRequest::Take { turn: 1, hold_ms: 250, keys, selections: Vec::new() }),
+        5000,
+    );
     for attempts in 2..10 {
         sim.run(50);
         sim.release_as(0, &Act::Refuse(Refusal::Overloaded));

@@ -8,8 +8,14 @@ use crate::message::turn::*;
 fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
     let keys = vec![Wanted { key: text("k"), needs_value: true }];
     let samples = [
-        (TurnRequest::Peek { keys: keys.clone() }, "25 01 01 'k' 01"),
-        (TurnRequest::Take { turn: NONCE, hold_ms: 1000, keys }, "26 0102030405060708 43e8 01 01 'k' 01"),
+        (
+            TurnRequest::Fetch { is_peek: true, keys: keys.clone(), selections: Vec::new() },
+            "25 01 01 01 'k' 01 00",
+        ),
+        (
+            TurnRequest::Take { turn: NONCE, hold_ms: 1000, keys, selections: Vec::new() },
+            "26 0102030405060708 43e8 01 01 'k' 01 00",
+        ),
         (TurnRequest::Release { turn: NONCE, key: text("k") }, "27 0102030405060708 01 'k'"),
     ];
     check(&samples);

@@ -123,7 +123,10 @@ fn envelope_around_anything_but_prepare_or_execute_is_malformed() {
 #[test]
 fn turn_requests_and_wrapped_calls_need_the_rights_of_what_they_do() {
     let cases = [
-        (encode_whole(&TurnRequest::Peek { keys: wanted("a") }), [true, false, true]),
+        (
+            encode_whole(&TurnRequest::Fetch { is_peek: true, keys: wanted("a"), selections: Vec::new() }),
+            [true, false, true],
+        ),
         (encode_whole(&take(1, "a")), [false, false, true]),
         (encode_whole(&release(1)), [false, true, true]),
         (Envelope::encode_call(MERGED, &prepare(1, "a")), [false, false, true]),

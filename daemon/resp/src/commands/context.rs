@@ -1,0 +1,61 @@
+//! What a command depends on besides its arguments and keys, and the argument checks that many commands share.
+
+use haystack_wire::database::Database;
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::parse_number;
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::reply::{NOT_AN_INTEGER, Reply};
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Context {
+    /// The wall clock time, for absolute expiry times and stream IDs.
+    pub(crate) unix_ms: u64,
+    pub(crate) value_limit: usize,
+    pub(crate) database: Database,
+    /// Whether the cluster's feature level allows collections, databases and pub/sub.
+    pub(crate) has_collections: bool,
+}
+
+impl Context {
+    /// Checks the length of a value or an element.
+    pub(crate) fn check_value(self, bytes: usize) -> Result<(), Reply> {
+        if bytes > self.value_limit { Err(value_too_long(bytes, self.value_limit)) } else { Ok(()) }
+    }
+
+    /// Refuses a command that needs collections, databases or pub/sub before the cluster allows them.
+    pub(crate) fn check_level(self) -> Result<(), Reply> {
+        if self.has_collections {
+            return Ok(());
+        }
+        Err(Reply::error(
+            "ERR this command needs feature level 4: upgrade all daemons, then run `haystackctl upgrade finalize`",
+        ))
+    }
+
+    /// Parses the number of a database.
+    pub(crate) fn parse_database(self, word: &[u8]) -> Result<Database, Reply> {
+        let number = i32::try_from(integer(word)?).map_err(|_| {
+            Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
+        })?;
+        let database = Database::new(number).ok_or(Reply::error("ERR DB index is out of range"))?;
+        if number == 0 { Ok(database) } else { self.check_level().map(|()| database) }
+    }
+}
+
+pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
+    parse_number(word).ok_or(NOT_AN_INTEGER)
+}
+
+pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {
+    let setting = if bytes <= VALUE_LIMIT {
+        "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
+    } else {
+        "No setting allows this size, since `value_limit` is at most"
+    };
+    Reply::error(format!(
+        "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
+         {setting} {}KiB",
+        VALUE_LIMIT >> 10
+    ))
+}

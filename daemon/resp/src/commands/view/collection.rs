@@ -1,0 +1,199 @@
+//! The interface through which commands use a collection.
+//!
+//! The view holds only some of the rows. [`Collection::get`] guesses that an unknown row is absent, and the methods that
+//! need ranks fail instead. Both record a miss, after which the command runs again with more rows. A command therefore
+//! must not panic or loop on inconsistent answers, and should make independent reads before it propagates an error, so
+//! that they are fetched together.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row, Select, Type};
+
+use super::pending::RowChange;
+use super::{Draft, View, Write, exhausted};
+use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
+use crate::protocol::reply::Reply;
+
+/// A key that holds a collection of one type, or nothing. The first write creates the collection.
+pub(crate) struct Collection<'a> {
+    pub(super) view: &'a mut View,
+    pub(super) key: Bytes,
+    pub(super) kind: Type,
+}
+
+/// Refuses a command that would change this many rows, before it reads or changes any.
+pub(crate) fn check_edited_rows(count: u64) -> Result<(), Reply> {
+    if count <= EDITED_ROWS_MAX as u64 {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "ERR the command would change too many elements: the maximum is {EDITED_ROWS_MAX}, or {} of a sorted set; change \
+         them in parts, or delete the whole key",
+        EDITED_ROWS_MAX / 2
+    )))
+}
+
+impl Collection<'_> {
+    fn draft(&self) -> Option<&Draft> {
+        self.view.cells.get(&self.key)?.draft.as_deref()
+    }
+
+    pub(crate) fn exists(&self) -> bool {
+        self.draft().is_some()
+    }
+
+    /// The number of elements.
+    pub(crate) fn len(&self) -> u64 {
+        self.rows(self.kind.main_index())
+    }
+
+    pub(super) fn rows(&self, index: Index) -> u64 {
+        self.draft().map_or(0, |draft| draft.rows(index))
+    }
+
+    /// The bytes of the rows, without the changes in this view.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        self.draft().map_or(0, |draft| draft.stored.total_bytes)
+    }
+
+    /// The metadata, which is empty at first.
+    pub(crate) fn metadata(&self) -> &[u8] {
+        self.draft().map_or(&[], |draft| &draft.metadata)
+    }
+
+    /// A random number below `bound`. A repeated command draws the same fractions of its bounds.
+    pub(crate) const fn random(&mut self, bound: u64) -> u64 {
+        self.view.random(bound)
+    }
+
+    /// The value of a row.
+    pub(crate) fn get(&mut self, index: Index, subkey: &Bytes) -> Option<Bytes> {
+        let View { cells, misses, work, .. } = &mut *self.view;
+        let cell = cells.get(&self.key)?;
+        if let Some(changed) = cell.draft.as_ref().and_then(|draft| draft.pending[index as usize].get(subkey))
+        {
+            return changed.cloned();
+        }
+        *work += 1;
+        let source = match cell.draft.as_deref() {
+            Some(Draft { origin: Some(origin), stored, .. }) => match stored.index(index).get(subkey) {
+                Some(known) => return known.cloned(),
+                None => origin,
+            },
+            _ if cell.is_guess => &self.key,
+            _ => return None,
+        };
+        if *work <= super::WORK_MAX {
+            misses.of(source).select(Select::Row { index, subkey: subkey.clone() }, 0);
+        }
+        None
+    }
+
+    /// Records misses that interrupt the command.
+    fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
+        let origin = self.draft().and_then(|draft| draft.origin.clone()).unwrap_or_else(|| self.key.clone());
+        let need = self.view.misses.of(&origin);
+        selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
+        self.view.interrupt()
+    }
+
+    /// Prepares an index for reads by rank.
+    fn place(&mut self, index: Index) -> Result<(), Reply> {
+        let Some(draft) = self.view.draft_mut(&self.key) else { return Ok(()) };
+        let unplaced = draft.pending[index as usize].place(draft.stored.index(index));
+        let selects: Vec<_> =
+            unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
+        self.view.work += selects.len() as u64;
+        if selects.is_empty() { Ok(()) } else { Err(self.interrupt(selects)) }
+    }
+
+    /// The number of rows below a subkey. `ahead` is a hint: the number of rows from there on that will be read next.
+    pub(crate) fn rank(&mut self, index: Index, subkey: &Bytes, ahead: u32) -> Result<u64, Reply> {
+        let placed = self.place(index);
+        let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(0) };
+        match stored.index(index).rank(subkey) {
+            Some(rank) => placed.map(|()| pending[index as usize].rank(subkey, rank).min(self.rows(index))),
+            None => Err(self.interrupt([(Select::Rank { index, subkey: subkey.clone() }, ahead)])),
+        }
+    }
+
+    /// The rows with these ranks, in ascending order. Ranks beyond the last row are ignored.
+    pub(crate) fn range(&mut self, index: Index, ranks: Range<u64>) -> Result<Vec<Row>, Reply> {
+        let ranks = ranks.start..ranks.end.min(self.rows(index));
+        if ranks.is_empty() {
+            return Ok(Vec::new());
+        }
+        let count = ranks.end - ranks.start;
+        if count > READ_ROWS_MAX {
+            return Err(Reply::error(format!(
+                "ERR the command would read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; \
+                 use smaller ranges, or HSCAN, SSCAN or ZSCAN"
+            )));
+        }
+        self.view.work += count;
+        if self.view.is_exhausted() {
+            return Err(exhausted());
+        }
+        self.place(index)?;
+        let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
+        match pending[index as usize].range(stored.index(index), &ranks) {
+            Ok(rows) if rows.len() as u64 == count => Ok(rows),
+            // A wrong guess has this effect, but then the reply is discarded.
+            Ok(_) => Err(Reply::error("ERR the key's rows are inconsistent; delete the key")),
+            Err(needed) => {
+                let (select, is_walk) = stored.index(index).missing(index, &needed);
+                Err(self.interrupt([(select, is_walk.into())]))
+            }
+        }
+    }
+
+    /// All rows of the type's main index.
+    pub(crate) fn all(&mut self) -> Result<Vec<Row>, Reply> {
+        self.range(self.kind.main_index(), 0..u64::MAX)
+    }
+
+    fn write(&mut self, write: Write) {
+        if !self.exists() {
+            self.clear();
+        }
+        self.view.apply(&self.key, write);
+    }
+
+    fn set(&mut self, index: Index, subkey: Bytes, value: Option<Bytes>, existed: bool) {
+        self.write(Write::Row(index, subkey, RowChange { value, existed, beyond: None }));
+    }
+
+    /// Adds a row that does not exist.
+    pub(crate) fn insert(&mut self, index: Index, Row { subkey, value }: Row) {
+        self.set(index, subkey, Some(value), false);
+    }
+
+    /// Changes the value of a row that exists.
+    pub(crate) fn replace(&mut self, index: Index, Row { subkey, value }: Row) {
+        self.set(index, subkey, Some(value), true);
+    }
+
+    /// Removes a row that exists. A collection that is empty when the command ends is deleted, unless it is a stream.
+    pub(crate) fn remove(&mut self, index: Index, subkey: Bytes) {
+        self.set(index, subkey, None, true);
+    }
+
+    /// Adds a row to [`Index::Order`] whose subkey lies beyond all rows at this end. Its rank need not be read.
+    pub(crate) fn push(&mut self, end: End, Row { subkey, value }: Row) {
+        self.write(Write::Row(
+            Index::Order,
+            subkey,
+            RowChange { value: Some(value), existed: false, beyond: Some(end) },
+        ));
+    }
+
+    pub(crate) fn set_metadata(&mut self, metadata: Bytes) {
+        self.write(Write::Metadata(metadata));
+    }
+
+    /// Removes all rows in constant time, and keeps the metadata and the expiry.
+    pub(crate) fn clear(&mut self) {
+        self.view.apply(&self.key, Write::Clear(self.kind));
+    }
+}

@@ -1,0 +1,79 @@
+//! Lends part of a view to a script interpreter, and takes the script's effects back.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{Cell, Misses, View, Write};
+
+/// What one script did to its view.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Effects {
+    writes: Vec<(Bytes, Write)>,
+    misses: Misses,
+    lacks_token: bool,
+    is_exhausted: bool,
+}
+
+impl Effects {
+    pub(crate) fn bytes(&self) -> usize {
+        self.writes.iter().map(|(key, write)| key.len() + write.bytes()).sum()
+    }
+
+    /// The keys that the script changed, including duplicates.
+    pub(crate) fn written_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.writes.iter().flat_map(|(key, write)| {
+            std::iter::once(key).chain(if let Write::Take(from) = write { Some(from) } else { None })
+        })
+    }
+
+    pub(crate) fn missed_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.misses.needs.keys()
+    }
+}
+
+impl View {
+    /// An empty view that records its writes.
+    pub(crate) fn journaled() -> Self {
+        Self { journal: Some(Vec::new()), ..Self::default() }
+    }
+
+    /// Copies a key from another view, unless this view has it. Returns the bytes added.
+    pub(crate) fn borrow_key(&mut self, lender: &Self, key: &Bytes) -> usize {
+        let Some(cell) = lender.cells.get(key).filter(|_| !self.has(key)) else { return 0 };
+        self.cells.insert(key.clone(), cell.clone());
+        self.read_bytes += cell.bytes();
+        cell.bytes()
+    }
+
+    /// The bytes that were [borrowed](Self::borrow_key).
+    pub(crate) const fn read_bytes(&self) -> usize {
+        self.read_bytes
+    }
+
+    /// Takes the effects since the last call.
+    pub(crate) fn take_effects(&mut self) -> Effects {
+        Effects {
+            writes: self.journal.replace(Vec::new()).unwrap_or_default(),
+            misses: std::mem::take(&mut self.misses),
+            lacks_token: self.lacks_token,
+            is_exhausted: self.is_exhausted(),
+        }
+    }
+
+    /// Repeats a script's effects in the view that it borrowed from.
+    pub(crate) fn replay(&mut self, Effects { writes, misses, lacks_token, is_exhausted }: Effects) {
+        self.lacks_token |= lacks_token;
+        self.misses.has_interrupted |= misses.has_interrupted;
+        for (key, need) in misses.needs {
+            let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
+            // The script may have guessed about a key that this view has but did not lend.
+            self.misses.has_interrupted |= need.is_guess && !cell.is_guess;
+            self.misses.of(&key).merge(need);
+        }
+        writes.into_iter().for_each(|(key, write)| self.apply(&key, write));
+        self.end_command();
+        if is_exhausted {
+            self.work += super::WORK_MAX + 1;
+        }
+    }
+}

@@ -1,0 +1,66 @@
+//! The keys and rows that a job must read.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::Select;
+use serde::{Deserialize, Serialize};
+
+/// The parts of one key to read. Its version, expiry and type are always read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Need {
+    /// Whether to read the value, if the key holds a string.
+    pub(crate) value: bool,
+    /// For a miss, whether the whole key was guessed to be absent.
+    pub(super) is_guess: bool,
+    /// The rows to read if the key holds a collection, each with the number of rows to read ahead.
+    pub(crate) selects: BTreeMap<Select, u32>,
+}
+
+pub(crate) type Needs = BTreeMap<Bytes, Need>;
+
+impl Need {
+    /// Adds a read. A repeated one reads further ahead, since commands that ask for the same rows are probably pops.
+    pub(crate) fn select(&mut self, select: Select, ahead: u32) {
+        let step = if let Select::Range { count, .. } = select {
+            count.try_into().unwrap_or(u32::MAX)
+        } else {
+            ahead.min(1)
+        };
+        self.selects
+            .entry(select)
+            .and_modify(|total| *total = total.saturating_add(step).max(ahead))
+            .or_insert(ahead);
+    }
+
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.value |= other.value;
+        other.selects.into_iter().for_each(|(select, ahead)| self.select(select, ahead));
+    }
+}
+
+/// The data that commands asked for and the view lacked. Results are provisional while there are misses.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Misses {
+    pub(crate) needs: Needs,
+    /// Whether a command could not finish. Otherwise every missed key and row was guessed to be absent, and the results
+    /// stand if that proves true.
+    pub(crate) has_interrupted: bool,
+}
+
+impl Misses {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.needs.is_empty()
+    }
+
+    /// Records that a key was guessed to be absent.
+    pub(super) fn guess(&mut self, key: &Bytes) -> &mut Need {
+        let need = self.of(key);
+        need.is_guess = true;
+        need
+    }
+
+    pub(super) fn of(&mut self, key: &Bytes) -> &mut Need {
+        self.needs.entry(key.clone()).or_default()
+    }
+}

@@ -1,0 +1,153 @@
+//! The uncommitted changes to one index of a collection, and the ranks that result from them.
+//!
+//! A *stored rank* counts the rows of the stored version, and a plain rank those after the changes. Converting between
+//! them takes the stored rank of each added or removed row. Most commands need no ranks, so a change is *placed* only
+//! when one does.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::{End, Row};
+use serde::{Deserialize, Serialize};
+
+use super::stored::StoredIndex;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct RowChange {
+    /// The new value, or `None` for a removal.
+    pub(super) value: Option<Bytes>,
+    /// Whether the row existed before the change.
+    pub(super) existed: bool,
+    /// Set if the subkey is known to lie beyond this end of the stored rows.
+    pub(super) beyond: Option<End>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Pending {
+    /// The net change of each row.
+    changes: BTreeMap<Bytes, RowChange>,
+    /// The number of rows added, less those removed.
+    growth: i64,
+    unplaced: Vec<Bytes>,
+    /// The placed new rows in order, each with the stored rank of its subkey.
+    added: VecDeque<(Bytes, u64)>,
+    /// The stored ranks of the placed removals, in order.
+    removed: VecDeque<u64>,
+}
+
+/// The number of leading positions below `len` for which `holds` is true. It must be false for all later positions.
+fn count_leading(len: usize, holds: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (0, len);
+    while low < high {
+        let middle = low.midpoint(high);
+        if holds(middle) { low = middle + 1 } else { high = middle }
+    }
+    low
+}
+
+// The subtractions saturate, because changes that follow a wrong guess can contradict the stored rows.
+impl Pending {
+    pub(super) const fn len(&self, stored: &StoredIndex) -> u64 {
+        stored.len.saturating_add_signed(self.growth)
+    }
+
+    /// The state of a subkey, if it has changed.
+    pub(super) fn get(&self, subkey: &[u8]) -> Option<Option<&Bytes>> {
+        self.changes.get(subkey).map(|change| change.value.as_ref())
+    }
+
+    pub(super) fn set(&mut self, subkey: Bytes, change: RowChange) {
+        if change.existed != change.value.is_some() {
+            self.growth += if change.existed { -1 } else { 1 };
+            self.unplaced.push(subkey.clone());
+        }
+        self.changes.entry(subkey).or_insert(RowChange { value: None, ..change }).value =
+            change.value.clone();
+    }
+
+    /// The rows to write or remove, in order.
+    pub(super) fn net_changes(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
+        let effective = self.changes.iter().filter(|(_, change)| change.existed || change.value.is_some());
+        effective.map(|(subkey, change)| (subkey, &change.value))
+    }
+
+    /// Places all changes whose stored ranks are known, and returns the subkeys of the others. The methods below require
+    /// that there are none.
+    pub(super) fn place(&mut self, stored: &StoredIndex) -> &[Bytes] {
+        let mut unplaced = std::mem::take(&mut self.unplaced);
+        // In this order, the insertions into the queues move few elements.
+        unplaced.sort();
+        unplaced.retain(|subkey| self.place_one(stored, subkey).is_none());
+        self.unplaced = unplaced;
+        &self.unplaced
+    }
+
+    fn place_one(&mut self, stored: &StoredIndex, subkey: &Bytes) -> Option<()> {
+        let RowChange { value, existed, beyond } = &self.changes[subkey];
+        let rank = match beyond {
+            Some(End::Front) => Some(0),
+            Some(End::Back) => Some(stored.len),
+            None => stored.rank(subkey),
+        };
+        if *existed {
+            match (self.removed.binary_search(&rank?), value) {
+                (Err(at), None) => self.removed.insert(at, rank?),
+                (Ok(at), Some(_)) => drop(self.removed.remove(at)),
+                _ => {}
+            }
+        } else {
+            match (self.added.binary_search_by(|(added, _)| added.cmp(subkey)), value) {
+                (Err(at), Some(_)) => self.added.insert(at, (subkey.clone(), rank?)),
+                (Ok(at), None) => drop(self.added.remove(at)),
+                _ => {}
+            }
+        }
+        Some(())
+    }
+
+    /// The number of stored rows below a stored rank that are not removed.
+    fn survivors_below(&self, stored_rank: u64) -> u64 {
+        stored_rank.saturating_sub(self.removed.partition_point(|removed| *removed < stored_rank) as u64)
+    }
+
+    /// The stored rank of the surviving stored row that has this many survivors before it.
+    fn survivor(&self, before: u64) -> u64 {
+        before + count_leading(self.removed.len(), |at| self.removed[at] <= before + at as u64) as u64
+    }
+
+    /// The number of new rows below a rank.
+    fn added_below(&self, rank: u64) -> usize {
+        count_leading(self.added.len(), |at| at as u64 + self.survivors_below(self.added[at].1) < rank)
+    }
+
+    /// The rank of a subkey that has this stored rank.
+    pub(super) fn rank(&self, subkey: &Bytes, stored_rank: u64) -> u64 {
+        self.survivors_below(stored_rank) + self.added.partition_point(|(added, _)| added < subkey) as u64
+    }
+
+    /// The rows with these ranks.
+    ///
+    /// # Errors
+    /// The stored ranks that are needed, if some of their rows are unknown.
+    pub(super) fn range(&self, stored: &StoredIndex, ranks: &Range<u64>) -> Result<Vec<Row>, Range<u64>> {
+        let added = self.added_below(ranks.start)..self.added_below(ranks.end);
+        let survivors =
+            ranks.start.saturating_sub(added.start as u64)..ranks.end.saturating_sub(added.end as u64);
+        let mut rows = Vec::new();
+        let current = |subkey: &Bytes, old: Option<&Bytes>| {
+            Some(Row { subkey: subkey.clone(), value: self.get(subkey).unwrap_or(old)?.clone() })
+        };
+        if !survivors.is_empty() {
+            let needed = self.survivor(survivors.start).min(stored.len)
+                ..(self.survivor(survivors.end - 1) + 1).min(stored.len);
+            let known = stored.range(&needed).ok_or_else(|| needed.clone())?;
+            rows.extend(known.filter_map(|row| current(&row.subkey, Some(&row.value))));
+        }
+        if !added.is_empty() {
+            rows.extend(self.added.range(added).filter_map(|(subkey, _)| current(subkey, None)));
+            rows.sort_by(|a, b| a.subkey.cmp(&b.subkey));
+        }
+        Ok(rows)
+    }
+}

@@ -1,0 +1,143 @@
+//! What the gateway has read of one version of a collection.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Type};
+use serde::{Deserialize, Serialize};
+
+/// The bytes that a row or rank counts for, in addition to its subkey and value.
+const FACT_OVERHEAD: usize = 32;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Stored {
+    pub(crate) kind: Type,
+    pub(super) metadata: Bytes,
+    /// The bytes of all rows, including those that were not read.
+    pub(super) total_bytes: u64,
+    /// The bytes that were read.
+    pub(crate) read_bytes: usize,
+    indexes: [StoredIndex; 2],
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct StoredIndex {
+    pub(super) len: u64,
+    /// Rows with their ranks, in order. There may be unread rows between them.
+    rows: Vec<(u64, Row)>,
+    /// Subkeys that were read without their ranks.
+    values: BTreeMap<Bytes, Option<Bytes>>,
+    /// Subkeys whose ranks were read without their values.
+    ranks: BTreeMap<Bytes, u64>,
+}
+
+impl From<Excerpt> for Stored {
+    fn from(Excerpt { head, found, .. }: Excerpt) -> Self {
+        let mut indexes =
+            Index::ALL.map(|index| StoredIndex { len: head.rows(index), ..StoredIndex::default() });
+        let mut read_bytes = 0;
+        for fact in found {
+            match fact {
+                Found::Row(RowState { index, subkey, value }) => {
+                    read_bytes += FACT_OVERHEAD + subkey.len() + value.as_ref().map_or(0, Bytes::len);
+                    indexes[index as usize].values.insert(subkey, value);
+                }
+                Found::Rank { index, subkey, rank } => {
+                    read_bytes += FACT_OVERHEAD + subkey.len();
+                    indexes[index as usize].ranks.insert(subkey, rank);
+                }
+                Found::Rows { index, first, rows } => {
+                    read_bytes += rows
+                        .iter()
+                        .map(|row| FACT_OVERHEAD + row.subkey.len() + row.value.len())
+                        .sum::<usize>();
+                    indexes[index as usize].rows.extend((first..).zip(rows));
+                }
+            }
+        }
+        indexes.iter_mut().for_each(StoredIndex::sort);
+        Self { kind: head.kind, metadata: head.metadata, total_bytes: head.bytes, read_bytes, indexes }
+    }
+}
+
+impl Stored {
+    pub(super) fn empty(kind: Type) -> Self {
+        Self { kind, metadata: Bytes::new(), total_bytes: 0, read_bytes: 0, indexes: Default::default() }
+    }
+
+    pub(super) const fn index(&self, index: Index) -> &StoredIndex {
+        &self.indexes[index as usize]
+    }
+
+    /// Adds another read of the same version.
+    pub(crate) fn merge(&mut self, other: Self) {
+        self.read_bytes += other.read_bytes;
+        for (own, other) in self.indexes.iter_mut().zip(other.indexes) {
+            own.values.extend(other.values);
+            own.ranks.extend(other.ranks);
+            if !other.rows.is_empty() {
+                own.rows.extend(other.rows);
+                own.sort();
+            }
+        }
+    }
+
+    /// Whether `select` asks for one row, which is known not to exist.
+    pub(crate) fn lacks(&self, select: &Select) -> bool {
+        matches!(select, Select::Row { index, subkey } if self.index(*index).get(subkey) == Some(None))
+    }
+}
+
+impl StoredIndex {
+    fn sort(&mut self) {
+        self.rows.sort_by_key(|(rank, _)| *rank);
+        self.rows.dedup_by_key(|(rank, _)| *rank);
+    }
+
+    /// The rank and the value of a subkey, if it is a row that was read or lies between two adjacent ones.
+    fn locate(&self, subkey: &[u8]) -> Option<(u64, Option<&Bytes>)> {
+        match self.rows.binary_search_by(|(_, row)| row.subkey[..].cmp(subkey)) {
+            Ok(at) => Some((self.rows[at].0, Some(&self.rows[at].1.value))),
+            Err(at) => {
+                let lowest = self.rows[..at].last().map_or(0, |(rank, _)| rank + 1);
+                (lowest == self.rows.get(at).map_or(self.len, |(rank, _)| *rank)).then_some((lowest, None))
+            }
+        }
+    }
+
+    /// The state of a subkey, if it is known.
+    pub(super) fn get(&self, subkey: &[u8]) -> Option<Option<&Bytes>> {
+        self.values.get(subkey).map(Option::as_ref).or_else(|| Some(self.locate(subkey)?.1))
+    }
+
+    /// The number of rows below a subkey, if it is known.
+    pub(super) fn rank(&self, subkey: &[u8]) -> Option<u64> {
+        self.ranks.get(subkey).copied().or_else(|| Some(self.locate(subkey)?.0))
+    }
+
+    fn known(&self, ranks: &Range<u64>) -> &[(u64, Row)] {
+        let [start, end] =
+            [ranks.start, ranks.end].map(|bound| self.rows.partition_point(|(rank, _)| *rank < bound));
+        &self.rows[start..end]
+    }
+
+    /// The rows with these ranks, if all are known.
+    pub(super) fn range(&self, ranks: &Range<u64>) -> Option<impl Iterator<Item = &Row>> {
+        let known = self.known(ranks);
+        (known.len() as u64 == ranks.end - ranks.start).then(|| known.iter().map(|(_, row)| row))
+    }
+
+    /// The read that completes a range, and whether it continues a walk from an end or from known rows. Only such a read
+    /// benefits from reading ahead.
+    pub(super) fn missing(&self, index: Index, ranks: &Range<u64>) -> (Select, bool) {
+        let known = self.known(ranks).iter().map(|(rank, _)| *rank);
+        let start = ranks.start + known.clone().zip(ranks.clone()).take_while(|(a, b)| a == b).count() as u64;
+        let end = ranks.end - known.rev().zip(ranks.clone().rev()).take_while(|(a, b)| a == b).count() as u64;
+        let follows = start == 0 || !self.known(&(start - 1..start)).is_empty();
+        let precedes = end == self.len || !self.known(&(end..end + 1)).is_empty();
+        let (from, skip) =
+            if precedes && !follows { (End::Back, self.len - end) } else { (End::Front, start) };
+        (Select::Range { index, from, skip, count: end - start }, follows || precedes)
+    }
+}

@@ -1,0 +1,107 @@
+//! The keys and rows that a job needs, and what it has read of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_wire::message::data::{Condition, Test};
+use haystack_wire::message::rows::Select;
+
+use super::snapshot::Seen;
+use super::unit::Unit;
+use crate::commands::view::{Misses, Needs, View};
+
+#[derive(Debug, Default)]
+pub(super) struct Inputs {
+    /// What each attempt reads first.
+    pub(super) needs: Needs,
+    /// The keys that commands have missed. Scripts get these in addition to their declared keys.
+    pub(super) discovered: BTreeSet<Bytes>,
+    /// The state of every key in `needs`, once it is read.
+    pub(super) seen: BTreeMap<Bytes, Seen>,
+}
+
+/// What the read of an evaluation's misses has shown.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Supplement {
+    /// Every guess was right, so the evaluation stands.
+    Confirms,
+    /// The evaluation must be repeated with the new data.
+    Extends,
+    /// This key has changed since the attempt's earlier reads.
+    Conflicts(Bytes),
+}
+
+impl Inputs {
+    pub(super) fn new(units: &[Unit]) -> Self {
+        let mut needs = Needs::new();
+        for unit in units {
+            for watch in &unit.watches {
+                needs.entry(watch.key.clone()).or_default();
+            }
+            for step in &unit.steps {
+                step.for_each_key(|key, needs_value| {
+                    let need = needs.entry(key.clone()).or_default();
+                    need.value |= needs_value;
+                    step.prefetch(need);
+                });
+            }
+        }
+        Self { needs, ..Self::default() }
+    }
+
+    /// Starts an attempt with a read of all `needs`.
+    pub(super) fn reset(&mut self, seen: Vec<Seen>) {
+        self.seen = self.needs.keys().cloned().zip(seen).collect();
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.seen.values().map(Seen::bytes).chain(self.discovered.iter().map(Bytes::len)).sum()
+    }
+
+    pub(super) fn view(&self) -> View {
+        let mut view = View::default();
+        for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {
+            view.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
+        }
+        view
+    }
+
+    /// Adds the read of an evaluation's misses.
+    pub(super) fn supplement(&mut self, misses: &Misses, read: Vec<Seen>) -> Supplement {
+        let (mut is_confirmed, mut changed) = (!misses.has_interrupted, None);
+        for ((key, missed), new) in misses.needs.iter().zip(read) {
+            self.discovered.insert(key.clone());
+            let need = self.needs.entry(key.clone()).or_default();
+            need.value |= missed.value;
+            need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
+            let Some(old) = self.seen.get_mut(key) else {
+                is_confirmed &= new.item.is_none();
+                self.seen.insert(key.clone(), new);
+                continue;
+            };
+            if old.version() != new.version() {
+                changed = Some(key.clone());
+            } else if let (Some(stored), Some(more)) = (&mut old.collection, new.collection) {
+                is_confirmed &= missed.selects.keys().all(|select| more.lacks(select));
+                Arc::make_mut(stored).merge(Arc::unwrap_or_clone(more));
+            } else if missed.value {
+                old.item = new.item;
+            }
+        }
+        match changed {
+            Some(key) => Supplement::Conflicts(key),
+            None if is_confirmed => Supplement::Confirms,
+            None => Supplement::Extends,
+        }
+    }
+
+    /// The conditions under which all keys are as they were read. A collection's version covers its rows.
+    pub(super) fn conditions(&self) -> Vec<Condition> {
+        let condition = |(key, seen): (&Bytes, &Seen)| Condition {
+            key: key.clone(),
+            test: seen.version().map_or(Test::Absent, Test::Version),
+        };
+        self.seen.iter().map(condition).collect()
+    }
+}

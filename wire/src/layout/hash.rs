@@ -1,0 +1,54 @@
+//! A hash has one row per field in [`Index::Names`](crate::message::rows::Index::Names).
+//!
+//! The row's value is the field's *ordinal* as a varint, the length-prefixed part of the field that the subkey lacks,
+//! and the field's value. Ordinals count insertions, because Redis lists a small hash in that order. The metadata is the
+//! next ordinal.
+
+use bytes::Bytes;
+
+use super::names;
+use crate::codec::{Reader, put_bytes, put_varint, varint_len};
+use crate::message::rows::Row;
+
+/// A field and its value.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Field {
+    /// The number of fields that were inserted before this one.
+    pub ordinal: u32,
+    /// The field's name.
+    pub name: Bytes,
+    /// The field's value.
+    pub value: Bytes,
+}
+
+impl Field {
+    /// The value of the field's row, whose subkey is [`names::subkey`] of its name.
+    pub fn row_value(&self) -> Bytes {
+        let (ordinal, tail) = (self.ordinal.into(), names::tail(&self.name));
+        let framing = varint_len(ordinal) + varint_len(tail.len() as u64);
+        let mut value = Vec::with_capacity(framing + tail.len() + self.value.len());
+        put_varint(&mut value, ordinal);
+        put_bytes(&mut value, &tail);
+        value.extend_from_slice(&self.value);
+        value.into()
+    }
+
+    /// Decodes a row.
+    pub fn from_row(row: &Row) -> Self {
+        let mut reader = Reader::new(&row.value);
+        let ordinal = reader.varint("ordinal").unwrap_or(0) as u32;
+        let tail = reader.size(row.value.len(), "tail").and_then(|len| reader.take(len, "tail"));
+        let name = names::name(&row.subkey, tail.unwrap_or_default());
+        Self { ordinal, name, value: row.value.slice_ref(reader.rest()) }
+    }
+}
+
+/// The metadata of a hash whose next field gets this ordinal. Ordinals wrap around.
+pub fn metadata(next_ordinal: u32) -> Bytes {
+    Bytes::copy_from_slice(&next_ordinal.to_be_bytes())
+}
+
+/// Reverses [`metadata`].
+pub fn next_ordinal(metadata: &[u8]) -> u32 {
+    metadata.first_chunk().map_or(0, |ordinal| u32::from_be_bytes(*ordinal))
+}
