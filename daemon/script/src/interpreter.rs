@@ -6,14 +6,14 @@ use haystack_resp::limits::SCRIPT_BYTES_MAX;
 use haystack_resp::script::{Call, Hash, Outcome, Scope};
 use haystack_resp::{Protocol, Reply};
 use mlua::chunk::ChunkMode;
-use mlua::{Error, Function, Lua, LuaOptions, LuaString, Result, StdLib, Value, Variadic};
+use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 
-use crate::json;
 use crate::values::{self, Budget};
+use crate::{bit, json, library, msgpack, structs};
 
 /// Memory that earlier scripts may leave behind, as compiled code and as garbage.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
-/// The most compiled scripts to keep. Each occupies a slot of a Lua stack, whose size is limited.
+/// The most compiled scripts to keep.
 const COMPILED_MAX: usize = 4096;
 
 /// The state of the running script, which `redis.call` uses.
@@ -28,8 +28,9 @@ pub struct Interpreter {
     lua: Lua,
     /// The function that runs a compiled script, as returned by `prelude.lua`.
     runner: Function,
-    /// Compiled scripts by hash, each with whether it declares itself read-only.
-    compiled: BTreeMap<Hash, (Function, bool)>,
+    /// Compiled scripts by hash, each with whether it declares itself read-only. They are in Lua's registry, since
+    /// each `Function` would occupy a slot of the stack that also holds the arguments of `redis.call`.
+    compiled: BTreeMap<Hash, (RegistryKey, bool)>,
 }
 
 fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
@@ -104,8 +105,14 @@ impl Interpreter {
             "call",
             lua.create_function(|lua, arguments: Variadic<Value>| redis_call(lua, &arguments))?,
         )?;
-        native.set("decode_json", lua.create_function(json::decode)?)?;
-        native.set("encode_json", lua.create_function(json::encode)?)?;
+        for (name, functions) in [
+            ("bit", bit::FUNCTIONS),
+            ("cjson", json::FUNCTIONS),
+            ("cmsgpack", msgpack::FUNCTIONS),
+            ("struct", structs::FUNCTIONS),
+        ] {
+            native.set(name, library::create(&lua, functions)?)?;
+        }
         native.set(
             "hash",
             lua.create_function(|_, text: LuaString| Ok(Hash::of(&text.as_bytes()).to_string()))?,
@@ -158,6 +165,7 @@ impl Interpreter {
         scope.is_read_only |= declares_no_writes;
         let arguments =
             (function, keys, values::strings(&self.lua, arguments.iter())?, scope.seed as u32 % (1 << 31));
+        json::Settings::reset(&self.lua);
         self.lua.set_app_data(Running { scope, protocol: Protocol::V2 });
         let result = self.runner.call::<(bool, Value)>(arguments);
         let running =
@@ -187,8 +195,8 @@ impl Interpreter {
         hash: Hash,
         source: &[u8],
     ) -> Result<std::result::Result<(Function, bool), String>> {
-        if let Some(compiled) = self.compiled.get(&hash) {
-            return Ok(Ok(compiled.clone()));
+        if let Some((key, is_read_only)) = self.compiled.get(&hash) {
+            return Ok(Ok((self.lua.registry_value(key)?, *is_read_only)));
         }
         let (code, is_read_only) = match strip_shebang(source) {
             Ok(stripped) => stripped,
@@ -196,7 +204,10 @@ impl Interpreter {
         };
         // Accept source text only: Lua does not verify bytecode, so loading it would be unsafe.
         match self.lua.load(code).set_name("@user_script").set_mode(ChunkMode::Text).into_function() {
-            Ok(function) => Ok(Ok(self.compiled.entry(hash).or_insert((function, is_read_only)).clone())),
+            Ok(function) => {
+                self.compiled.insert(hash, (self.lua.create_registry_value(&function)?, is_read_only));
+                Ok(Ok((function, is_read_only)))
+            }
             Err(Error::SyntaxError { message, .. }) => {
                 Ok(Err(format!("ERR Error compiling script (new function): {message}")))
             }

@@ -1,58 +1,48 @@
-//! `cjson.encode` and `cjson.decode`, which convert directly between text and Lua values.
+//! The `cjson` library, which converts directly between text and Lua values.
 //!
 //! A general JSON library does not fit cjson's dialect. Its strings hold arbitrary bytes, it reads every number that C's
 //! `strtod` accepts, and it writes numbers with 14 digits.
 
 mod decode;
 mod encode;
+mod settings;
 
-use mlua::{Lua, LuaString, Value};
+use crate::library::Functions;
+pub(crate) use settings::Settings;
+use settings::{INTEGER_MAX, PRECISION_MAX, change, flag, integer};
 
-/// The maximum nesting of arrays and objects, as in Redis.
-const DEPTH_MAX: usize = 1000;
-
-enum Error {
-    /// The input cannot be converted. The script can catch this message.
-    Invalid(String),
-    Lua(Box<mlua::Error>),
-}
-
-impl From<mlua::Error> for Error {
-    fn from(error: mlua::Error) -> Self {
-        Self::Lua(Box::new(error))
-    }
-}
-
-/// A result, or else a message. The prelude raises the message, so that the error is a string with the script's line.
-type Converted = mlua::Result<(Value, Option<String>)>;
-
-fn converted(result: Result<Value, Error>) -> Converted {
-    match result {
-        Ok(value) => Ok((value, None)),
-        Err(Error::Invalid(message)) => Ok((Value::Nil, Some(message))),
-        Err(Error::Lua(error)) => Err(*error),
-    }
-}
-
-pub(crate) fn decode(lua: &Lua, text: LuaString) -> Converted {
-    converted(decode::document(lua, &text.as_bytes()))
-}
-
-pub(crate) fn encode(lua: &Lua, value: Value) -> Converted {
-    converted(encode::document(lua, &value))
-}
+pub(crate) static FUNCTIONS: Functions = &[
+    ("decode", |call| call.results(decode::document(call.lua, &call.string(1)?.as_bytes())?)),
+    ("decode_max_depth", |call| change(call, |it| integer(call, 1, 1..=INTEGER_MAX, &mut it.decode_depth))),
+    ("encode", |call| call.results(encode::document(call.lua, call.get(1))?)),
+    ("encode_invalid_numbers", |call| change(call, |it| flag(call, &mut it.encodes_invalid_numbers))),
+    ("encode_keep_buffer", |call| change(call, |it| flag(call, &mut it.keeps_buffer))),
+    ("encode_max_depth", |call| change(call, |it| integer(call, 1, 1..=INTEGER_MAX, &mut it.encode_depth))),
+    ("encode_number_precision", |call| {
+        change(call, |it| integer(call, 1, 1..=PRECISION_MAX, &mut it.precision))
+    }),
+    ("encode_sparse_array", |call| {
+        change(call, |it| {
+            let converts = flag(call, &mut it.converts_sparse)?;
+            let ratio = integer(call, 2, 0..=INTEGER_MAX, &mut it.sparse_ratio)?;
+            Ok((converts, ratio, integer(call, 3, 0..=INTEGER_MAX, &mut it.sparse_safe)?))
+        })
+    }),
+];
 
 #[cfg(test)]
 mod tests {
+    use mlua::{Lua, Value};
+
     use super::*;
+    use crate::library::{DEPTH_MAX, Error};
 
     fn round_trip(text: &[u8]) -> Result<Vec<u8>, String> {
         let lua = Lua::new();
-        match converted(decode::document(&lua, text).and_then(|value| encode::document(&lua, &value)))
-            .unwrap()
-        {
-            (Value::String(text), None) => Ok(text.as_bytes().to_vec()),
-            (_, message) => Err(message.unwrap()),
+        match decode::document(&lua, text).and_then(|value| encode::document(&lua, &value)) {
+            Ok(Value::String(text)) => Ok(text.as_bytes().to_vec()),
+            Err(Error::Invalid(message)) => Err(message),
+            other => panic!("{other:?}"),
         }
     }
 
@@ -61,7 +51,7 @@ mod tests {
         let lua = Lua::new();
         for step in 0..10_000 {
             let text = lua.create_string(format!("1700000000.{:07}", step * 997)).unwrap();
-            let (decoded, _) = decode(&lua, text.clone()).unwrap();
+            let decoded = decode::document(&lua, &text.as_bytes()).unwrap();
             assert_eq!(decoded.as_number(), lua.coerce_number(Value::String(text)).unwrap());
         }
     }
@@ -89,6 +79,8 @@ mod tests {
         let lua = Lua::new();
         let value =
             lua.load("local t = ('x'):rep(1e4) for i = 1, 99 do t = {t, t} end return t").eval().unwrap();
-        assert!(encode(&lua, value).unwrap().1.unwrap().contains("longer than"));
+        assert!(
+            matches!(encode::document(&lua, &value), Err(Error::Invalid(text)) if text.contains("longer than"))
+        );
     }
 }

@@ -4,8 +4,12 @@
 //! the [`Interpreter`] in child processes, sandboxed by [`serve`]. Killing such a process aborts its script without
 //! changing any data.
 
+mod bit;
 mod interpreter;
 mod json;
+mod library;
+mod msgpack;
+mod structs;
 mod values;
 mod worker;
 

@@ -31,25 +31,22 @@ setmetatable(math, {
   end,
 })
 
-local cjson = { null = native.null }
-
-function cjson.encode(value)
-  local text, problem = native.encode_json(value)
+-- Level 3 is the script's line, because the tail call below counts as a level.
+local function raise_problem(problem, ...)
   if problem then
-    error(problem, 2)
+    error(problem, 3)
   end
-  return text
+  return ...
 end
 
-function cjson.decode(text)
-  if type(text) ~= "string" and type(text) ~= "number" then
-    error("bad argument #1 to 'decode' (string expected, got " .. type(text) .. ")", 2)
+-- Adds native functions to a library. Each returns a message or nil before its results.
+local function with_functions(library, functions)
+  for name, run in pairs(functions) do
+    library[name] = function(...)
+      return raise_problem(run(...))
+    end
   end
-  local value, problem = native.decode_json(text)
-  if problem then
-    error(problem, 2)
-  end
-  return value
+  return frozen(library)
 end
 
 local redis = {
@@ -118,7 +115,9 @@ local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
   tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,
-  cjson = frozen(cjson), math = frozen(math), redis = frozen(redis), string = frozen(string), table = frozen(table),
+  math = frozen(math), redis = frozen(redis), string = frozen(string), table = frozen(table),
+  bit = with_functions({}, native.bit), cjson = with_functions({ null = native.null }, native.cjson),
+  cmsgpack = with_functions({}, native.cmsgpack), struct = with_functions({}, native.struct),
 }
 globals.server = globals.redis
 

@@ -20,23 +20,50 @@ pub(crate) fn strings(
     (words.len() > 0).then(|| lua.create_sequence_from(words.map(LuaString::wrap))).transpose()
 }
 
+fn array(lua: &Lua, values: impl Iterator<Item = Result<Value>>) -> Result<Value> {
+    let table = lua.create_table_with_capacity(values.size_hint().0, 0)?;
+    (1..).zip(values).try_for_each(|(index, value)| table.raw_seti(index, value?))?;
+    Ok(Value::Table(table))
+}
+
 /// Converts a command's reply to the Lua value that `redis.pcall` returns.
 pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result<Value> {
+    let (is_v3, convert) = (protocol == Protocol::V3, |item| from_reply(lua, item, protocol));
     match reply {
         Reply::Status(text) => tagged(lua, "ok", &**text),
         Reply::Error(text) => tagged(lua, "err", &**text),
         Reply::Integer(number) => Ok(Value::Number(*number as f64)),
         Reply::Bulk(bytes) => lua.create_string(bytes).map(Value::String),
-        Reply::Array(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
-            for (index, item) in (1..).zip(items) {
-                table.raw_seti(index, from_reply(lua, item, protocol)?)?;
-            }
-            Ok(Value::Table(table))
+        Reply::Nil | Reply::NilArray => Ok(if is_v3 { Value::Nil } else { Value::Boolean(false) }),
+        Reply::Boolean(truth) => {
+            Ok(if is_v3 { Value::Boolean(*truth) } else { Value::Integer((*truth).into()) })
         }
-        // The reply must be nil: the commands available to scripts return no other type.
-        _ if protocol == Protocol::V3 => Ok(Value::Nil),
-        _ => Ok(Value::Boolean(false)),
+        Reply::Double(number) if is_v3 => tagged(lua, "double", *number),
+        Reply::Double(number) => Reply::digits(*number).into_lua(lua),
+        Reply::BigNumber(digits) if is_v3 => tagged(lua, "big_number", &**digits),
+        Reply::Text(text) if is_v3 => {
+            tagged(lua, "verbatim_string", lua.create_table_from([("string", &**text), ("format", "txt")])?)
+        }
+        Reply::BigNumber(text) | Reply::Text(text) => text.as_str().into_lua(lua),
+        Reply::Set(items) if is_v3 => {
+            let set = lua.create_table()?;
+            items.iter().try_for_each(|item| set.raw_set(convert(item)?, true))?;
+            tagged(lua, "set", set)
+        }
+        Reply::Array(items) | Reply::Set(items) => array(lua, items.iter().map(convert)),
+        Reply::Map(pairs) | Reply::NestedMap(pairs) if is_v3 => {
+            let map = lua.create_table()?;
+            pairs.iter().try_for_each(|(key, value)| map.raw_set(convert(key)?, convert(value)?))?;
+            tagged(lua, "map", map)
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) if !is_v3 => {
+            array(lua, pairs.iter().flat_map(|(first, second)| [first, second]).map(convert))
+        }
+        Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::NestedMap(pairs) => array(
+            lua,
+            pairs.iter().map(|(first, second)| array(lua, [first, second].into_iter().map(convert))),
+        ),
+        Reply::Encoded(_) => Err(mlua::Error::runtime("a command returned the reply of another script")),
     }
 }
 
@@ -71,6 +98,8 @@ impl Budget {
             Value::Integer(number) => {
                 Some(Bytes::copy_from_slice(itoa::Buffer::new().format(*number).as_bytes()))
             }
+            // Negative zero must be a valid integer, as in `redis.call("lrange", key, -count, -1)`.
+            Value::Number(0.0) => Some("0".into()),
             Value::Number(number) => Some(Reply::digits(*number).into()),
             _ => None,
         })

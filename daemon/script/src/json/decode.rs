@@ -2,7 +2,8 @@
 
 use mlua::{Lua, Value};
 
-use super::{DEPTH_MAX, Error};
+use super::Settings;
+use crate::library::{DEPTH_MAX, Error};
 
 enum Token {
     Scalar(Value),
@@ -21,10 +22,12 @@ struct Decoder<'a> {
     error_at: usize,
     /// The unescaped bytes of the current string.
     buffer: Vec<u8>,
+    depth_max: usize,
 }
 
 pub(super) fn document(lua: &Lua, text: &[u8]) -> Result<Value, Error> {
-    let mut decoder = Decoder { lua, text, at: 0, error_at: 0, buffer: Vec::new() };
+    let depth_max = Settings::of(lua).decode_depth.min(DEPTH_MAX);
+    let mut decoder = Decoder { lua, text, at: 0, error_at: 0, buffer: Vec::new(), depth_max };
     let first = decoder.token()?;
     let value = decoder.value(first, 0)?;
     match decoder.token()? {
@@ -67,7 +70,7 @@ impl Decoder<'_> {
     fn value(&mut self, first: Token, depth: usize) -> Result<Value, Error> {
         match first {
             Token::Scalar(value) => Ok(value),
-            Token::Mark(b'[' | b'{') if depth == DEPTH_MAX => Err(Error::Invalid(format!(
+            Token::Mark(b'[' | b'{') if depth == self.depth_max => Err(Error::Invalid(format!(
                 "Found too many nested data structures ({}) at character {}",
                 depth + 1,
                 self.at

@@ -1,22 +1,22 @@
 //! Writes Lua values as JSON. Metatables are ignored, so no code of the script runs meanwhile.
 
 use haystack_resp::limits::RESULT_BYTES_MAX;
-use mlua::{Lua, Table, Value};
+use mlua::{Function, Lua, LuaString, Table, Value};
 
-use super::{DEPTH_MAX, Error};
+use super::settings::{PRECISION_MAX, Settings};
+use crate::library::{DEPTH_MAX, Error};
 
 /// Larger integers have more than 14 digits, and are written with an exponent.
 const PLAIN_INTEGER_MAX: u64 = 99_999_999_999_999;
-/// A longer array must be at least half full.
-const SPARSE_LENGTH_MAX: i64 = 10;
 
 struct Encoder<'a> {
     lua: &'a Lua,
     text: Vec<u8>,
+    settings: Settings,
 }
 
 pub(super) fn document(lua: &Lua, value: &Value) -> Result<Value, Error> {
-    let mut encoder = Encoder { lua, text: Vec::new() };
+    let mut encoder = Encoder { lua, text: Vec::new(), settings: Settings::of(lua) };
     encoder.value(value, 0)?;
     Ok(Value::String(lua.create_string(encoder.text)?))
 }
@@ -26,15 +26,20 @@ fn refusal(type_name: &str, reason: &str) -> Error {
 }
 
 /// The highest key of a table whose keys are all positive integers, or else 0.
-fn array_length(table: &Table) -> Result<i64, Error> {
+fn array_length(table: &Table, settings: &Settings) -> Result<i64, Error> {
     let (mut length, mut count) = (0, 0);
     // Reading the values as booleans avoids creating a reference to each.
     for pair in table.pairs::<Value, bool>() {
         let (Value::Integer(index @ 1..), _) = pair? else { return Ok(0) };
         (length, count) = (index.max(length), count + 1);
     }
-    if length > SPARSE_LENGTH_MAX && length > 2 * count {
-        return Err(refusal("table", "excessively sparse array"));
+    let (safe, ratio) = (settings.sparse_safe as i64, settings.sparse_ratio as i64);
+    if ratio > 0 && length > safe.max(ratio * count) {
+        return if settings.converts_sparse {
+            Ok(0)
+        } else {
+            Err(refusal("table", "excessively sparse array"))
+        };
     }
     Ok(length)
 }
@@ -56,10 +61,10 @@ impl Encoder<'_> {
             Value::Integer(_) | Value::Number(_) => self.number(value),
             Value::Boolean(true) => self.put(b"true"),
             Value::Boolean(false) => self.put(b"false"),
-            Value::Table(_) if depth == DEPTH_MAX => {
+            Value::Table(_) if depth == self.settings.encode_depth.min(DEPTH_MAX) => {
                 Err(Error::Invalid(format!("Cannot serialise, excessive nesting ({})", depth + 1)))
             }
-            Value::Table(table) => match array_length(table)? {
+            Value::Table(table) => match array_length(table, &self.settings)? {
                 0 => self.object(table, depth + 1),
                 length => self.array(table, length, depth + 1),
             },
@@ -70,12 +75,22 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: &Value) -> Result<(), Error> {
         match number {
+            Value::Number(float) if !float.is_finite() && !self.settings.encodes_invalid_numbers => {
+                Err(refusal("number", "must not be NaN or Inf"))
+            }
+            _ if self.settings.precision < PRECISION_MAX => {
+                let format: Function = self.lua.globals().raw_get::<Table>("string")?.raw_get("format")?;
+                self.put(
+                    &format
+                        .call::<LuaString>((format!("%.{}g", self.settings.precision), number))?
+                        .as_bytes(),
+                )
+            }
             Value::Integer(integer) if integer.unsigned_abs() <= PLAIN_INTEGER_MAX => {
                 self.put(itoa::Buffer::new().format(*integer).as_bytes())
             }
-            Value::Number(float) if !float.is_finite() => Err(refusal("number", "must not be NaN or Inf")),
             // Lua and cjson both format numbers with `%.14g`.
-            _ => self.put(&self.lua.unpack::<mlua::LuaString>(number.clone())?.as_bytes()),
+            _ => self.put(&self.lua.unpack::<LuaString>(number.clone())?.as_bytes()),
         }
     }
 
