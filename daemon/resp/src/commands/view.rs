@@ -5,6 +5,7 @@ mod journal;
 mod needs;
 mod pending;
 mod stored;
+mod strings;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -132,6 +133,8 @@ impl Cell {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Write {
     Put(Bytes, Expiry),
+    /// Overwrites a string from this offset on.
+    Patch(usize, Bytes),
     Expire(Expiry),
     Delete,
     /// Renames this other key to the written one.
@@ -146,6 +149,7 @@ impl Write {
     fn bytes(&self) -> usize {
         match self {
             Self::Put(bytes, _) | Self::Take(bytes) | Self::Metadata(bytes) => bytes.len(),
+            Self::Patch(_, bytes) => size_of::<Self>() + bytes.len(),
             Self::Row(_, subkey, change) => {
                 size_of::<Self>() + subkey.len() + change.value.as_ref().map_or(0, Bytes::len)
             }
@@ -329,6 +333,7 @@ impl View {
                 cell.fill(value, None);
                 cell.expire(expiry);
             }
+            (Write::Patch(offset, bytes), _) => self.written_bytes += cell.patch(offset, &bytes),
             (Write::Expire(expiry), _) => cell.expire(expiry),
             (Write::Delete, _) => drop(cell.take()),
             (Write::Take(_), _) => {

@@ -120,6 +120,15 @@ impl Collection<'_> {
 
     /// The rows with these ranks, in ascending order. Ranks beyond the last row are ignored.
     pub(crate) fn range(&mut self, index: Index, ranks: Range<u64>) -> Result<Vec<Row>, Reply> {
+        self.read(index, ranks, 0)
+    }
+
+    /// The row with this rank. `ahead` is a hint: the number of following rows that will be read next.
+    pub(crate) fn row(&mut self, index: Index, rank: u64, ahead: u32) -> Result<Option<Row>, Reply> {
+        Ok(self.read(index, rank..rank + 1, ahead)?.pop())
+    }
+
+    fn read(&mut self, index: Index, ranks: Range<u64>, ahead: u32) -> Result<Vec<Row>, Reply> {
         let ranks = ranks.start..ranks.end.min(self.rows(index));
         if ranks.is_empty() {
             return Ok(Vec::new());
@@ -143,7 +152,7 @@ impl Collection<'_> {
             Ok(_) => Err(Reply::error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
                 let (select, is_walk) = stored.index(index).missing(index, &needed);
-                Err(self.interrupt([(select, is_walk.into())]))
+                Err(self.interrupt([(select, ahead.max(is_walk.into()))]))
             }
         }
     }

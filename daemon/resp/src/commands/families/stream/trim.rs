@@ -1,0 +1,144 @@
+//! Removes the oldest entries of a stream, for `XADD` and `XTRIM`.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::layout::stream::Id;
+use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row};
+
+use super::{ids, rank};
+use crate::commands::context::integer;
+use crate::commands::view::{Collection, check_edited_rows};
+use crate::protocol::reply::Reply;
+use crate::protocol::words::lowercase;
+
+/// An approximate trim waits until this many entries are due, so that most calls of `XADD` read no rows. Redis has as
+/// many entries in a node, and removes whole nodes.
+pub(super) const STEP: u64 = 100;
+/// The `LIMIT` of an approximate trim that gives none, as in Redis.
+const DEFAULT_LIMIT: u64 = 100 * STEP;
+/// The most rows that an approximate trim removes one by one, and that any trim writes again.
+const ROWS_MAX: u64 = EDITED_ROWS_MAX as u64 / 2;
+/// The limit on the bytes of those rows.
+const BYTES_MAX: u64 = 2 << 20;
+
+#[derive(Clone, Copy, Debug)]
+enum Threshold {
+    MaxLen(u64),
+    MinId(Id),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Trim {
+    threshold: Option<Threshold>,
+    is_approximate: bool,
+    limit: Option<u64>,
+}
+
+fn parse_count(word: &[u8], option: &str) -> Result<u64, Reply> {
+    integer(word)?.try_into().map_err(|_| Reply::error(format!("ERR The {option} argument must be >= 0.")))
+}
+
+/// Reads the first rows of a range that fit into [`BYTES_MAX`], and at least one.
+fn read_bounded(stream: &mut Collection<'_>, ranks: Range<u64>) -> Result<Vec<Row>, Reply> {
+    if stream.stored_bytes() <= BYTES_MAX {
+        return stream.range(Index::Order, ranks);
+    }
+    // The sizes of the rows are unknown, so they are only read ahead, which the leader limits by size.
+    let (mut rows, mut bytes) = (Vec::new(), 0);
+    for at in ranks.clone() {
+        let Some(row) = stream.row(Index::Order, at, (ranks.end - at - 1) as u32)? else { break };
+        bytes += (row.subkey.len() + row.value.len()) as u64;
+        if bytes > BYTES_MAX && !rows.is_empty() {
+            break;
+        }
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
+impl Trim {
+    /// Parses the trimming options at the start of `words`, and returns the remaining words.
+    pub(super) fn parse<'a>(&mut self, mut words: &'a [Bytes]) -> Result<&'a [Bytes], Reply> {
+        while let [name, first, rest @ ..] = words {
+            let (mut value, mut rest) = (first, rest);
+            match &*lowercase(name) {
+                b"limit" => self.limit = Some(parse_count(value, "LIMIT")?),
+                b"maxlen" | b"minid" if self.threshold.is_some() => {
+                    return Err(Reply::error(
+                        "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
+                    ));
+                }
+                name @ (b"maxlen" | b"minid") => {
+                    if let (b"~" | b"=", [second, tail @ ..]) = (&first[..], rest) {
+                        (self.is_approximate, value, rest) = (first == "~", second, tail);
+                    }
+                    self.threshold = Some(match name {
+                        b"maxlen" => Threshold::MaxLen(parse_count(value, "MAXLEN")?),
+                        _ => Threshold::MinId(ids::parse(value)?),
+                    });
+                }
+                _ => break,
+            }
+            words = rest;
+        }
+        Ok(words)
+    }
+
+    /// Checks that the parsed options go together.
+    pub(super) fn check(&self, needs_threshold: bool) -> Result<(), Reply> {
+        let problem = match (self.threshold, self.limit) {
+            (None, Some(1..)) => "LIMIT cannot be used without specifying a trimming strategy",
+            (None, _) if needs_threshold => "XTRIM must be called with a trimming strategy",
+            (_, Some(_)) if !self.is_approximate => "LIMIT cannot be used without the special ~ option",
+            _ => return Ok(()),
+        };
+        Err(Reply::error(format!("ERR syntax error, {problem}")))
+    }
+
+    /// The number of entries to remove.
+    fn count(&self, stream: &mut Collection<'_>, added: Option<Id>) -> Result<u64, Reply> {
+        let len = stream.len() + u64::from(added.is_some());
+        let due = match self.threshold {
+            None => 0,
+            Some(Threshold::MaxLen(max)) => len.saturating_sub(max),
+            Some(Threshold::MinId(min)) if added.is_some_and(|id| id < min) => len,
+            Some(Threshold::MinId(min)) => rank(stream, Some(min), 0)?,
+        };
+        // Removing all entries reads none, so it need not wait for a full step.
+        let rounded = if due == len { due } else { due - due % STEP };
+        Ok(match self.limit {
+            _ if !self.is_approximate => due,
+            Some(0) => rounded,
+            limit => rounded.min(limit.unwrap_or(DEFAULT_LIMIT)),
+        })
+    }
+
+    /// Trims the stream as if it ended with the entry `added`. Returns the number of removed entries, which may include
+    /// that entry.
+    pub(super) fn apply(&self, stream: &mut Collection<'_>, added: Option<Id>) -> Result<u64, Reply> {
+        let count = self.count(stream, added)?;
+        if count == 0 {
+            return Ok(0);
+        }
+        // Clearing takes constant time, so it is cheaper to write a few remaining entries again.
+        let kept = stream.len().saturating_sub(count);
+        if kept <= ROWS_MAX.min(count / 2) {
+            let rows = read_bounded(stream, count..count + kept)?;
+            if rows.len() as u64 == kept {
+                stream.clear();
+                rows.into_iter().for_each(|row| stream.push(End::Back, row));
+                return Ok(count);
+            }
+        }
+        let rows = if self.is_approximate {
+            read_bounded(stream, 0..count.min(ROWS_MAX))?
+        } else {
+            check_edited_rows(count)?;
+            stream.range(Index::Order, 0..count)?
+        };
+        let removed = rows.len() as u64;
+        rows.into_iter().for_each(|row| stream.remove(Index::Order, row.subkey));
+        Ok(removed)
+    }
+}

@@ -1,0 +1,39 @@
+//! Keeps many small operations on one long string cheap, and bounds the time of large ones.
+
+use bytes::Bytes;
+use haystack_wire::message::client::VALUE_LIMIT;
+
+use super::{Cell, View, Write, exhausted};
+use crate::protocol::reply::Reply;
+
+/// Examining this many bytes of a string counts as much work as reading one row.
+const BYTES_PER_ROW: usize = 256;
+
+impl Cell {
+    /// Applies [`Write::Patch`], and returns the number of bytes that it had to copy or add.
+    pub(super) fn patch(&mut self, offset: usize, bytes: &[u8]) -> usize {
+        // Commands check the length beforehand, but an interpreter is not trusted.
+        let Some(end) = offset.checked_add(bytes.len()).filter(|end| *end <= VALUE_LIMIT) else { return 0 };
+        let old = self.entry.as_mut().map(|entry| std::mem::take(&mut entry.value)).unwrap_or_default();
+        let (len, reused) = (end.max(old.len()), if old.is_unique() { old.len() } else { 0 });
+        let mut value = Vec::from(old);
+        value.resize(len, 0);
+        value[offset..end].copy_from_slice(bytes);
+        self.fill(value.into(), None);
+        len - reused
+    }
+}
+
+impl View {
+    /// Overwrites part of a string whose value was read, and pads the string with zeros up to `offset`. The value is
+    /// changed in place unless something else still refers to it.
+    pub(crate) fn patch(&mut self, key: &Bytes, offset: usize, bytes: Bytes) {
+        self.apply(key, Write::Patch(offset, bytes));
+    }
+
+    /// Accounts for the time that a command will take to examine this many bytes.
+    pub(crate) fn charge_bytes(&mut self, bytes: usize) -> Result<(), Reply> {
+        self.work += (bytes / BYTES_PER_ROW) as u64;
+        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
+    }
+}
