@@ -8,6 +8,7 @@ mod backups;
 mod blocked;
 mod clock;
 mod context;
+mod fetches;
 mod image;
 mod inputs;
 mod lagging;

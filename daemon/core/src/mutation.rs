@@ -234,6 +234,15 @@ mutations! {
         /// A replica splits its store in one step, however large the store is.
         SplitAtOnce,
     }
+    /// Mutations of the storage of collections.
+    ROWS {
+        /// The tree's inner nodes still count a row that an edit has removed.
+        StaleSubtreeCount,
+        /// A new collection may get the ID of rows that still exist.
+        CollectionIdReused,
+        /// A split assigns rows by the hash of their keys instead of by their collection's slot.
+        SplitIgnoresRowSlot,
+    }
     /// Mutations of the Redis gateway, which only the simulator can enable.
     GATEWAY {
         /// Independent writes share a commit although one of their keys is watched.

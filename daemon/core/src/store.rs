@@ -67,6 +67,7 @@ mod apply;
 mod backup;
 mod calls;
 mod checkpoint;
+mod collections;
 mod digest;
 mod distribution;
 mod expiry;
@@ -98,6 +99,7 @@ use crate::mutation::Mutations;
 use crate::stats::counters;
 pub use activity::Activity;
 pub use admit::Admitted;
+pub(crate) use collections::{FETCH_BYTES_MAX, FetchBudget};
 pub use frozen::{CHUNK_LIMIT, Chunk, FrozenId};
 pub use history::Coverage;
 pub use pending::{Admission, Pending};
@@ -224,7 +226,11 @@ pub struct Store {
     /// See [`Self::clock`]. While the clock is 0, the tables and subscriptions are empty.
     clock: u64,
     /// Indexed by [`Table`].
-    tables: Box<[Records; 4]>,
+    tables: Box<[Records; Table::ALL.len()]>,
+    /// The number in the next collection's ID. It is 0 exactly if the tables of collections are empty.
+    next_collection: u64,
+    /// The work that the current entry has spent on freeing the small collections that it deletes.
+    freed_at_once: u64,
     /// The sum of the bytes that the locks reserve for their updates.
     reserved: u64,
     subscriptions: Box<Subscriptions>,
@@ -254,7 +260,9 @@ impl Store {
             records: Records::new(group, shape),
             sessions: Sessions::new(group),
             clock: 0,
-            tables: Box::new(Table::ALL.map(|table| Records::new(group, shape).with_prefix(table.prefix()))),
+            tables: Box::new(Table::ALL.map(|table| table.empty(group, shape, &limits))),
+            next_collection: 0,
+            freed_at_once: 0,
             reserved: 0,
             subscriptions: Box::default(),
             removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
@@ -294,6 +302,9 @@ impl Store {
         }
         let mut rest = self.clock.to_be_bytes().to_vec();
         self.subscriptions.encode(&mut rest);
+        if self.has_collections() {
+            rest.extend(self.next_collection.to_be_bytes());
+        }
         digest.with(Digest::of_bytes(&rest)).value()
     }
 
@@ -317,13 +328,13 @@ impl Store {
         if self.clock == 0 {
             return 0;
         }
-        let rows = self.tables.iter().map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD);
-        rows.sum::<u64>() + self.reserved + self.subscriptions.bytes()
+        self.bytes_of_tables(Table::TIMED) + self.reserved + self.subscriptions.bytes()
     }
 
-    /// The part of [`Self::bytes`] for keys and values.
+    /// The part of [`Self::bytes`] for keys, values and collections.
     pub fn record_bytes(&self) -> u64 {
-        self.records.bytes() + self.len() * RECORD_OVERHEAD
+        let rows = if self.has_collections() { self.bytes_of_tables(Table::COLLECTIONS) } else { 0 };
+        self.records.bytes() + self.len() * RECORD_OVERHEAD + rows
     }
 
     /// The part of [`Self::bytes`] for sessions and cached replies.

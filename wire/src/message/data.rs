@@ -87,10 +87,34 @@ pub struct Remote {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Locked {
     /// The log entry that took the lock. If a delayed duplicate Prepare locks the key again, the new lock has a
-    /// different version, so the transaction's updates are not applied twice.
+    /// different version, so the transaction's updates are not applied twice. Clients pass this field on unchanged,
+    /// so it can also carry the mark of [`Self::marked_as_collection`].
     pub lock: Version,
     /// The stored data.
     pub item: Option<Item>,
+}
+
+impl Locked {
+    /// A bit that no group ID has.
+    const COLLECTION: u32 = 1 << 31;
+
+    /// Tells the home partition that the key's empty value stands for a collection. The mark is a bit of the lock's
+    /// group, because clients of earlier releases could not pass on a new field.
+    #[must_use]
+    pub const fn marked_as_collection(mut self) -> Self {
+        self.lock.group.0 |= Self::COLLECTION;
+        self
+    }
+
+    /// Whether the key holds a collection. Only known if the transaction needs the key's value.
+    pub const fn is_collection(&self) -> bool {
+        self.lock.group.0 & Self::COLLECTION != 0
+    }
+
+    /// The log entry that took the lock, for [`Update::lock`].
+    pub const fn taken_at(&self) -> Version {
+        Version { group: GroupId(self.lock.group.0 & !Self::COLLECTION), index: self.lock.index }
+    }
 }
 
 /// A decided change to a locked key.
@@ -220,18 +244,23 @@ pub enum Call {
 }
 
 impl Call {
-    /// Whether the call has a list or a time to live that a replica of feature level 3 could not decode.
+    /// Whether the call has an operation, a list or a time to live that a replica of feature level 3 would not understand.
     pub fn exceeds_level_3(&self) -> bool {
         let is_long = |expiry| matches!(expiry, Some(Expiry::After(ms)) if ms > LEVEL_3_TTL_MAX_MS);
         match self {
             Self::Execute { transaction, remote, .. } => {
                 transaction.keys().count().max(remote.len()) > LEVEL_3_OPERATIONS_MAX
                     || transaction.ops().any(|op| is_long(op.action.expiry()))
+                    || transaction.ops().any(|op| matches!(op.action, Action::Edit(_) | Action::GetNonEmpty))
+                    || remote.iter().any(|remote| remote.locked.is_collection())
             }
             Self::Prepare { keys, .. } => keys.len() > LEVEL_3_OPERATIONS_MAX,
             Self::Finish { updates, unchanged, .. } => {
                 updates.len().max(unchanged.len()) > LEVEL_3_OPERATIONS_MAX
                     || updates.iter().any(|update| is_long(update.change.expiry()))
+                    || updates
+                        .iter()
+                        .any(|update| matches!(update.change, Change::Edit(_) | Change::Touch(_)))
             }
             _ => false,
         }

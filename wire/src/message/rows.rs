@@ -236,7 +236,7 @@ pub enum Found {
 /// The part of a collection that a read returns.
 ///
 /// A leader bounds the work and the size of a read, so it may omit or shorten results. It always returns at least one
-/// required row or rank, if the read asks for any. The client asks again for the rest.
+/// required row or rank, if the read asks for any and its string values leave room. The client asks again for the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Excerpt {
     /// The key's position in the request.

@@ -33,6 +33,15 @@ pub enum Part {
         /// The inclusive start key: a prefix of up to 16 bytes followed by a user key.
         from: Bytes,
     },
+    /// A range of a table of collections, in the order of its keys. Needs feature level 4.
+    Range {
+        /// The table's number.
+        table: u32,
+        /// The inclusive start key.
+        from: Bytes,
+        /// The exclusive end key; `None` for no bound.
+        until: Option<Bytes>,
+    },
 }
 
 tagged!(Part {
@@ -40,4 +49,5 @@ tagged!(Part {
     2 => Sessions { after: Maybe(Plain), skip: Counter },
     3 => Records { from: Blob(KEY_LIMIT), until: Maybe(Blob(KEY_LIMIT)) },
     4 => Table { table: Amount, from: Blob(KEY_LIMIT + 16) },
+    5 => Range { table: Amount, from: Blob(KEY_LIMIT), until: Maybe(Blob(KEY_LIMIT)) },
 });

@@ -80,6 +80,9 @@ pub struct CommitOptions {
     /// Whether the call is refused as `Overloaded` instead of waiting for a lock or for another client's turn. A call
     /// that never waits cannot deadlock, so it may be sent out of slot order.
     pub is_immediate: bool,
+    /// Whether the transaction takes elements out of a collection. It may then use half of a full node's overdraft, so
+    /// that consumers can move or record what they take.
+    pub is_draining: bool,
 }
 
 /// A call with options. The leader appends only the call.
@@ -131,4 +134,4 @@ tagged!(TurnRequest {
     39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
 });
 
-record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag });
+record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });

@@ -7,9 +7,11 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Outcome, Refusal};
+use haystack_wire::time::earliest;
 
 use super::ReplyTo;
 use super::context::Context;
+use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate};
 use crate::store::Obstacle;
@@ -50,11 +52,12 @@ pub(super) struct Blocked {
     deadline: Option<Instant>,
     /// The applied index when the waiting requests were last checked.
     checked: LogIndex,
+    pub(super) fetches: Fetches,
 }
 
 impl Blocked {
-    pub(super) const fn poll_timeout(&self) -> Option<Instant> {
-        self.deadline
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        earliest([self.deadline, self.fetches.poll_timeout()])
     }
 
     fn push(&mut self, waiter: Waiter) {
@@ -82,10 +85,23 @@ impl Blocked {
     /// Resumes the requests whose obstacle is gone, in the order of their arrival, and refuses those that have waited too long.
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) {
+        if self.fetches.renew(cx.now) {
+            self.resume_fetches(cx);
+        }
         let applied = cx.replica.broadcast.applied();
         if self.deadline.is_some_and(|at| at <= cx.now || self.checked != applied) {
             self.checked = applied;
             self.check_waiters(cx);
+        }
+    }
+
+    #[inline(never)]
+    fn resume_fetches(&mut self, cx: &mut Context<'_>) {
+        while let Some((read, time)) = self.fetches.pop_ready() {
+            self.serve_read(cx, read, time);
+        }
+        while let Some((read, _)) = self.fetches.pop_overdue(cx.now) {
+            cx.refuse(read.reply_to, read.id, Refusal::Overloaded);
         }
     }
 
@@ -115,10 +131,17 @@ impl Blocked {
         // Once the view has ended, the next view may accept writes, so this store may be stale.
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
-        match store.and_then(|store| evaluate(store, &target, cx.replica.broadcast.applied(), time)) {
+        match store.and_then(|store| {
+            evaluate(store, &target, cx.replica.broadcast.applied(), time, &mut self.fetches)
+        }) {
             Ok(outcome) => cx.reply(reply_to, id, outcome),
             Err(Unserved::Refused(refusal)) => {
                 cx.reply(reply_to, id, Outcome::Refused(cx.replica.with_epoch(refusal)))
+            }
+            Err(Unserved::Busy) => {
+                if !self.fetches.defer(Read { reply_to, id, target }, time) {
+                    cx.refuse(reply_to, id, Refusal::Overloaded);
+                }
             }
             Err(Unserved::Blocked(obstacle)) => {
                 self.block(cx, Waiter { reply_to, id, target, time, obstacle });

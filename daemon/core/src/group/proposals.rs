@@ -25,6 +25,7 @@ pub(super) struct Proposal {
     /// The commit options that still matter if the entry meets a lock.
     pub(super) is_merged: bool,
     pub(super) is_immediate: bool,
+    pub(super) is_draining: bool,
 }
 
 #[derive(Debug)]

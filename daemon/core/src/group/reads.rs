@@ -7,9 +7,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Wanted;
+use haystack_wire::message::rows::Selection;
 
 use super::ReplyTo;
 use crate::store::PAGE_LIMIT;
@@ -34,6 +36,8 @@ pub(super) enum Target {
     Items(Vec<Wanted>),
     /// Several keys. For each absent key, the result also gives a log position since which the key has not been set.
     Observe(Vec<Wanted>),
+    /// Like [`Self::Observe`], with the heads of collections and the selected rows.
+    Fetch(Vec<Wanted>, Vec<Selection>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
     /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
@@ -59,15 +63,23 @@ impl Target {
             Self::Get(key) => key.len(),
             Self::Leadership | Self::Turn(_) => 0,
             Self::Count(_) => COUNT_BYTES,
-            Self::Items(keys) | Self::Observe(keys) => {
-                keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum()
-            }
+            Self::Items(keys) | Self::Observe(keys) => key_bytes(keys),
+            Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),
             Self::Page { after, limit, list, .. } => {
                 let prefix = list.as_ref().map_or(0, |(prefix, _)| prefix.len());
                 prefix + after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)
             }
         }
     }
+}
+
+fn key_bytes(keys: &[Wanted]) -> usize {
+    keys.iter().map(|wanted| size_of::<Wanted>() + wanted.key.len()).sum()
+}
+
+/// The memory that a pending request holds for its selections.
+pub(super) fn selection_bytes(selections: &[Selection]) -> usize {
+    selections.iter().map(|selection| size_of::<Selection>() + selection.encoded_len()).sum()
 }
 
 /// A pending read.

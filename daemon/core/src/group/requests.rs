@@ -26,7 +26,7 @@ use super::watchers::{Watch, Watchers};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
-use crate::store::{Admission, Admitted, Limits};
+use crate::store::{Admission, Admitted, Limits, Store};
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,14 +192,22 @@ impl Requests {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {
-            TurnRequest::Fetch { is_peek: true, keys, .. } if cx.replica.is_settled() => {
+            TurnRequest::Fetch { is_peek: true, keys, selections } if cx.replica.is_settled() => {
                 let time = cx.clock.time(cx.now, cx.replica);
-                self.blocked.serve_read(cx, Read { reply_to, id, target: Target::Observe(keys) }, time);
+                self.blocked.serve_read(
+                    cx,
+                    Read { reply_to, id, target: Target::Fetch(keys, selections) },
+                    time,
+                );
             }
-            TurnRequest::Take { turn, hold_ms, keys, .. }
+            TurnRequest::Take { turn, hold_ms, keys, selections }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
             {
-                let work = Work::Take { keys, hold: Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()) };
+                let work = Work::Take {
+                    keys,
+                    selections,
+                    hold: Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()),
+                };
                 self.turns.get_or_insert_default().take(
                     cx,
                     &mut self.reads,
@@ -207,9 +215,9 @@ impl Requests {
                     Attempt { reply_to, id, work },
                 );
             }
-            // A `Peek` at a new leader, and a repeated or late `Take`, are ordinary reads.
-            TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. } => {
-                return self.on_read(cx, reply_to, id, Target::Observe(keys));
+            // A peek at a new leader, and a repeated or late `Take`, are ordinary reads.
+            TurnRequest::Fetch { keys, selections, .. } | TurnRequest::Take { keys, selections, .. } => {
+                return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
             }
             TurnRequest::Release { turn, .. } => {
                 self.turns.get_or_insert_default().end_turn(cx, turn);
@@ -236,8 +244,11 @@ impl Requests {
         if self.headroom.is_some_and(|headroom| headroom.total < 0) {
             cx.clock.trim_history(cx.now, cx.replica);
         }
-        let verdict = match self.admit(cx, command) {
+        let verdict = match self.admit(cx, command, options.is_draining) {
             Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => Err(Refusal::Overloaded),
+            Err(Refusal::Full) if cx.replica.store().is_some_and(Store::can_free_garbage) => {
+                Err(Refusal::Overloaded)
+            }
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => {
                 Ok(Admitted::Append(Admission::default()))
             }
@@ -342,13 +353,22 @@ impl Requests {
             self.subscribes.drain(..self.subscribes.len() - pending);
             self.subscribes.push_back(index);
         }
-        let CommitOptions { is_merged, is_immediate, .. } = options;
-        self.proposals.push(cx.now, Proposal { index, reply_to, id, is_merged, is_immediate }, admission);
+        let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
+        self.proposals.push(
+            cx.now,
+            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining },
+            admission,
+        );
         Ok(Some(index))
     }
 
     /// Decides whether a client's command may be appended.
-    fn admit(&mut self, cx: &mut Context<'_>, command: &Bytes) -> Result<Admitted, Refusal> {
+    fn admit(
+        &mut self,
+        cx: &mut Context<'_>,
+        command: &Bytes,
+        is_draining: bool,
+    ) -> Result<Admitted, Refusal> {
         let Machine::Data(store) = &mut cx.replica.machine else { return Err(Refusal::Malformed) };
         // A `Subscribe` comes from a query, which has no headroom, so it does not show that a shortage has ended.
         if self.size_at_shortage.is_some()
@@ -361,8 +381,11 @@ impl Requests {
             return store.admit(command, self.proposals.reservations());
         };
         let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
+        // Consumers may grow the state by half of the overdraft. The rest is left for transactions that do not grow it.
+        let mut allowance = if is_draining { overdraft / 2 } else { 0 };
         if is_disk_short {
             let grown = size.saturating_sub(*self.size_at_shortage.get_or_insert(size));
+            allowance = allowance.saturating_sub(grown);
             // Only a `Prepare` is admitted without a trial evaluation. Other calls keep the whole overdraft, so that
             // clients can still release and renew locks.
             if Call::is_prepare(command) {
@@ -370,7 +393,8 @@ impl Requests {
             }
         }
         let mut admit_within = |headroom| {
-            let [memory, overdraft] = [size, overdraft].map(|bytes| bytes.saturating_add_signed(headroom));
+            let [memory, overdraft] =
+                [size + allowance, overdraft].map(|bytes| bytes.saturating_add_signed(headroom));
             store.set_limits(Limits { memory, overdraft, ..limits });
             store.admit(command, self.proposals.reservations())
         };
@@ -385,7 +409,8 @@ impl Requests {
     /// Replies to the client whose command was applied at `index`.
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
-        let Some(Proposal { reply_to, id, is_merged, is_immediate, .. }) = self.proposals.complete(index)
+        let Some(Proposal { reply_to, id, is_merged, is_immediate, is_draining, .. }) =
+            self.proposals.complete(index)
         else {
             return;
         };
@@ -395,7 +420,7 @@ impl Requests {
             && !is_immediate
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
-            let options = CommitOptions { is_merged, ..CommitOptions::default() };
+            let options = CommitOptions { is_merged, is_draining, ..CommitOptions::default() };
             let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
             return resubmit(cx, reply_to, id, command);
         }
@@ -529,6 +554,9 @@ impl Requests {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
         }
         for read in self.reads.drain().filter(|read| !matches!(read.target, Target::Turn(_))) {
+            replica.refuse(read.reply_to, read.id, why.clone(), sink);
+        }
+        while let Some((read, _)) = self.blocked.fetches.pop() {
             replica.refuse(read.reply_to, read.id, why.clone(), sink);
         }
         for waiter in self.blocked.take() {

@@ -5,8 +5,9 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
-use haystack_wire::message::data::{Response, TRANSACTION_BYTES_MAX};
+use haystack_wire::message::data::{Listed, Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
 
+use super::fetches::Fetches;
 use super::reads::Target;
 use crate::mutation::mutated;
 use crate::store::{Listing, Obstacle, Page, Store};
@@ -15,6 +16,8 @@ use crate::store::{Listing, Obstacle, Page, Store};
 pub(super) enum Unserved {
     Refused(Refusal),
     Blocked(Obstacle),
+    /// The leader has read as many rows as it may for now.
+    Busy,
 }
 
 impl From<Refusal> for Unserved {
@@ -29,11 +32,23 @@ fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
     store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
 }
 
+fn observe(store: &Store, keys: &[Wanted], time: u64) -> Result<Vec<Observed>, Unserved> {
+    store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
+    keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
+    Ok(keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect())
+}
+
 fn bounded(response: Response) -> Outcome {
     if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
 }
 
-pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) -> Result<Outcome, Unserved> {
+pub(super) fn evaluate(
+    store: &Store,
+    target: &Target,
+    at: LogIndex,
+    time: u64,
+    fetches: &mut Fetches,
+) -> Result<Outcome, Unserved> {
     Ok(match target {
         Target::Get(key) => {
             check_key(store, key, time)?;
@@ -49,12 +64,11 @@ pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) 
             let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Items { at, items })
         }
-        Target::Observe(keys) => {
-            store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
-            keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-            let keys =
-                keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect();
-            bounded(Response::Observed { at, keys })
+        Target::Fetch(keys, selections) if store.has_collections() => bounded(
+            fetches.answer(store, at, keys, observe(store, keys, time)?, selections).ok_or(Unserved::Busy)?,
+        ),
+        Target::Observe(keys) | Target::Fetch(keys, _) => {
+            bounded(Response::Observed { at, keys: observe(store, keys, time)? })
         }
         Target::Leadership => BackupReply::Done.into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
@@ -69,7 +83,13 @@ pub(super) fn evaluate(store: &Store, target: &Target, at: LogIndex, time: u64) 
             let (prefix, values) =
                 list.as_ref().map_or((&[][..], true), |(prefix, values)| (prefix, *values));
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
+            let is_collection =
+                |entry: &Listed| entry.item.value.is_empty() && store.is_collection(&entry.key);
             match (store.read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+                // These replies cannot hold rows, so a dump or backup would store the collection as an empty string.
+                (Page::Entries(entries, _), _) if values && entries.iter().any(is_collection) => {
+                    Outcome::Refused(Refusal::Forbidden)
+                }
                 (Page::Entries(entries, more), Some(_)) => Response::Page { at, entries, more }.into(),
                 (Page::Entries(entries, more), None) => {
                     Outcome::Page { at, pairs: entries.into_iter().map(Pair::from).collect(), more }

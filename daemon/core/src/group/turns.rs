@@ -332,13 +332,17 @@ impl Turns {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
                 if place.is_blocked(store, &self.claims) {
                     place.state = State::Waiting;
-                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, hold } }) =
+                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold } }) =
                     place.attempt.take()
                 {
                     place.state = State::Granted { until: cx.now + hold };
                     store.stats_mut().turns_granted += 1;
                     let time = cx.clock.time(cx.now, cx.replica);
-                    blocked.serve_read(cx, Read { reply_to, id, target: Target::Observe(keys) }, time);
+                    blocked.serve_read(
+                        cx,
+                        Read { reply_to, id, target: Target::Fetch(keys, selections) },
+                        time,
+                    );
                 }
             }
             place.update_claim(cx.now, &mut self.claims);

@@ -195,7 +195,9 @@ impl Worker {
             return true;
         }
         if matches!(&request.body, RequestBody::Command(bytes) if exceeds_level(bytes, self.mode.level)) {
-            return !self.groups.get(&id).is_some_and(Group::leads);
+            // Likewise, a store with collections proves their level.
+            let has_collections = |group: &Group| group.store().is_some_and(|store| store.has_collections());
+            return self.groups.get(&id).is_none_or(|group| !group.leads() || has_collections(group));
         }
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);
         self.mode.level >= LEVEL_DATA || !self.groups.get(&id).is_some_and(is_unused)

@@ -1,6 +1,7 @@
 //! Admission control: the leader's checks before it appends a client's command.
 
 mod calls;
+mod edits;
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
@@ -231,7 +232,7 @@ impl Store {
             return Ok(grown);
         }
         let grown = match change {
-            BorrowedChange::Put { key, .. } => grown.saturating_sub(bytes_of(self.records.get(key))),
+            BorrowedChange::Put { key, .. } => grown.saturating_sub(self.held_by(key)),
             _ => grown,
         };
         let freed = request.session.map_or(0, |session| session.freed(request.forgets_below(pending)));

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::{
-    BorrowedChange, BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW, Versioned,
+    BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW,
+    Versioned,
 };
 use haystack_wire::message::data::unstamp;
 
@@ -38,6 +39,9 @@ impl Store {
                 Outcome::Refused(Refusal::Malformed)
             }),
         };
+        if self.has_collections() {
+            self.settle_collections();
+        }
         self.end_overrun();
         outcome
     }
@@ -112,9 +116,13 @@ impl Store {
         let version = Version { group: self.group, index };
         let mut change =
             Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
-        let effect = self
-            .records
-            .update(key, &mut self.digest, |old, digest| change.decide(old, &write.change, digest));
+        let mut was_collection = false;
+        let effect = self.records.update(key, &mut self.digest, |old, digest| {
+            was_collection = old.is_some_and(|old| old.value.is_empty())
+                && self.tables[Table::Heads as usize].get(key).is_some();
+            change.decide(old, was_collection, &write.change, digest)
+        });
+        let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
         self.stats.writes += 1;
         if let Effect::Deleted { previous: Some(previous) } = effect {
             self.removals.note(key, previous.index);
@@ -123,7 +131,11 @@ impl Store {
             return outcome;
         }
         let reply = CachedReply { seq, slot, answer: Answer::new(version, effect) };
-        remember(index, session, &mut self.overlays, ack_below, reply)
+        let outcome = remember(index, session, &mut self.overlays, ack_below, reply);
+        if retires {
+            self.retire(key);
+        }
+        outcome
     }
 
     pub(super) fn fence(&mut self, id: SessionId, seq: u64, slot: Result<Slot, Refusal>) -> Outcome {
@@ -219,6 +231,7 @@ impl Changing<'_> {
     fn decide<'w>(
         &mut self,
         old: Option<Record<'_>>,
+        is_collection: bool,
         write: &BorrowedChange<'w>,
         digest: &mut Digest,
     ) -> (Change<'w>, Effect) {
@@ -227,7 +240,9 @@ impl Changing<'_> {
         match *write {
             BorrowedChange::Put { value, .. } => (self.put(old, value, digest), Effect::Written),
             BorrowedChange::Cas { expect, value, .. } => {
-                if is_as_expected(expect, old.as_ref()) {
+                if is_as_expected(expect, old.as_ref())
+                    && !(is_collection && matches!(expect, BorrowedExpect::Value(_)))
+                {
                     (self.put(old, value, digest), Effect::Written)
                 } else {
                     (Change::Keep, Effect::Mismatch { actual: found(old) })

@@ -22,6 +22,8 @@ use crate::mutation::mutated;
 const FREED_PER_DEADLINE: usize = 2;
 /// The most operations for [`Store::commit_plain_puts`]. Their results are far below the size limit of a decision.
 const PLAIN_PUTS_MAX: usize = 4096;
+/// A shorter transaction has too few keys and values to gain from sharing one buffer.
+const SHARED_FROM_BYTES: usize = 192;
 
 /// The keys of a transaction that other partitions have locked. They are ordered by hash first, because comparing
 /// keys would dominate the cost of a large transaction.
@@ -93,7 +95,10 @@ impl Store {
             self.advance_clock(time);
             return Some(self.write_tracked(index, &write));
         }
-        let mut reader = Reader::new(body);
+        // One copy of the entry spares the rows of an edit two allocations each.
+        let shared = (self.has_collections() && Call::is_execute(body) && body.len() > SHARED_FROM_BYTES)
+            .then(|| Bytes::copy_from_slice(body));
+        let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
         self.advance_clock(time);
         Some(match call {
@@ -113,7 +118,8 @@ impl Store {
                 Outcome::SessionExpired
             }
             Call::Tick { free } => {
-                self.free_due(free as usize);
+                let left = self.free_due(free as usize);
+                self.free_garbage_for_keys(left);
                 Outcome::SessionExpired
             }
             Call::EndSession { session, below } => {
@@ -195,9 +201,12 @@ impl Store {
         transaction: &'t Transaction,
         remotes: &Remotes<'_>,
     ) -> (Verdict, BTreeMap<&'t Bytes, Change>) {
-        transaction.evaluate(|key, needs_value| match remotes.get(key) {
+        let read = |key: &Bytes, needs_value| match remotes.get(key) {
             Some(locked) => locked.item.clone(),
             None => self.item(key, needs_value, self.clock),
+        };
+        transaction.evaluate_typed(read, |key| {
+            remotes.get(key).map_or_else(|| self.is_collection(key), Locked::is_collection)
         })
     }
 
@@ -211,19 +220,22 @@ impl Store {
             return decision;
         }
         // Fast path for one local operation whose conditions, if any, are on its own key and hold. It needs one lookup
-        // and no map of changes.
+        // and no map of changes. An empty value may stand for a collection, which only `evaluate` can tell.
         if let [op] = &transaction.then[..]
             && remotes.is_empty()
-            && let item =
-                self.item(&op.key, transaction.keys().any(|(_, needs_value)| needs_value), self.clock)
+            && let needs_value = transaction.keys().any(|(_, needs_value)| needs_value)
+            && let item = self.item(&op.key, needs_value, self.clock)
+            && !(needs_value && item.as_ref().is_some_and(|item| item.value.is_empty()))
             && transaction.conditions.iter().all(|it| it.key == op.key && it.test.holds(item.as_ref()))
         {
             let (verdict, change) = match op.perform(item) {
                 Ok((result, change)) => (Verdict::Then(vec![result]), change),
                 Err(failure) => (Verdict::Failed(failure), None),
             };
-            return self
-                .decide(&Decision { updates: Vec::new(), verdict }, change.map(|change| (&op.key, change)));
+            return self.decide(
+                &Decision { updates: Vec::new(), verdict },
+                change.map(|change| (&op.key, change)).as_slice(),
+            );
         }
         let (verdict, changes) = self.evaluate(transaction, remotes);
         // `Touch` rewrites values that are not in the entry, so the entry's size limit does not bound them.
@@ -236,11 +248,11 @@ impl Store {
         let (mut updates, mut local) = (Vec::new(), Vec::new());
         for (key, change) in changes {
             match remotes.get(key) {
-                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.lock, change }),
+                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.taken_at(), change }),
                 None => local.push((key, change)),
             }
         }
-        self.decide(&Decision { updates, verdict }, local)
+        self.decide(&Decision { updates, verdict }, &local)
     }
 
     /// The fast path for a local transaction that only sets keys, as a pipeline of Redis `SET` commands does. Such a
@@ -265,18 +277,18 @@ impl Store {
 
     /// Applies a decision's local changes and returns the encoded decision. An oversized decision changes nothing and
     /// becomes a `TooLarge` failure.
-    fn decide<'k>(
-        &mut self,
-        decision: &Decision,
-        changes: impl IntoIterator<Item = (&'k Bytes, Change)>,
-    ) -> Bytes {
+    fn decide(&mut self, decision: &Decision, changes: &[(&Bytes, Change)]) -> Bytes {
         if decision.encoded_len() > TRANSACTION_BYTES_MAX {
             return too_large();
+        }
+        if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
+            changes.iter().for_each(|(key, _)| self.free_if_expired(key));
+            self.move_collections(changes.iter().map(|(key, change)| (*key, change)));
         }
         let mut deadlines = 0;
         for (key, change) in changes {
             self.free_if_expired(key);
-            self.change(key, &change);
+            self.change(key, change);
             deadlines += usize::from(matches!(change.expiry(), Some(Expiry::After(_))));
         }
         self.free_due(deadlines * FREED_PER_DEADLINE);
@@ -293,7 +305,12 @@ impl Store {
             }
             Change::Expire(_) if mutated!(self.limits, RenewalIgnored) || self.records.get(key).is_none() => {
             }
-            Change::Edit(_) => {}
+            Change::Edit(edit) => {
+                self.edit(key, edit);
+                self.touch_collection(key, edit.expiry);
+            }
+            Change::Touch(expiry) if self.is_collection(key) => self.touch_collection(key, *expiry),
+            Change::Touch(_) => {}
             Change::Expire(expiry) => self.set_expiry(key, *expiry),
             Change::Delete => {
                 self.set_expiry(key, Expiry::Never);
@@ -305,6 +322,13 @@ impl Store {
                 }
             }
         }
+    }
+
+    /// Writes a collection's empty record, which gives the collection a new version.
+    fn touch_collection(&mut self, key: &[u8], expiry: Expiry) {
+        self.replace_row(None, key, Some(&[]));
+        self.set_expiry(key, expiry);
+        self.record(key, Happened::Put(&[]));
     }
 
     /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.

@@ -25,11 +25,14 @@ impl Store {
                 let (bytes, rest) = self.read_frozen(frozen, part, limit);
                 (bytes, rest.or(Some(Part::Records { from: Bytes::new(), until: None })))
             }
-            Part::Records { .. } | Part::Table { .. } => {
+            Part::Records { .. } | Part::Table { .. } | Part::Range { .. } => {
                 let (bytes, rest) = self.read_frozen(frozen, part, limit);
-                let table = if let Part::Table { table, .. } = part { table + 1 } else { 0 };
-                let next = frozen.has_table(table).then(|| Part::Table { table, from: Bytes::new() });
-                (bytes, rest.or(next))
+                let table = if let Part::Table { table, .. } | Part::Range { table, .. } = part {
+                    table + 1
+                } else {
+                    0
+                };
+                (bytes, rest.or(frozen.whole_table(table)))
             }
         };
         if let (Some(frozen), Some(next)) = (&mut self.overlays.checkpoint, &next) {
@@ -45,7 +48,7 @@ impl Store {
 
     /// Whether so much has changed during the checkpoint that writes must wait for it.
     pub fn is_checkpoint_overrun(&self) -> bool {
-        self.checkpoint_overlay_bytes() > self.limits.overlay
+        self.overlays.checkpoint.as_ref().is_some_and(|frozen| frozen.limited_bytes() > self.limits.overlay)
     }
 
     /// Bytes of old data retained for the checkpoint.

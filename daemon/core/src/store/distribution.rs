@@ -3,8 +3,9 @@
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::{PATTERN_BYTES_MAX, WATCHERS_MAX};
 use haystack_wire::rng::Rng;
-use haystack_wire::slot::slot_of;
 
+use super::records::SlotRule;
+use super::tables::Table;
 use super::{RECORD_OVERHEAD, Store};
 
 /// The maximum number of leaves that a sample reads in one tree.
@@ -15,14 +16,19 @@ const HASHED_BYTES_MAX: usize = 1 << 20;
 const PATTERN_SHARE: usize = PATTERN_BYTES_MAX / WATCHERS_MAX;
 
 impl Store {
-    /// The slots of a random sample of the records, each with a weight in proportion to the bytes that it stands for.
+    /// The slots of a random sample of the records and rows, each with the bytes that it stands for.
     pub fn sample_slots(&self, rng: &mut Rng) -> Vec<(Slot, u64)> {
-        let sample: Vec<_> = self.records.trees().flat_map(|tree| tree.sample(LEAVES_MAX, rng)).collect();
-        let key_bytes: usize = sample.iter().map(|(record, _)| record.key.len()).sum();
-        let thinned = sample.into_iter().step_by(1 + key_bytes / HASHED_BYTES_MAX);
-        thinned
-            .map(|(record, count)| (slot_of(record.key), count * (record.size() as u64 + RECORD_OVERHEAD)))
-            .collect()
+        let tables = [Table::Heads, Table::Rows].map(|table| (self.table(table), table.slot_rule()));
+        let mut slots = Vec::new();
+        for (records, rule) in [(&self.records, SlotRule::UserKeyAt(0))].into_iter().chain(tables) {
+            let sample: Vec<_> = records.trees().flat_map(|tree| tree.sample(LEAVES_MAX, rng)).collect();
+            let step =
+                1 + sample.iter().map(|(record, _)| record.key.len()).sum::<usize>() / HASHED_BYTES_MAX;
+            slots.extend(sample.into_iter().step_by(step).map(|(record, count)| {
+                (rule.slot(record.key), step as u64 * count * (record.size() as u64 + RECORD_OVERHEAD))
+            }));
+        }
+        slots
     }
 
     /// How close the subscriptions are to the nearer of their two limits, on a scale up to [`WATCHERS_MAX`].

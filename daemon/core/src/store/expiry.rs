@@ -33,19 +33,28 @@ impl Store {
         self.table(Table::Deadlines).len()
     }
 
-    /// Whether any state depends on the clock's progress.
+    /// Whether any state depends on the clock's progress, or waits for ticks to free it.
     pub fn is_timed(&self) -> bool {
-        self.clock != 0 && (!self.subscriptions.is_empty() || self.tables.iter().any(|rows| rows.len() > 0))
+        self.clock != 0
+            && (!self.subscriptions.is_empty()
+                || Table::TIMED.iter().any(|table| self.table(*table).len() > 0)
+                || self.garbage() > 0)
     }
 
-    /// The earliest time at which an expired key or an outdated watch change can be freed, if that is within a year.
+    /// The earliest time at which garbage, an expired key or an outdated watch change can be freed, if within a year.
     pub fn next_due(&self) -> Option<u64> {
+        if self.can_free_garbage() {
+            return Some(self.clock);
+        }
         let due = self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min();
         due.filter(|due| *due <= self.clock + TIMER_HORIZON)
     }
 
-    /// How many rows can be freed at `time`, counted up to `limit`.
+    /// How many rows can be freed at `time`, counted up to `limit`. Garbage always counts as `limit`.
     pub fn due(&self, time: u64, limit: usize) -> usize {
+        if self.can_free_garbage() {
+            return limit;
+        }
         let is_due = |deadline: &u64| *deadline <= time;
         let keys = self.key_deadlines().take_while(is_due);
         keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
@@ -118,8 +127,8 @@ impl Store {
         self.stats.keys_expired += 1;
     }
 
-    /// Frees up to `limit` expired keys and outdated changes, oldest first.
-    pub(super) fn free_due(&mut self, limit: usize) {
+    /// Frees up to `limit` expired keys and outdated changes, oldest first. Returns the unused part of the limit.
+    pub(super) fn free_due(&mut self, limit: usize) -> usize {
         let (mut left, mut bytes) = (limit.min(FREE_MAX), 0);
         while left > 0
             && bytes < FREE_KEY_BYTES
@@ -134,5 +143,6 @@ impl Store {
             self.drop_oldest_change();
             left -= 1;
         }
+        left
     }
 }

@@ -9,6 +9,9 @@
 //! number of records. The rest is the sorted boundary keys (length and key) that divide the records into parts. Only
 //! the boundary keys may differ between replicas. A partition whose clock has started uses format 3, which inserts the
 //! clock, each table's row count and the subscriptions before the boundary keys.
+//! A partition with collections uses format 4, which then adds the next collection's number and the row counts of three
+//! more tables. Each of its boundary keys follows a byte for the tree that it divides: 0 for the records, and 1 to 3 for
+//! those tables.
 //!
 //! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
 //! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
@@ -42,6 +45,8 @@ use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 pub(super) const FORMAT: u8 = 2;
 /// The format byte of a state with a clock, tables and subscriptions.
 pub(super) const FORMAT_TABLES: u8 = 3;
+/// The format byte of a state that also has collections.
+pub(super) const FORMAT_COLLECTIONS: u8 = 4;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
 /// Maximum records and sessions scanned per chunk: a few milliseconds of work.
@@ -84,10 +89,14 @@ pub(super) struct Frozen {
     group: GroupId,
     pub(super) header: Vec<u8>,
     records: Tree,
-    /// Indexed by [`Table`]. Empty if the state has no clock, and hence no tables.
+    /// Indexed by [`Table`]. Holds only the tables of the state's format.
     tables: Vec<Tree>,
     sessions: BTreeMap<SessionId, Session>,
     session_bytes: u64,
+    /// Whether the rows being saved belong to deleted collections.
+    pub(super) is_freeing_garbage: bool,
+    /// The bytes of such rows that have been saved.
+    garbage_bytes: u64,
     /// How far a checkpoint has been read: the number of a tree (0 for the records, then the tables) and a key in that
     /// tree. The sessions and all earlier records are no longer needed. Always `None` in a snapshot.
     cursor: Option<(usize, Bytes)>,
@@ -100,6 +109,16 @@ impl Frozen {
         trees.map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>() + self.session_bytes
     }
 
+    /// The bytes that count towards the overlay's limit. Garbage is exempt: saving it takes no more memory than freeing
+    /// it has released, and the leader that paces the freeing cannot see the overlays of other replicas.
+    pub(super) fn limited_bytes(&self) -> u64 {
+        let rows = self
+            .tables
+            .get(Table::Rows as usize)
+            .map_or(0, |tree| tree.bytes() + tree.len() * RECORD_OVERHEAD);
+        self.bytes() - self.garbage_bytes.min(rows)
+    }
+
     /// The trees that hold saved records.
     pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
         self.tables.into_iter().chain([self.records]).filter(|tree| tree.len() > 0)
@@ -110,7 +129,7 @@ impl Frozen {
         let (tree, from) = match next {
             Part::Contents | Part::Sessions { .. } => return,
             Part::Records { from, .. } => (0, from),
-            Part::Table { table, from } => (*table as usize + 1, from),
+            Part::Table { table, from } | Part::Range { table, from, .. } => (*table as usize + 1, from),
         };
         (self.sessions, self.session_bytes) = (BTreeMap::new(), 0);
         for (number, saved) in [&mut self.records].into_iter().chain(&mut self.tables).enumerate() {
@@ -119,8 +138,15 @@ impl Frozen {
         self.cursor = Some((tree, from.clone()));
     }
 
-    pub(super) const fn has_table(&self, table: u32) -> bool {
-        (table as usize) < self.tables.len()
+    /// The part that covers a whole table, if the state has that table.
+    pub(super) fn whole_table(&self, table: u32) -> Option<Part> {
+        let from = Bytes::new();
+        let part = if table < Table::Heads as u32 {
+            Part::Table { table, from }
+        } else {
+            Part::Range { table, from, until: None }
+        };
+        ((table as usize) < self.tables.len()).then_some(part)
     }
 
     /// Saves a record or table row before its first change since the freeze.
@@ -129,6 +155,9 @@ impl Frozen {
         if self.current(old) && self.cursor.as_ref().is_none_or(|(tree, key)| position >= (*tree, &**key)) {
             let saved = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
             saved.put(old.key, old.version, Contents::of(old));
+            if self.is_freeing_garbage {
+                self.garbage_bytes += old.size() as u64 + RECORD_OVERHEAD;
+            }
         }
     }
 
@@ -152,9 +181,19 @@ impl Frozen {
     }
 
     /// The table of contents: the header, followed by the keys that split the records into parts.
-    fn contents(&self, live: &Records) -> Vec<u8> {
+    fn contents(&self, live: &Store) -> Vec<u8> {
         let mut out = self.header.clone();
-        live.dividers(PARTS_LIMIT, DIVIDER_LIMIT).into_iter().for_each(|key| put_bytes(&mut out, key));
+        let has_collections = self.tables.len() == Table::ALL.len();
+        let tables = Table::COLLECTIONS.iter().filter(|_| has_collections).map(|table| live.table(*table));
+        let trees: Vec<&Records> = [&live.records].into_iter().chain(tables).collect();
+        let total: u64 = trees.iter().map(|tree| tree.bytes()).sum();
+        for (number, tree) in (0_u8..).zip(trees) {
+            let share = PARTS_LIMIT as u64 * tree.bytes() / total.max(1);
+            for key in tree.dividers(share as usize, DIVIDER_LIMIT) {
+                out.extend(has_collections.then_some(number));
+                put_bytes(&mut out, key);
+            }
+        }
         out
     }
 
@@ -353,9 +392,15 @@ impl Store {
         let mut tables = Vec::new();
         if self.clock != 0 {
             put_varint(&mut header, self.clock);
-            self.tables.iter().for_each(|rows| put_varint(&mut header, rows.len()));
+            Table::TIMED.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
             self.subscriptions.encode(&mut header);
-            tables.extend(Table::ALL.map(|_| Tree::new(self.group, Shape::DEFAULT)));
+            tables.extend(Table::TIMED.map(|_| Tree::new(self.group, Shape::DEFAULT)));
+        }
+        if self.has_collections() {
+            header[0] = FORMAT_COLLECTIONS;
+            put_varint(&mut header, self.next_collection);
+            Table::COLLECTIONS.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
+            tables.extend(Table::COLLECTIONS.map(|_| Tree::new(self.group, Shape::DEFAULT)));
         }
         let id = FrozenId { index, digest: self.digest() };
         Box::new(Frozen {
@@ -366,6 +411,8 @@ impl Store {
             tables,
             sessions: BTreeMap::new(),
             session_bytes: 0,
+            is_freeing_garbage: false,
+            garbage_bytes: 0,
             cursor: None,
         })
     }
@@ -392,7 +439,8 @@ impl Store {
 
     /// Drops the snapshot if its overlay exceeds the limit.
     pub(super) fn end_overrun(&mut self) {
-        if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.bytes() > self.limits.overlay) {
+        if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.limited_bytes() > self.limits.overlay)
+        {
             self.overlays.discard_snapshot();
             self.stats.overrun += 1;
         }
@@ -412,7 +460,7 @@ impl Store {
         let mut piece = Piece { bytes: Vec::new(), limit, budget: WALK_LIMIT };
         let rest = match part {
             Part::Contents => {
-                piece.bytes = frozen.contents(&self.records);
+                piece.bytes = frozen.contents(self);
                 None
             }
             Part::Sessions { after, skip } => {
@@ -428,6 +476,12 @@ impl Store {
                 let rows = frozen.tables.iter().zip(&*self.tables).nth(*table as usize);
                 let rest = rows.and_then(|rows| frozen.write_records(rows, from, None, &mut piece));
                 rest.map(|from| Part::Table { table: *table, from })
+            }
+            Part::Range { table, from, until } => {
+                piece.bytes.reserve(limit);
+                let rows = frozen.tables.iter().zip(&*self.tables).nth(*table as usize);
+                let rest = rows.and_then(|rows| frozen.write_records(rows, from, until.as_ref(), &mut piece));
+                rest.map(|from| Part::Range { table: *table, from, until: until.clone() })
             }
         };
         (Bytes::from(piece.bytes), rest)

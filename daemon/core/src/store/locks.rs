@@ -12,6 +12,7 @@ use haystack_wire::message::data::{
     Update, Wanted,
 };
 use haystack_wire::slot::slot_of;
+use smallvec::SmallVec;
 
 use super::Store;
 use super::tables::{Table, leading_number};
@@ -107,9 +108,14 @@ impl Store {
             return Outcome::Refused(Refusal::Overloaded);
         }
         self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
-        let state = |wanted: &Wanted| Locked {
-            lock: self.lock_of(id, &wanted.key).unwrap_or(self.current_version()),
-            item: self.item(&wanted.key, wanted.needs_value, self.clock),
+        let state = |wanted: &Wanted| {
+            let locked = Locked {
+                lock: self.lock_of(id, &wanted.key).unwrap_or(self.current_version()),
+                item: self.item(&wanted.key, wanted.needs_value, self.clock),
+            };
+            let is_empty =
+                wanted.needs_value && locked.item.as_ref().is_some_and(|item| item.value.is_empty());
+            if is_empty && self.is_collection(&wanted.key) { locked.marked_as_collection() } else { locked }
         };
         let response = Response::Prepared(keys.iter().map(state).collect());
         if response.encoded_len() > TRANSACTION_BYTES_MAX {
@@ -137,14 +143,19 @@ impl Store {
             return self.refuse_slot(refusal);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
+        let mut changes = SmallVec::<[_; 8]>::new();
         for Update { key, lock, change } in updates {
             if self
                 .unlock(id, key)
                 .is_some_and(|held| held == *lock || mutated!(self.limits, UpdateIgnoresLockVersion))
             {
-                self.change(key, change);
+                changes.push((key, change));
             }
         }
+        if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
+            self.move_collections(changes.iter().copied());
+        }
+        changes.into_iter().for_each(|(key, change)| self.change(key, change));
         for key in unchanged {
             self.unlock(id, key);
         }

@@ -35,6 +35,14 @@ impl Overlays {
         self.discarded.extend(self.backups.drain(..).flat_map(Backup::into_trees));
     }
 
+    /// Says whether the rows that are saved from now on belong to deleted collections.
+    pub(super) fn set_freeing_garbage(&mut self, is_freeing: bool) {
+        self.snapshot
+            .iter_mut()
+            .chain(&mut self.checkpoint)
+            .for_each(|frozen| frozen.is_freeing_garbage = is_freeing);
+    }
+
     /// Saves a record or table row for the frozen states, before it changes.
     #[inline]
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {

@@ -17,13 +17,31 @@ const BATCH: usize = 64;
 /// Hashing this many bytes costs as much as moving one record.
 const COST: usize = 1024;
 
+/// How a key determines its slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SlotRule {
+    /// A user's key follows this many bytes.
+    UserKeyAt(usize),
+    /// The first two bytes are the slot.
+    Leading,
+}
+
+impl SlotRule {
+    #[inline]
+    pub(super) fn slot(self, key: &[u8]) -> Slot {
+        match self {
+            Self::UserKeyAt(prefix) => slot_of(key.get(prefix..).unwrap_or_default()),
+            Self::Leading => Slot(key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))),
+        }
+    }
+}
+
 /// An ordered set of records that can be split by slot.
 #[derive(Debug)]
 pub(super) struct Records {
     tree: Tree,
     outgoing: Option<Box<Outgoing>>,
-    /// Bytes at the start of a key that its slot does not depend on.
-    prefix: usize,
+    rule: SlotRule,
     /// The units of budget spent so far on moving records between the two trees.
     split_work: u64,
 }
@@ -33,8 +51,7 @@ pub(super) struct Records {
 struct Outgoing {
     /// The first slot of the new group.
     at: Slot,
-    /// Leading key bytes that do not affect the slot.
-    prefix: usize,
+    rule: SlotRule,
     tree: Tree,
     /// The digest of the records in `tree`.
     digest: Digest,
@@ -61,7 +78,7 @@ impl Outgoing {
     }
 
     fn goes(&self, key: &[u8]) -> bool {
-        slot_of(key.get(self.prefix..).unwrap_or_default()) >= self.at
+        self.rule.slot(key) >= self.at
     }
 }
 
@@ -71,13 +88,17 @@ impl Records {
         Self::of(Tree::new(home, shape))
     }
 
-    /// Ignores the first `prefix` bytes of each key when computing its slot.
-    pub(super) fn with_prefix(self, prefix: usize) -> Self {
-        Self { prefix, ..self }
+    pub(super) fn with_rule(self, rule: SlotRule) -> Self {
+        Self { rule, ..self }
     }
 
-    pub(super) const fn of(tree: Tree) -> Self {
-        Self { tree, outgoing: None, prefix: 0, split_work: 0 }
+    /// Replaces the records of a new set with those of a restored tree.
+    pub(super) fn fill(&mut self, tree: Tree) {
+        self.tree = tree;
+    }
+
+    const fn of(tree: Tree) -> Self {
+        Self { tree, outgoing: None, rule: SlotRule::UserKeyAt(0), split_work: 0 }
     }
 
     pub(super) fn trees(&self) -> impl Iterator<Item = &Tree> {
@@ -146,6 +167,30 @@ impl Records {
         Walk { tree: self.tree.iter_from(from).peekable(), outgoing }
     }
 
+    /// The number of records below `key`.
+    pub(super) fn rank(&self, key: &[u8]) -> u64 {
+        self.trees().map(|tree| tree.rank(key)).sum()
+    }
+
+    /// The records from this rank on. Needs [`SlotRule::Leading`], under which the outgoing records are adjacent.
+    pub(super) fn iter_at(&self, rank: u64) -> impl Iterator<Item = Record<'_>> {
+        let first = if let Some(Outgoing { tree: outgoing, .. }) = self.outgoing.as_deref()
+            && let Some(lowest) = outgoing.select(0)
+            && let Some(within) = rank.checked_sub(self.tree.rank(lowest.key))
+        {
+            outgoing.select(within).or_else(|| self.tree.select(rank.checked_sub(outgoing.len())?))
+        } else {
+            self.tree.select(rank)
+        };
+        let mut walk = first.map(|first| self.iter_from(first.key));
+        core::iter::from_fn(move || walk.as_mut()?.next())
+    }
+
+    /// See [`Tree::miscount`].
+    pub(super) fn miscount(&mut self, key: &[u8]) {
+        self.tree.miscount(key);
+    }
+
     /// The records whose keys start with `prefix` and follow `after`, in key order.
     pub(super) fn range(&self, prefix: &[u8], after: Option<&[u8]>) -> impl Iterator<Item = Record<'_>> {
         let walk = if after.is_some_and(|after| after >= prefix) {
@@ -180,10 +225,14 @@ impl Records {
                 None => {
                     let shape = self.tree.shape();
                     let (tree, digest) = (Tree::new(new, shape), Digest::NOTHING);
-                    // Starting after the empty key misses nothing: it has slot 0, which never moves.
-                    let (from, upto) = (None, Upto::Key(Box::default()));
+                    let start: Box<[u8]> = match self.rule {
+                        // Starting after the empty key misses nothing: it has slot 0, which never moves.
+                        SlotRule::UserKeyAt(_) => Box::default(),
+                        SlotRule::Leading => at.0.to_be_bytes().into(),
+                    };
+                    let (from, upto) = (None, Upto::Key(start));
                     self.outgoing =
-                        Some(Box::new(Outgoing { at, prefix: self.prefix, tree, digest, from, upto }));
+                        Some(Box::new(Outgoing { at, rule: self.rule, tree, digest, from, upto }));
                     0
                 }
             };
@@ -268,7 +317,7 @@ impl Records {
     pub(super) fn split(&mut self, at: Slot, new: GroupId) -> (Self, Digest) {
         while !self.gather(at, new, usize::MAX) {}
         let outgoing = self.outgoing.take().expect("all are gathered");
-        (Self::of(outgoing.tree).with_prefix(self.prefix), outgoing.digest)
+        (Self::of(outgoing.tree).with_rule(self.rule), outgoing.digest)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Rebuilds a store from snapshot pieces.
 
-use core::ops::Bound;
-use std::collections::BTreeMap;
+mod loader;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Decode, DecodeError, Reader};
@@ -13,14 +12,15 @@ use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use super::digest::{Digest, KeyHash};
-use super::frozen::{FORMAT, FORMAT_TABLES, FrozenId};
-use super::records::Records;
+use super::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_TABLES, FrozenId};
+use super::records::{Records, SlotRule};
 use super::removals::Removals;
 use super::sessions::{Answer, CachedReply, Session};
 use super::subscriptions::Subscriptions;
-use super::tables::{ROW_EXTRA_MAX, Table};
-use super::tree::{self, Change, Contents, Heap, Run, Shape, Tree};
+use super::tables::Table;
+use super::tree::{self, Change, Contents};
 use super::{Limits, Remains, Store};
+use loader::Loader;
 
 /// Why a snapshot was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -49,15 +49,13 @@ pub struct Restore {
     begun: bool,
     /// Announced sessions that have not arrived yet.
     sessions: u64,
-    records: u64,
-    /// Announced rows that have not arrived yet, indexed by [`Table`].
+    /// Announced rows that have not arrived yet, for each of [`Table::TIMED`].
     rows: [u64; 4],
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
-    /// The records received so far, one run per part, keyed by the part's lower key bound.
-    runs: BTreeMap<Bytes, Run>,
-    heap: Heap,
+    /// The loader of the records, and then those of [`Table::COLLECTIONS`] if the snapshot has these tables.
+    loaders: Vec<Loader>,
     received: u64,
     /// The first error, which all later calls return.
     failed: Option<RestoreError>,
@@ -74,12 +72,10 @@ impl Restore {
             store,
             begun: false,
             sessions: 0,
-            records: 0,
             rows: [0; 4],
             last_session: None,
             replies: 0,
-            runs: BTreeMap::new(),
-            heap: Heap::new(group, Shape::DEFAULT),
+            loaders: Vec::new(),
             received: 0,
             failed: None,
         }
@@ -117,13 +113,16 @@ impl Restore {
             return Err(error);
         }
         self.received += bytes.len() as u64;
+        self.store.digest = self.store.digest.with(digest.0);
         let mut reader = Reader::new(bytes);
         let result = match part {
             Part::Contents => self.contents(&mut reader),
             Part::Sessions { .. } => self.take_sessions(&mut reader).map(|()| Vec::new()),
             Part::Records { from, until } => {
-                self.store.digest = self.store.digest.with(digest.0);
-                self.take_records(&mut reader, from, until.as_ref(), left).map(|()| Vec::new())
+                self.take_range(&mut reader, None, from, until.as_ref(), left).map(|()| Vec::new())
+            }
+            Part::Range { table, from, until } => {
+                self.take_range(&mut reader, Some(*table), from, until.as_ref(), left).map(|()| Vec::new())
             }
             Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
         };
@@ -139,20 +138,19 @@ impl Restore {
         if let Some(error) = self.failed {
             return Err(error);
         }
-        if !self.begun || self.sessions > 0 || self.replies > 0 || self.records > 0 || self.rows != [0; 4] {
+        if !self.begun
+            || self.sessions > 0
+            || self.replies > 0
+            || self.loaders.iter().any(|loader| loader.missing > 0)
+            || self.rows != [0; 4]
+        {
             return Err(RestoreError::Incomplete);
         }
         if self.store.digest() != self.id.digest {
             return Err(RestoreError::Digest);
         }
-        let mut runs = core::mem::take(&mut self.runs);
-        // All records have arrived, so an unfinished part lacks only an empty last piece. End each part where the next
-        // begins.
-        let ends: Vec<Bytes> = runs.keys().skip(1).cloned().collect();
-        for (run, end) in runs.values_mut().zip(&ends) {
-            run.end(&self.heap, Some(end));
-        }
-        self.store.records = Records::of(Tree::join(self.heap, runs.into_values()));
+        let trees = [&mut self.store.records].into_iter().chain(&mut self.store.tables[Table::TIMED.len()..]);
+        trees.zip(self.loaders).for_each(|(records, loader)| records.fill(loader.finish()));
         self.store.count_reserved();
         Ok(self.store)
     }
@@ -160,8 +158,10 @@ impl Restore {
     /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
         let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
-        let record_size = self.received / self.runs.values().map(Run::len).sum::<u64>().max(1);
-        Remains { nodes: tree::Remains::of_runs(self.heap, self.runs.into_values()).and(tables), record_size }
+        let record_size = self.received / self.loaders.iter().map(Loader::len).sum::<u64>().max(1);
+        let nodes =
+            self.loaders.into_iter().fold(tree::Remains::of(tables), |nodes, loader| loader.abandon(nodes));
+        Remains { nodes, record_size }
     }
 
     fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {
@@ -169,7 +169,7 @@ impl Restore {
             return Err(RestoreError::Malformed("duplicate table of contents"));
         }
         let format = reader.u8("format")?;
-        if format != FORMAT && format != FORMAT_TABLES {
+        if !(FORMAT..=FORMAT_COLLECTIONS).contains(&format) {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let (group, first, last) = (GroupId::decode(reader)?, Slot::decode(reader)?, Slot::decode(reader)?);
@@ -181,8 +181,9 @@ impl Restore {
         (self.store.first, self.store.last) = (first, last);
         self.store.removals.shrink_to(self.store.slots());
         self.store.digest = Digest::new(group, first, last);
-        (self.sessions, self.records) = (sessions, records);
-        if format == FORMAT_TABLES {
+        self.sessions = sessions;
+        self.loaders.push(Loader::new(group, records));
+        if format >= FORMAT_TABLES {
             self.store.clock = reader.varint("clock")?;
             if !(1..=COUNTER_LIMIT).contains(&self.store.clock) {
                 return Err(RestoreError::Malformed("invalid clock"));
@@ -192,27 +193,36 @@ impl Restore {
             }
             *self.store.subscriptions = Subscriptions::decode(reader)?;
         }
-        let mut starts = vec![Bytes::new()];
-        while reader.remaining() > 0 {
-            let key = reader.bytes(KEY_LIMIT, "divider")?;
-            if starts.last().is_some_and(|last| *last >= key) {
-                return Err(RestoreError::Malformed("dividers not in order"));
+        if format == FORMAT_COLLECTIONS {
+            self.store.next_collection = reader.varint("collections")?;
+            if !(1..=COUNTER_LIMIT / 4).contains(&self.store.next_collection) {
+                return Err(RestoreError::Malformed("invalid number of collections"));
             }
-            starts.push(key);
+            for _ in Table::COLLECTIONS {
+                self.loaders.push(Loader::new(group, reader.varint("rows")?));
+            }
         }
-        let ends = starts.iter().skip(1).cloned().map(Some).chain([None]);
+        while reader.remaining() > 0 {
+            let tree = if format == FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };
+            let loader =
+                self.loaders.get_mut(usize::from(tree)).ok_or(RestoreError::Malformed("unknown table"))?;
+            loader.divide(reader.bytes(KEY_LIMIT, "divider")?)?;
+        }
+        Ok(self.parts())
+    }
+
+    /// The parts that the table of contents has announced.
+    fn parts(&self) -> Vec<Part> {
         let mut parts = vec![Part::Sessions { after: None, skip: 0 }];
-        parts.extend(starts.iter().cloned().zip(ends).map(|(from, until)| Part::Records { from, until }));
+        parts.extend(self.loaders[0].ranges().map(|(from, until)| Part::Records { from, until }));
         let tables = (0..).zip(self.rows).filter(|(_, rows)| *rows > 0);
         parts.extend(tables.map(|(table, _)| Part::Table { table, from: Bytes::new() }));
-        self.runs = starts
-            .into_iter()
-            .map(|from| {
-                let run = Run::new((!from.is_empty()).then_some(&*from));
-                (from, run)
-            })
-            .collect();
-        Ok(parts)
+        for (table, loader) in
+            (Table::Heads as u32..).zip(&self.loaders[1..]).filter(|(_, loader)| loader.missing > 0)
+        {
+            parts.extend(loader.ranges().map(|(from, until)| Part::Range { table, from, until }));
+        }
+        parts
     }
 
     fn take_sessions(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
@@ -225,40 +235,27 @@ impl Restore {
         Ok(())
     }
 
-    fn take_records(
+    /// Adds a piece of the records, or of the table of collections with this number.
+    fn take_range(
         &mut self,
         reader: &mut Reader<'_>,
+        number: Option<u32>,
         from: &Bytes,
         until: Option<&Bytes>,
         left: bool,
     ) -> Result<(), RestoreError> {
-        // A part must end exactly where the next one begins.
-        let end = self.runs.range::<Bytes, _>((Bound::Excluded(from), Bound::Unbounded)).next();
-        if until != end.map(|(end, _)| end) {
-            return Err(RestoreError::Malformed("invalid part"));
-        }
-        let Some((_, run)) = self.runs.range_mut::<Bytes, _>(..=from).next_back() else {
-            return Err(RestoreError::Malformed("part precedes the table of contents"));
+        let mut loaders = [None].into_iter().chain(Table::COLLECTIONS.map(Some)).zip(&mut self.loaders);
+        let Some((table, loader)) = loaders.find(|(table, _)| table.map(|table| table as u32) == number)
+        else {
+            return Err(RestoreError::Malformed("part is not in the table of contents"));
         };
-        let before = run.len();
-        while reader.remaining() > 0 {
-            let (key, version, value) = read_record(reader, &self.store, self.id.index, None)?;
-            if until.is_some_and(|until| key >= &**until)
-                || run.push(&mut self.heap, key, version, Contents::Copy(value)).is_err()
-            {
-                return Err(RestoreError::Malformed("keys not in order"));
-            }
-        }
-        let came = run.len() - before;
-        self.records = self.records.checked_sub(came).ok_or(RestoreError::Malformed("too many records"))?;
-        if !left {
-            run.end(&self.heap, until.map(|until| &**until));
-        }
-        Ok(())
+        let next =
+            || (reader.remaining() > 0).then(|| read_record(reader, &self.store, self.id.index, table));
+        loader.push(core::iter::from_fn(next), from, until, left)
     }
 
     fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
-        let table = *Table::ALL.get(number as usize).ok_or(RestoreError::Malformed("unknown table"))?;
+        let table = *Table::TIMED.get(number as usize).ok_or(RestoreError::Malformed("unknown table"))?;
         while reader.remaining() > 0 {
             let left = &mut self.rows[table as usize];
             *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
@@ -354,29 +351,30 @@ fn read_record<'a>(
     applied: LogIndex,
     table: Option<Table>,
 ) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
-    let (key, version, value) = decode_record(reader, table.map_or(0, |_| ROW_EXTRA_MAX))?;
+    let (key, version, value) = decode_record(reader, table)?;
     if version.group == store.group && version.index >= applied {
         return Err(RestoreError::Malformed("version is newer than the snapshot"));
     }
-    if store.owned_slot(table.map_or(key, |table| table.user_key(key))).is_err() {
+    if store.owned(table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule).slot(key)).is_err() {
         return Err(RestoreError::Malformed("a key of another group"));
     }
     Ok((key, version, value))
 }
 
-/// Decodes a key, a version and a value. The key and the value may each exceed their limit by `extra` bytes.
+/// Decodes a key, a version and a value, within the size limits of the records or of `table`.
 #[inline]
 fn decode_record<'a>(
     reader: &mut Reader<'a>,
-    extra: usize,
+    table: Option<Table>,
 ) -> Result<(&'a [u8], Version, &'a [u8]), DecodeError> {
-    let key_len = reader.size(KEY_LIMIT + extra, "key")?;
+    let (key_limit, value_limit) = table.map_or((KEY_LIMIT, VALUE_LIMIT), Table::size_limits);
+    let key_len = reader.size(key_limit, "key")?;
     let version = Version::decode(reader)?;
-    let value_len = reader.size(VALUE_LIMIT + extra, "value")?;
+    let value_len = reader.size(value_limit, "value")?;
     Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?))
 }
 
-/// The digest of the user's records in one piece of a snapshot.
+/// The digest of the user's records, or of the collections' rows, in one piece of a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PieceDigest(Digest);
 
@@ -384,8 +382,10 @@ impl PieceDigest {
     /// Hashes a piece up to the first record that cannot be decoded. [`Restore`] rejects a piece with such a record.
     pub(crate) fn of(part: &Part, bytes: &[u8]) -> Self {
         let (mut reader, mut digest) = (Reader::new(bytes), Digest::NOTHING);
-        if matches!(part, Part::Records { .. }) {
-            while let Ok((key, version, value)) = decode_record(&mut reader, 0) {
+        // All tables of collections have the same size limits.
+        let table = matches!(part, Part::Range { .. }).then_some(Table::Rows);
+        if table.is_some() || matches!(part, Part::Records { .. }) {
+            while let Ok((key, version, value)) = decode_record(&mut reader, table) {
                 digest.add_record(KeyHash::new(key), value, version);
             }
         }

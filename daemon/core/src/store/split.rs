@@ -88,7 +88,7 @@ impl Store {
         }));
         self.digest = self.digest.with_slots(self.group, old, (self.first, last)).without(moved);
         if mutated!(self.limits, SplitDropsHistory) {
-            let mut history = Records::new(new, Shape::DEFAULT).with_prefix(Table::History.prefix());
+            let mut history = Table::History.empty(new, Shape::DEFAULT, &self.limits);
             core::mem::swap(&mut history, &mut tables[Table::History as usize]);
             history
                 .iter(None)
@@ -104,6 +104,8 @@ impl Store {
             sessions: self.sessions.split(at, new),
             clock: self.clock,
             tables,
+            next_collection: self.next_collection,
+            freed_at_once: 0,
             reserved: 0,
             subscriptions: Box::new(self.subscriptions.split(at)),
             removals: self.removals.clone(),
@@ -117,6 +119,8 @@ impl Store {
         store.removals.shrink_to(store.slots());
         self.count_reserved();
         store.count_reserved();
+        self.settle_collections();
+        store.settle_collections();
         Some(store)
     }
 }

@@ -15,6 +15,7 @@ mod iter;
 mod leaf;
 mod lookup;
 mod packed;
+mod rank;
 mod sample;
 mod slab;
 #[cfg(test)]
@@ -243,7 +244,9 @@ impl Tree {
                 leaf.insert(slot, key, self.heap.store(None, key, version, contents), &self.heap);
                 self.len += 1;
                 self.bytes += (key.len() + contents.value().len()) as u64;
-                if leaf.len() >= self.heap.shape.slots {
+                let is_full = leaf.len() >= self.heap.shape.slots;
+                self.root.count_on_last_path(1);
+                if is_full {
                     self.rebalance(key, false);
                     self.hints.grow_for(self.len);
                 }
@@ -272,7 +275,9 @@ impl Tree {
                 self.bytes -= (key.len() + old_len) as u64;
                 let leaf = self.root.leaf_for(key);
                 leaf.remove(key, address);
-                if leaf.small(self.heap.shape) {
+                let is_small = leaf.small(self.heap.shape);
+                self.root.count_on_last_path(-1);
+                if is_small {
                     self.rebalance(key, true);
                 }
                 self.release(address);

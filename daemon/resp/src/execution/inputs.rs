@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Condition, Test};
+use haystack_wire::message::data::{Action, Condition, Op, Test};
 use haystack_wire::message::rows::Select;
 
 use super::snapshot::Seen;
@@ -93,6 +93,17 @@ impl Inputs {
             Some(key) => Supplement::Conflicts(key),
             None if is_confirmed => Supplement::Confirms,
             None => Supplement::Extends,
+        }
+    }
+
+    /// Whether an operation deletes a collection, or removes more of its rows than it sets.
+    pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
+        match action {
+            Action::Edit(edit) => {
+                2 * edit.rows.iter().filter(|row| row.value.is_none()).count() > edit.rows.len()
+            }
+            Action::Delete => self.seen.get(key).is_some_and(|seen| seen.collection.is_some()),
+            _ => false,
         }
     }
 

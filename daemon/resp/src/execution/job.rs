@@ -488,6 +488,9 @@ impl Job {
         let options = CommitOptions {
             turn: self.turn,
             is_merged: self.evaluation.writers.len() > 1,
+            // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
+            is_draining: self.evaluation.writers.len() == 1
+                && transaction.then.iter().any(|op| self.inputs.is_drained_by(op)),
             ..CommitOptions::default()
         };
         cx.backend.commit(cx.now, Owner::Part(Reader::Job(self.id), 0), transaction, options, self.deadline);

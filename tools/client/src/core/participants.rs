@@ -12,6 +12,7 @@ use haystack_wire::message::data::{
     self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::Base;
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 
@@ -30,6 +31,8 @@ const PATIENCE_ROUND_TRIPS: u32 = 3;
 const FETCHES_MAX: usize = 8;
 /// The maximum length of a counter's decimal value, including its sign.
 const NUMBER_BYTES: usize = 20;
+/// The approximate memory of a collection's row apart from its subkey and value.
+const ROW_OVERHEAD: usize = 40;
 
 /// How a try takes its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +115,14 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
         Action::Put { value, .. } => key.len() + value.len(),
         Action::Increment(_) => key.len() + NUMBER_BYTES,
-        Action::Edit(edit) => key.len() + haystack_wire::codec::Encode::encoded_len(&**edit),
+        Action::Edit(edit) => {
+            // Removals are not counted, so that consumers can drain a full partition.
+            let rows = edit
+                .rows
+                .iter()
+                .filter_map(|row| Some(row.subkey.len() + row.value.as_ref()?.len() + ROW_OVERHEAD));
+            rows.sum::<usize>() + if edit.base == Base::Own { 0 } else { key.len() + edit.metadata.len() }
+        }
         // Deadlines are not counted, so that a full partition can still renew locks and expire keys.
         Action::Get
         | Action::GetNonEmpty
@@ -137,7 +147,7 @@ impl Participants {
         for op in transaction.ops() {
             if let Ok(at) = keys.binary_search_by(|planned| planned.wanted.key.cmp(&op.key)) {
                 keys[at].growth = keys[at].growth.max(growth(op));
-                keys[at].is_fetched |= op.action == Action::Get;
+                keys[at].is_fetched |= op.action.returns_value();
             }
         }
         keys.sort_by_key(|planned| planned.slot);

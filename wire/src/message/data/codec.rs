@@ -196,8 +196,15 @@ tagged!(Action {
     9 => GetNonEmpty,
 });
 
+tagged!(Change {
+    1 => Put { value: VALUE, expiry: Plain },
+    2 => Expire(expiry: Plain),
+    3 => Delete,
+    4 => Edit(edit: Boxed),
+    5 => Touch(expiry: Plain),
+});
+
 tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl) });
-tagged!(Change { 1 => Put { value: VALUE, expiry: Plain }, 2 => Expire(expiry: Plain), 3 => Delete, 4 => Edit(edit: Boxed) });
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });

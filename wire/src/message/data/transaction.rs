@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::{Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
-use crate::message::rows::Edit;
+use crate::message::rows::{Base, Edit};
 use crate::slot::slot_of;
 
 /// Tests conditions and atomically runs one of two lists of operations. Counter increments and writes with a time to
@@ -38,7 +38,7 @@ pub enum Test {
     Absent,
     /// The key exists.
     Present,
-    /// The key has this value.
+    /// The key has this value, and is not a collection.
     Value(Bytes),
     /// The key has this version.
     Version(Version),
@@ -78,7 +78,7 @@ pub enum Action {
     Increment(i64),
     /// Changes the expiry of the key, if it exists. Yields [`OpResult::Done`].
     Expire(Expiry),
-    /// Like [`Self::Expire`], but also rewrites the value, so that its version changes.
+    /// Like [`Self::Expire`], but also rewrites the value, so that its version changes. A collection keeps its rows.
     Touch(Expiry),
     /// Creates or changes a collection. It must be the only write to its key in the transaction, and needs feature
     /// level 4. Yields [`OpResult::Done`].
@@ -116,6 +116,8 @@ pub enum Change {
     Delete,
     /// Creates or changes a collection.
     Edit(Box<Edit>),
+    /// Changes the version and the expiry of a collection.
+    Touch(Expiry),
 }
 
 /// The result of one operation.
@@ -203,6 +205,11 @@ impl Action {
         }
     }
 
+    /// Whether the action's result holds the stored value.
+    pub const fn returns_value(&self) -> bool {
+        matches!(self, Self::Get | Self::GetNonEmpty)
+    }
+
     /// Whether the action only reads.
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Get | Self::GetNonEmpty | Self::Inspect)
@@ -229,10 +236,25 @@ impl Change {
     /// The expiry that the change sets, if any.
     pub const fn expiry(&self) -> Option<Expiry> {
         match self {
-            Self::Put { expiry, .. } | Self::Expire(expiry) => Some(*expiry),
+            Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
             Self::Edit(edit) => Some(edit.expiry),
             Self::Delete => None,
         }
+    }
+
+    /// Whether the key loses the rows that it had.
+    pub fn replaces_rows(&self) -> bool {
+        match self {
+            Self::Put { .. } | Self::Delete => true,
+            Self::Edit(edit) => edit.base != Base::Own,
+            Self::Expire(_) | Self::Touch(_) => false,
+        }
+    }
+
+    /// The key whose rows the change takes, if any.
+    pub fn moved_from(&self) -> Option<&Bytes> {
+        let Self::Edit(edit) = self else { return None };
+        if let Base::Moved(source) = &edit.base { Some(source) } else { None }
     }
 
     /// The item after this change.
@@ -245,6 +267,9 @@ impl Change {
             Self::Edit(edit) => {
                 Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: edit.expiry.ttl_ms(before) })
             }
+            Self::Touch(expiry) => {
+                item.map(|item| Item { version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before), ..item })
+            }
             Self::Expire(expiry) => item.map(|item| Item { ttl_ms: expiry.ttl_ms(before), ..item }),
             Self::Delete => None,
         }
@@ -255,15 +280,21 @@ impl Change {
         match (earlier, self) {
             // Leaders refuse a transaction that combines an edit with another write to its key.
             (Self::Edit(_), later) | (_, later @ Self::Edit(_)) => later,
-            (_, Self::Delete) | (Self::Delete, Self::Expire(_)) => Self::Delete,
+            (_, Self::Delete) | (Self::Delete, Self::Expire(_) | Self::Touch(_)) => Self::Delete,
             (Self::Delete, Self::Put { value, expiry }) => {
                 Self::Put { value, expiry: expiry.after(Expiry::Never) }
             }
-            (Self::Put { expiry: earlier, .. } | Self::Expire(earlier), Self::Put { value, expiry })
-            | (Self::Put { value, expiry: earlier }, Self::Expire(expiry)) => {
+            (
+                Self::Put { expiry: earlier, .. } | Self::Expire(earlier) | Self::Touch(earlier),
+                Self::Put { value, expiry },
+            )
+            | (Self::Put { value, expiry: earlier }, Self::Expire(expiry) | Self::Touch(expiry)) => {
                 Self::Put { value, expiry: expiry.after(earlier) }
             }
             (Self::Expire(earlier), Self::Expire(expiry)) => Self::Expire(expiry.after(earlier)),
+            (Self::Expire(earlier) | Self::Touch(earlier), Self::Expire(expiry) | Self::Touch(expiry)) => {
+                Self::Touch(expiry.after(earlier))
+            }
         }
     }
 }
@@ -313,9 +344,21 @@ impl Transaction {
     /// leave out the value unless its second argument is true.
     pub fn evaluate(
         &self,
-        mut read: impl FnMut(&Bytes, bool) -> Option<Item>,
+        read: impl FnMut(&Bytes, bool) -> Option<Item>,
     ) -> (Verdict, BTreeMap<&Bytes, Change>) {
-        let holds = |Condition { key, test }: &Condition| test.holds(read(key, test.needs_value()).as_ref());
+        self.evaluate_typed(read, |_| false)
+    }
+
+    /// Like [`Self::evaluate`], for a caller that can tell collections from empty strings.
+    pub fn evaluate_typed(
+        &self,
+        mut read: impl FnMut(&Bytes, bool) -> Option<Item>,
+        is_collection: impl Fn(&Bytes) -> bool,
+    ) -> (Verdict, BTreeMap<&Bytes, Change>) {
+        let holds = |Condition { key, test }: &Condition| {
+            test.holds(read(key, test.needs_value()).as_ref())
+                && !(matches!(test, Test::Value(value) if value.is_empty()) && is_collection(key))
+        };
         let succeeded = self.conditions.iter().all(holds);
         let ops = if succeeded { &self.then } else { &self.otherwise };
         let mut changes: BTreeMap<&Bytes, Change> = BTreeMap::new();
@@ -332,7 +375,13 @@ impl Transaction {
                 Err(failure) => return (Verdict::Failed(failure), BTreeMap::new()),
             };
             results.push(result);
-            if let Some(change) = change {
+            if let Some(mut change) = change {
+                // If an earlier operation has replaced the collection, `Change::after` makes this a `Put` again.
+                if let Action::Touch(expiry) = action
+                    && is_collection(key)
+                {
+                    change = Change::Touch(*expiry);
+                }
                 entry
                     .and_modify(|earlier| *earlier = change.clone().after(earlier.clone()))
                     .or_insert(change);

@@ -15,7 +15,8 @@ use super::*;
 mod fairness;
 mod options;
 
-const PLAIN: CommitOptions = CommitOptions { turn: None, is_merged: false, is_immediate: false };
+const PLAIN: CommitOptions =
+    CommitOptions { turn: None, is_merged: false, is_immediate: false, is_draining: false };
 const HOLD_MS: u32 = 250;
 
 fn in_turn(turn: u64) -> CommitOptions {

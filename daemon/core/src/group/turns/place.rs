@@ -8,12 +8,14 @@ use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
+use haystack_wire::message::rows::Selection;
 
 use super::claims::{Claim, Claims, Rank};
 use super::writer::Writer;
 use crate::group::ReplyTo;
 use crate::group::blocked::WAIT_MAX;
 use crate::group::context::Context;
+use crate::group::reads::selection_bytes;
 use crate::store::Store;
 
 /// How long keys stay free for the retry of a refused request. Clients retry a `Take` or a `Prepare` within 10 ms.
@@ -33,6 +35,7 @@ pub(in crate::group) enum Work {
     Command(Bytes),
     Take {
         keys: Vec<Wanted>,
+        selections: Vec<Selection>,
         hold: Duration,
     },
 }
@@ -50,7 +53,7 @@ impl Attempt {
     pub(super) fn bytes(&self) -> usize {
         match &self.work {
             Work::Command(command) => command.len(),
-            Work::Take { keys, .. } => size_of_val(&keys[..]),
+            Work::Take { keys, selections, .. } => size_of_val(&keys[..]) + selection_bytes(selections),
         }
     }
 

@@ -8,11 +8,13 @@ use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
-    Transaction, Wanted, parse_number,
+    Test, Transaction, Verdict, Wanted, parse_number,
 };
+use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
-use super::{Admitted, Request, bytes_of, record_bytes};
+use super::edits::added_by;
+use super::{Admitted, Request, record_bytes};
 use crate::store::calls::{Remotes, local_keys, remotes};
 use crate::store::sessions::{Window, window};
 use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
@@ -70,6 +72,13 @@ impl Store {
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
+                let rows = updates
+                    .iter()
+                    .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 });
+                // No home partition decides on this many rows.
+                if rows.sum::<usize>() > EDITED_ROWS_MAX {
+                    return Err(Refusal::Malformed);
+                }
                 bytes.len() as u64
             }
             Call::Recover { id } => self.owned(id.home).map(|_| REPLY_OVERHEAD)?,
@@ -112,34 +121,44 @@ impl Store {
         }
         let remotes = remotes(remote);
         let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
+        if transaction.ops().any(|op| matches!(op.action, Action::Edit(_))) {
+            self.check_edits(transaction)?;
+        }
         // Worst-case bytes of written records (`grown`) and of values in the cached reply (`pins`).
         let (mut grown, mut pins, mut longest) = (0, 0, 0);
         // Bytes of values that `Touch` rewrites. They count towards the session's reply limit, to bound how much data
         // its pending entries copy.
         let mut touched = 0;
-        // Bytes of the keys that are deleted in other partitions. The reply lists them, but their records were larger.
+        // Bytes of the keys and rows that are deleted in other partitions. The reply lists them, but they took more there.
         let mut deleted = 0;
         let mut copied = 0;
-        self.prefetch_keys(transaction.then.iter().filter(|op| op.action == Action::Get).map(|op| &op.key));
+        self.prefetch_keys(transaction.then.iter().filter(|op| op.action.returns_value()).map(|op| &op.key));
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
             longest = longest.max(len);
-            let stored = matches!(action, Action::Get | Action::Touch(_)).then(|| self.records.get(key));
+            let stored = matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_))
+                .then(|| self.records.get(key));
             let stored = stored.flatten().map_or(0, |record| record.value.len() as u64);
             copied += stored.min(COPY_BYTES);
             // A `Get` may return what an earlier operation has written.
             pins += match (remotes.get(key), action) {
-                (Some(locked), Action::Get | Action::Touch(_)) => {
+                (Some(locked), Action::Get | Action::GetNonEmpty | Action::Touch(_)) => {
                     longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
                 (Some(_), Action::Delete) => {
                     deleted += key.len() as u64;
                     0
                 }
+                (Some(_), Action::Edit(edit)) => {
+                    let set: usize =
+                        edit.rows.iter().filter(|row| row.value.is_some()).map(|row| row.encoded_len()).sum();
+                    deleted += (key.len() + edit.encoded_len() - set) as u64;
+                    set as u64
+                }
                 (Some(_), _) => key.len() as u64 + len,
-                (None, Action::Get) => {
+                (None, Action::Get | Action::GetNonEmpty) => {
                     let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
                     longest.max(coming).max(stored)
                 }
@@ -204,7 +223,7 @@ impl Store {
     fn copied_after_pending(&self, transaction: &Transaction, pending: &mut Pending) -> u64 {
         let (mut copied, mut seen) = (0, BTreeSet::new());
         for Op { key, action } in transaction.ops() {
-            if matches!(action, Action::Get | Action::Touch(_)) {
+            if matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_)) {
                 let stored = self.records.get(key).map_or(0, |record| record.value.len() as u64);
                 let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
                 let len = if coming > stored && !seen.insert(&key[..]) { coming } else { stored };
@@ -217,6 +236,10 @@ impl Store {
     /// Bytes that an operation may add, minus what it replaces if `is_net`. Expiry changes and updates of existing
     /// counters count as 0, so a full partition can still renew locks and expire keys.
     fn growth_of(&self, key: &[u8], action: &Action, is_net: bool) -> u64 {
+        if let Action::Edit(edit) = action {
+            let (added, removed) = if is_net { self.balance_of(key, edit) } else { (added_by(key, edit), 0) };
+            return added.saturating_sub(removed);
+        }
         let Some(value) = written_value(action) else { return 0 };
         let old = is_net.then(|| self.records.get(key)).flatten();
         match action {
@@ -225,7 +248,7 @@ impl Store {
             Action::Put { expiry: Expiry::After(_), .. } if old.is_none() => {
                 record_bytes(key, value) + row_bytes(key)
             }
-            _ => record_bytes(key, value).saturating_sub(bytes_of(old)),
+            _ => record_bytes(key, value).saturating_sub(old.map_or(0, |_| self.held_by(key))),
         }
     }
 
@@ -247,20 +270,29 @@ impl Store {
         let (verdict, changes) = self.evaluate(transaction, remotes);
         let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64);
         for (key, change) in changes {
-            let old = self.records.get(key);
             match (remotes.get(key), &change) {
                 (Some(locked), Change::Delete) => {
                     let freed = locked.item.as_ref().map_or(0, |item| item.value.len() as u64);
                     cached = cached.saturating_sub(freed + RESULT_OVERHEAD);
                 }
                 (Some(_), _) => cached += (key.len() + change.encoded_len()) as u64,
-                (None, Change::Delete) => removed += bytes_of(old),
+                (None, Change::Delete) => removed += self.held_by(key),
                 (None, Change::Put { value, .. }) => {
                     added += record_bytes(key, value);
-                    removed += bytes_of(old);
+                    removed += self.held_by(key);
                 }
-                (None, Change::Expire(_) | Change::Edit(_)) => {}
+                (None, Change::Edit(edit)) => {
+                    let (more, less) = self.balance_of(key, edit);
+                    (added, removed) = (added + more + self.moved_by(edit), removed + less);
+                }
+                (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
+        }
+        if reply == 0
+            && added <= removed
+            && self.is_pinned_edit(transaction, matches!(verdict, Verdict::Then(_)))
+        {
+            return true;
         }
         // Pending entries can change the outcome, so the overdraft must cover the worst case. A transaction that only
         // moves values into its reply needs none, and therefore works however far the node is over its limit.
@@ -270,6 +302,29 @@ impl Store {
         } else {
             fits_overdraft && added <= removed
         }
+    }
+
+    /// Whether a transaction edits collections, and can only do what its trial evaluation did, or nothing. `has_held`
+    /// says whether its conditions held in that trial.
+    fn is_pinned_edit(&self, transaction: &Transaction, has_held: bool) -> bool {
+        let Transaction { conditions, then, otherwise } = transaction;
+        if !otherwise.is_empty() || !then.iter().any(|op| matches!(op.action, Action::Edit(_))) {
+            return false;
+        }
+        if !has_held {
+            // A key never returns to an earlier version.
+            return conditions.iter().any(|it| {
+                matches!(it.test, Test::Version(version) if version.index < self.applied)
+                    && self.owned_slot(&it.key).is_ok()
+                    && !it.test.holds(self.item(&it.key, false, self.clock).as_ref())
+            });
+        }
+        let pinned: BTreeSet<_> = conditions
+            .iter()
+            .filter(|it| matches!(it.test, Test::Version(_) | Test::Absent))
+            .map(|it| &it.key)
+            .collect();
+        then.iter().all(|op| pinned.contains(&op.key))
     }
 
     /// Whether a full partition admits a `Prepare` whose `growth` may only replace the records that it locks. The call

@@ -191,10 +191,11 @@ impl Remains {
         Self::default().and(trees)
     }
 
-    /// Takes the nodes and records of an unfinished bulk load.
-    pub(in crate::store) fn of_runs(heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
-        let nodes = runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node).collect();
-        Self { nodes, slabs: heap.slabs }
+    /// Adds the nodes and records of an unfinished bulk load.
+    pub(in crate::store) fn and_runs(mut self, heap: Heap, runs: impl IntoIterator<Item = Run>) -> Self {
+        self.nodes.extend(runs.into_iter().flat_map(|run| run.nodes).map(|(_, node)| node));
+        self.slabs.extend(heap.slabs);
+        self
     }
 
     /// Adds more trees to free.

@@ -35,6 +35,8 @@ pub(super) struct Inner {
     children: Vec<Node>,
     /// The last child written to: a search hint, since keys are often sequential or repeated.
     last: usize,
+    /// The number of records in this subtree.
+    pub(super) records: u64,
 }
 
 impl Inner {
@@ -46,6 +48,7 @@ impl Inner {
             separators: Vec::with_capacity(fanout),
             children: Vec::with_capacity(fanout + 1),
             last: 0,
+            records: 0,
         }
     }
 
@@ -53,6 +56,7 @@ impl Inner {
     pub(super) fn root(left: Node, separator: Box<[u8]>, right: Node, fanout: usize) -> Self {
         let mut root = Self::with_capacity(fanout);
         root.separators.push(separator);
+        root.records = left.records() + right.records();
         root.children.extend([left, right]);
         root.index((None, None));
         root
@@ -61,7 +65,8 @@ impl Inner {
     /// Builds a node from children of equal height and their separators.
     pub(super) fn over(separators: Vec<Box<[u8]>>, children: Vec<Node>, fences: Fences<'_>) -> Self {
         let heads = Vec::with_capacity(separators.capacity());
-        let mut inner = Self { prefix: 0, guard: None, heads, separators, children, last: 0 };
+        let records = children.iter().map(Node::records).sum();
+        let mut inner = Self { prefix: 0, guard: None, heads, separators, children, last: 0, records };
         inner.index(fences);
         inner
     }
@@ -94,6 +99,11 @@ impl Inner {
     /// The child that `key` belongs to.
     pub(super) fn child_for(&mut self, key: &[u8]) -> &mut Node {
         self.last = self.find(key);
+        &mut self.children[self.last]
+    }
+
+    /// The child that [`Self::child_for`] has just returned.
+    pub(super) fn last_written(&mut self) -> &mut Node {
         &mut self.children[self.last]
     }
 
@@ -186,6 +196,8 @@ impl Inner {
         let cut = if fences.1.is_none() { self.children.len() - 1 } else { self.children.len() / 2 };
         let mut right = Self::with_capacity(fanout);
         right.children.extend(self.children.drain(cut..));
+        right.records = right.children().map(Node::records).sum();
+        self.records = self.children().map(Node::records).sum();
         right.separators.extend(self.separators.drain(cut..));
         let separator = self.separators.pop().expect("a cut node has two children or more");
         self.index((fences.0, Some(&separator)));
@@ -220,6 +232,7 @@ impl Inner {
             }
             (Node::Inner(inner), Node::Inner(mut right)) => {
                 let seam = inner.len();
+                inner.records += right.records;
                 inner.separators.push(separator);
                 inner.separators.append(&mut right.separators);
                 inner.children.append(&mut right.children);

@@ -114,7 +114,7 @@ impl Model {
                 *expiry
             }
             _ if !exists => return,
-            Change::Expire(expiry) => *expiry,
+            Change::Expire(expiry) | Change::Touch(expiry) => *expiry,
             Change::Edit(edit) => edit.expiry,
             Change::Delete => {
                 self.record(index, key, EventKind::Deleted);

@@ -33,9 +33,10 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
     let (plain, encoded) = (CommitOptions::default(), encode_whole(&call));
     assert_eq!(Envelope::encode_call(plain, &call), encoded);
     for (options, header) in [
-        (CommitOptions { turn: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00"),
-        (CommitOptions { is_merged: true, ..plain }, "1f 00 01 00"),
-        (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01"),
+        (CommitOptions { turn: Some(NONCE), ..plain }, "1f 01 0102030405060708 00 00 00"),
+        (CommitOptions { is_merged: true, ..plain }, "1f 00 01 00 00"),
+        (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01 00"),
+        (CommitOptions { is_draining: true, ..plain }, "1f 00 00 00 01"),
     ] {
         let bytes = Envelope::encode_call(options, &call);
         assert_eq!(bytes, unhex(&format!("{header} 11 05 40c8 07 0102 43e8 00 00")));

@@ -1,0 +1,101 @@
+//! Limits the rows that a leader reads at a time, so that many large ranges cannot delay its heartbeats.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
+use haystack_wire::message::rows::Selection;
+
+use super::blocked::WAIT_MAX;
+use super::reads::Read;
+use crate::store::{FETCH_BYTES_MAX, FetchBudget, Store};
+
+/// The budget is renewed at the end of a loop iteration, but at most this often.
+const PERIOD: Duration = Duration::from_millis(1);
+/// Once a period has read [`FETCH_BYTES_MAX`], it serves only reads up to this size, for as many bytes again.
+const SMALL_BYTES_MAX: usize = 32 << 10;
+/// The most reads that wait for a later period, and the most bytes of their requests.
+const DEFERRED_MAX: usize = 1024;
+const DEFERRED_BYTES_MAX: usize = 8 << 20;
+
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    /// The bytes of rows read in the current period.
+    spent: usize,
+    period_end: Instant,
+    /// The reads that exceeded the budget, each with the partition's clock when it was first tried.
+    deferred: VecDeque<(Read, u64)>,
+    deferred_bytes: usize,
+}
+
+impl Fetches {
+    /// Adds the selected rows to the state of the keys. Returns `None` if the read must wait for a later period.
+    pub(super) fn answer(
+        &mut self,
+        store: &Store,
+        at: LogIndex,
+        wanted: &[Wanted],
+        keys: Vec<Observed>,
+        selections: &[Selection],
+    ) -> Option<Response> {
+        let used: usize = keys.iter().map(Observed::encoded_len).sum();
+        let room = match self.spent / FETCH_BYTES_MAX {
+            0 => TRANSACTION_BYTES_MAX,
+            1 => SMALL_BYTES_MAX,
+            _ => 0,
+        };
+        let mut budget = FetchBudget::new(room.min(TRANSACTION_BYTES_MAX.saturating_sub(used)));
+        let excerpts = store.excerpts(wanted, &keys, selections, &mut budget);
+        self.spent += budget.spent;
+        if excerpts.is_empty() {
+            return Some(Response::Observed { at, keys });
+        }
+        (!budget.is_exceeded || room == TRANSACTION_BYTES_MAX).then_some(Response::Fetched {
+            at,
+            keys,
+            excerpts,
+        })
+    }
+
+    /// Queues a read, and returns false if the queue is full.
+    pub(super) fn defer(&mut self, read: Read, time: u64) -> bool {
+        let bytes = self.deferred_bytes + read.target.bytes();
+        let fits = self.deferred.len() < DEFERRED_MAX && bytes <= DEFERRED_BYTES_MAX;
+        if fits {
+            self.deferred_bytes = bytes;
+            self.deferred.push_back((read, time));
+        }
+        fits
+    }
+
+    /// Starts a new period if one is due, and returns whether it did.
+    #[inline]
+    pub(super) fn renew(&mut self, now: Instant) -> bool {
+        let is_due = self.spent > 0 && self.period_end <= now;
+        if is_due {
+            (self.spent, self.period_end) = (0, now + PERIOD);
+        }
+        is_due
+    }
+
+    /// The oldest deferred read, if the period can still serve a large one.
+    pub(super) fn pop_ready(&mut self) -> Option<(Read, u64)> {
+        if self.spent < FETCH_BYTES_MAX { self.pop() } else { None }
+    }
+
+    /// The oldest deferred read, if it has waited too long.
+    pub(super) fn pop_overdue(&mut self, now: Instant) -> Option<(Read, u64)> {
+        if self.deferred.front()?.0.reply_to.received + WAIT_MAX <= now { self.pop() } else { None }
+    }
+
+    pub(super) fn pop(&mut self) -> Option<(Read, u64)> {
+        self.deferred.pop_front().inspect(|(read, _)| self.deferred_bytes -= read.target.bytes())
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        (!self.deferred.is_empty()).then_some(self.period_end)
+    }
+}

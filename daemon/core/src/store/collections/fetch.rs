@@ -1,0 +1,222 @@
+//! Reads the selected rows of collections, within a budget.
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::codec::Encode as _;
+use haystack_wire::message::data::{Observed, Wanted};
+use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
+
+use super::{Collection, PREFETCHED_ROWS};
+use crate::store::Store;
+use crate::store::records::Records;
+use crate::store::tables::Table;
+use crate::store::tree::Record;
+
+/// The most bytes of rows in one answer, unless its first row is larger.
+pub(crate) const FETCH_BYTES_MAX: usize = 1 << 20;
+/// The most bytes that one answer reads ahead.
+const AHEAD_BYTES_MAX: usize = 256 << 10;
+/// A row counts for at least this many bytes, so an answer has at most 16,384 rows.
+const ROW_BYTES_MIN: usize = 64;
+/// The most bytes that encoding adds to a row, even if the row is the only one of its [`Found`].
+const FRAMING_BYTES: usize = 20;
+/// A preview returns a whole collection up to this many rows and bytes.
+const PREVIEW_ROWS_MAX: u64 = 128;
+const PREVIEW_BYTES_MAX: u64 = 16 << 10;
+/// A read from the back visits blocks of this many rows, each in ascending order.
+const BLOCK_ROWS: u64 = 128;
+
+/// Limits the rows of one answer.
+#[derive(Debug)]
+pub(crate) struct FetchBudget {
+    limit: usize,
+    /// The limit for the answer's first row.
+    first_limit: usize,
+    /// The bytes charged so far.
+    pub(crate) spent: usize,
+    /// Whether a required row was left out.
+    pub(crate) is_exceeded: bool,
+}
+
+impl FetchBudget {
+    /// A budget for an answer in which `room` bytes are left for excerpts.
+    pub(crate) fn new(room: usize) -> Self {
+        Self { limit: room.min(FETCH_BYTES_MAX), first_limit: room, spent: 0, is_exceeded: false }
+    }
+
+    /// Charges a row if it fits. No further row fits after one that did not.
+    fn charge(&mut self, bytes: usize) -> bool {
+        let spent = self.spent + (bytes + FRAMING_BYTES).max(ROW_BYTES_MIN);
+        self.is_exceeded |= spent > if self.spent == 0 { self.first_limit } else { self.limit };
+        if !self.is_exceeded {
+            self.spent = spent;
+        }
+        !self.is_exceeded
+    }
+}
+
+/// Consecutive rows, as in [`Select::Range`].
+#[derive(Clone, Copy)]
+struct Span {
+    index: Index,
+    from: End,
+    skip: u64,
+    count: u64,
+}
+
+/// An excerpt that is being filled.
+struct Reading<'a> {
+    rows: &'a Records,
+    key: u32,
+    collection: Collection,
+    /// For each index, the rank of its first row among the rows of all collections.
+    starts: [Option<u64>; 2],
+    found: Vec<Found>,
+}
+
+impl Reading<'_> {
+    fn start(&mut self, index: Index) -> u64 {
+        *self.starts[index as usize]
+            .get_or_insert_with(|| self.rows.rank(&self.collection.id.row_key(index, &[])))
+    }
+
+    /// Reads what a selection requires, and passes on the spans to read ahead.
+    fn select(&mut self, selection: &Selection, budget: &mut FetchBudget, mut ahead: impl FnMut(Span)) {
+        let further = selection.ahead.into();
+        match selection.select {
+            Select::Row { index, ref subkey } => {
+                let row = self.rows.get(&self.collection.id.row_key(index, subkey));
+                if budget.charge(subkey.len() + row.map_or(0, |row| row.value.len())) {
+                    let value = row.map(|row| row.share());
+                    self.found.push(Found::Row(RowState { index, subkey: subkey.clone(), value }));
+                }
+            }
+            Select::Rank { index, ref subkey } => {
+                if budget.charge(subkey.len()) {
+                    let rank = self.rows.rank(&self.collection.id.row_key(index, subkey)) - self.start(index);
+                    self.found.push(Found::Rank { index, subkey: subkey.clone(), rank });
+                    ahead(Span { index, from: End::Front, skip: rank, count: further });
+                }
+            }
+            Select::Range { index, from, skip, count } => {
+                self.read(Span { index, from, skip, count }, budget);
+                ahead(Span { index, from, skip: skip.saturating_add(count), count: further });
+            }
+            Select::Preview => {
+                let (head, rows) = (&self.collection.head, self.collection.rows());
+                if rows <= PREVIEW_ROWS_MAX && head.bytes <= PREVIEW_BYTES_MAX && head.kind != Type::Stream {
+                    for index in Index::ALL {
+                        ahead(Span { index, from: End::Front, skip: 0, count: head.rows(index) });
+                    }
+                } else if head.kind == Type::List {
+                    for from in [End::Front, End::Back] {
+                        ahead(Span { index: Index::Order, from, skip: 0, count: further });
+                    }
+                }
+            }
+        }
+    }
+
+    fn read(&mut self, Span { index, from, skip, count }: Span, budget: &mut FetchBudget) {
+        let rest = self.collection.head.rows(index).saturating_sub(skip);
+        let count = count.min(rest);
+        if count == 0 || budget.is_exceeded {
+            return;
+        }
+        let (rows, start) = (self.rows, self.start(index));
+        let ascending = |first: u64, count: u64| rows.iter_at(start + first).take(count as usize);
+        let fits = |row: &Record<'_>| budget.charge(row.size());
+        let (first, records) = match from {
+            End::Front => (skip, ascending(skip, count).take_while(fits).collect()),
+            End::Back => {
+                let descending = (0..count).step_by(BLOCK_ROWS as usize).flat_map(|done| {
+                    let len = BLOCK_ROWS.min(count - done);
+                    ascending(rest - done - len, len).collect::<Vec<_>>().into_iter().rev()
+                });
+                let mut records: Vec<_> = descending.take_while(fits).collect();
+                records.reverse();
+                (rest - records.len() as u64, records)
+            }
+        };
+        if !records.is_empty() {
+            let prefix = self.collection.id.first_key().len();
+            self.found.push(Found::Rows { index, first, rows: to_rows(&records, prefix) });
+        }
+    }
+}
+
+/// Copies records without the first `prefix` bytes of their keys. Small rows share one allocation.
+fn to_rows(records: &[Record<'_>], prefix: usize) -> Vec<Row> {
+    let mut packed =
+        BytesMut::with_capacity(records.iter().map(|row| row.packed_size().max(row.key.len())).sum());
+    let mut own = |bytes: &[u8]| {
+        packed.extend_from_slice(bytes);
+        if bytes.is_empty() { Bytes::new() } else { packed.split().freeze() }
+    };
+    let row = |record: &Record<'_>| Row {
+        subkey: own(record.key.get(prefix..).unwrap_or_default()),
+        value: if record.packed_size() == 0 { record.share() } else { own(record.value) },
+    };
+    records.iter().map(row).collect()
+}
+
+impl Store {
+    /// An excerpt of each collection among `keys`, whose states are `observed`.
+    pub(crate) fn excerpts(
+        &self,
+        keys: &[Wanted],
+        observed: &[Observed],
+        selections: &[Selection],
+        budget: &mut FetchBudget,
+    ) -> Vec<Excerpt> {
+        let (rows, mut readings) = (self.table(Table::Rows), Vec::new());
+        for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
+            if matches!(observed, Observed::Present(item) if item.value.is_empty())
+                && let Some(collection) = self.collection(&wanted.key)
+            {
+                budget.first_limit =
+                    budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
+                readings.push(Reading { rows, key, collection, starts: [None; 2], found: Vec::new() });
+            }
+        }
+        budget.limit = budget.limit.min(budget.first_limit);
+        let ahead = self.read_required(&mut readings, selections, budget);
+        if !budget.is_exceeded {
+            let mut rest = FetchBudget::new(AHEAD_BYTES_MAX.min(budget.limit.saturating_sub(budget.spent)));
+            ahead.into_iter().for_each(|(at, span)| readings[at].read(span, &mut rest));
+            budget.spent += rest.spent;
+        }
+        let excerpt = |Reading { key, collection, found, .. }| Excerpt { key, head: collection.head, found };
+        readings.into_iter().map(excerpt).collect()
+    }
+
+    /// Returns the spans to read ahead, each with the position of its reading.
+    fn read_required(
+        &self,
+        readings: &mut [Reading<'_>],
+        selections: &[Selection],
+        budget: &mut FetchBudget,
+    ) -> Vec<(usize, Span)> {
+        let position = |readings: &[Reading<'_>], key| readings.binary_search_by_key(&key, |it| it.key).ok();
+        let mut ahead = Vec::new();
+        for selections in selections.chunks(PREFETCHED_ROWS) {
+            let keys = selections.iter().filter_map(|selection| match &selection.select {
+                Select::Row { index, subkey } | Select::Rank { index, subkey } => {
+                    Some(readings[position(readings, selection.key)?].collection.id.row_key(*index, subkey))
+                }
+                Select::Range { .. } | Select::Preview => None,
+            });
+            self.prefetch_rows(&keys.collect::<Vec<_>>());
+            for selection in selections {
+                if let Some(at) = position(readings, selection.key) {
+                    readings[at].select(selection, budget, |span| {
+                        ahead.extend((span.count > 0).then_some((at, span)))
+                    });
+                }
+            }
+            if budget.is_exceeded {
+                break;
+            }
+        }
+        ahead
+    }
+}
