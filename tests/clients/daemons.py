@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import subprocess
+import tempfile
 import time
 import urllib.request
 from contextlib import contextmanager
@@ -22,6 +23,21 @@ def run(*command, status=0, **options):
     done = subprocess.run(list(map(str, command)), capture_output=True, text=True, timeout=PATIENCE, **options)
     assert done.returncode == status, done.stdout + done.stderr
     return (done.stderr if status else done.stdout).strip()
+
+
+@contextmanager
+def background(*command, **options):
+    """Runs a command in this directory until the block ends, then kills its process group and prints its output."""
+    with tempfile.TemporaryFile("w+") as log:
+        options = {"cwd": Path(__file__).parent, "stdout": log, "stderr": log, "start_new_session": True, **options}
+        with subprocess.Popen(list(map(str, command)), **options) as process:
+            try:
+                yield process
+            finally:
+                if process.returncode is None:
+                    os.killpg(process.pid, signal.SIGKILL)
+                log.seek(0)
+                print(log.read(), end="")
 
 
 def until(condition):

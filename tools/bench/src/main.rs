@@ -6,6 +6,7 @@
 mod bottleneck;
 mod chart;
 mod cluster;
+mod collection;
 mod compare;
 mod contention;
 mod daemons;
@@ -70,7 +71,7 @@ enum Command {
     Durable(durable::Options),
     /// Compare counters, transactions, watches and expiry with plain writes and with etcd, which must be installed
     Operations(OperationsOptions),
-    /// Compare the Redis port with Redis, using redis-benchmark; both must be installed
+    /// Compare the Redis port with Redis, on strings, collections and job queues; Redis and redis-benchmark must be installed
     Redis(redis_port::Options),
     /// Measure Redis transactions and scripts that compete for a few keys
     Contention(ContentionOptions),

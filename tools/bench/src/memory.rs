@@ -1,10 +1,12 @@
 //! Compares the resident memory of a daemon with that of an unreplicated Valkey or Redis that holds the same records.
 
 use std::num::NonZeroU32;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use structopt::StructOpt;
 
+use crate::collection::{Collection, Kind};
 use crate::daemons::Daemons;
 use crate::hosts::{HOSTS, Hosts};
 use crate::keys::Choice;
@@ -12,7 +14,7 @@ use crate::load::{self, Load, Mix};
 use crate::others::{Operation, Other, Shape};
 use crate::report::machine;
 use crate::samples::{Samples, Unit};
-use crate::variants::Variants;
+use crate::variants::{Variants, select};
 use crate::{process, turns};
 
 /// The number of connections, and of writes in flight on each.
@@ -30,7 +32,11 @@ pub(crate) struct Options {
     /// Value sizes in bytes
     #[structopt(long, default_value = "100,1000", use_delimiter = true)]
     values: Vec<usize>,
-    /// TCP port on 127.0.0.1 for Valkey or Redis
+    /// Instead of records, measure one collection of each of these types, with --records elements. Fields and members
+    /// have 16 bytes, and values and list elements 100
+    #[structopt(long, use_delimiter = true, possible_values = &Kind::ALL.map(|(name, _)| name))]
+    types: Vec<String>,
+    /// First of four TCP ports on 127.0.0.1
     #[structopt(long, default_value = "7480")]
     port: u16,
 }
@@ -38,6 +44,12 @@ pub(crate) struct Options {
 /// Fills one system at a time, and prints the table.
 pub(crate) fn run(options: &Options) -> Result<(), String> {
     let over = &*turns::catch_signals()?;
+    let table = if options.types.is_empty() { records(options, over)? } else { elements(options, over)? };
+    print!("{}\n{table}", machine());
+    Ok(())
+}
+
+fn records(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
     let keys = u64::from(options.records.get());
     // Replies arrive out of order, so the load runs a little into a second pass over the keys.
     let operations = keys + (CLIENTS.0 * CLIENTS.1) as u64;
@@ -76,6 +88,33 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             table.add(format!("{row}, ratio"), variant, Unit::Ratio, resident / baseline);
         }
     }
-    print!("{}\n{table}", machine());
-    Ok(())
+    Ok(table)
+}
+
+fn elements(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
+    let count = options.records.get();
+    let mut table = Samples::new(format!("Resident bytes per element, {count} elements"));
+    for kind in (0..options.variants.runs.get()).flat_map(|_| select(&Kind::ALL, &options.types)) {
+        let row = format!("{kind:?}");
+        let growth = |port, resident: &dyn Fn() -> Result<f64, String>| {
+            let empty = resident()?;
+            Collection { port, kind, key: row.clone() }.resize(count.into())?;
+            turns::check(over)?;
+            process::pause(IDLE);
+            resident().map(|full| (full - empty) * 1e6 / f64::from(count))
+        };
+        let redis =
+            Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+        let baseline = growth(options.port, &|| redis.resident())?;
+        table.add(&row, &redis.version, Unit::Number, baseline.round());
+        drop(redis);
+        for variant in options.variants.all() {
+            let port = options.port + 1;
+            let daemons = Daemons::with_redis_ports(&options.variants.dir, &variant.settings(), port, over)?;
+            let bytes = growth(port, &|| daemons.resident())?;
+            table.add(&row, variant, Unit::Number, bytes.round());
+            table.add(format!("{row}, ratio"), variant, Unit::Ratio, bytes / baseline);
+        }
+    }
+    Ok(table)
 }
