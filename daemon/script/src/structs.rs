@@ -81,7 +81,9 @@ impl<'a> Format<'a> {
                 other => return Err(Error::Invalid(format!("alignment {other} is not a power of 2"))),
             },
             _ => {
-                return Err(self.call.error(1, &format!("invalid format option '{}'", letter.escape_ascii())));
+                return Err(self
+                    .call
+                    .error(1, &format!("invalid format option '{}'", letter.escape_ascii())));
             }
         }
         Ok(())

@@ -1,10 +1,13 @@
 //! What a command depends on besides its arguments and keys, and the argument checks that many commands share.
 
+use std::time::Duration;
+
 use haystack_wire::database::Database;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::parse_number;
 use serde::{Deserialize, Serialize};
 
+use super::float::parse_double;
 use crate::protocol::reply::{NOT_AN_INTEGER, Reply};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -45,6 +48,19 @@ impl Context {
 
 pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
     parse_number(word).ok_or(NOT_AN_INTEGER)
+}
+
+/// Parses the timeout of a blocking command, which is given in seconds. `None` means no limit.
+pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
+    let hexadecimal = || u64::from_str_radix(str::from_utf8(word.strip_prefix(b"0x")?).ok()?, 16).ok();
+    let seconds = parse_double(word).or_else(|| hexadecimal().map(|seconds| seconds as f64));
+    let seconds = seconds.ok_or(Reply::error("ERR timeout is not a float or out of range"))?;
+    match (seconds * 1000.0).ceil() as i64 {
+        ..0 => Err(Reply::error("ERR timeout is negative")),
+        0 => Ok(None),
+        i64::MAX => Err(Reply::error("ERR timeout is out of range")),
+        ms => Ok(Some(Duration::from_millis(ms.unsigned_abs()))),
+    }
 }
 
 pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {

@@ -1,10 +1,26 @@
 //! The commands that always run as optimistic jobs, in one file per family. Each file has a table of
-//! [definitions](super::family).
+//! [definitions](super::family). `algebra`, `arguments`, `cursor` and `ranks` hold what several families share.
 
+mod algebra;
+mod arguments;
 mod bits;
+mod cursor;
 mod hash;
+mod list;
+mod ranks;
+mod set;
+mod sort;
+mod sorted_set;
 mod stream;
 
 use super::family::Definition;
 
-pub(super) static FAMILIES: &[&[Definition]] = &[bits::COMMANDS, hash::COMMANDS, stream::COMMANDS];
+pub(super) static FAMILIES: &[&[Definition]] = &[
+    bits::COMMANDS,
+    hash::COMMANDS,
+    list::COMMANDS,
+    set::COMMANDS,
+    sort::COMMANDS,
+    sorted_set::COMMANDS,
+    stream::COMMANDS,
+];

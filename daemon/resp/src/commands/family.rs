@@ -35,6 +35,9 @@ pub(crate) enum Keys {
     DestinationAndCounted,
     /// The words that this function finds.
     Found(fn(&[Bytes]) -> Range<usize>),
+    /// The first argument, and the words that `named` finds. The command may also read any key that starts with one of
+    /// the `prefixes`.
+    FirstAndOptions { named: fn(&[Bytes]) -> Range<usize>, prefixes: fn(&[Bytes]) -> Vec<&[u8]> },
 }
 
 /// What to read of a command's keys before it first runs. A wrong choice only costs time.
@@ -103,6 +106,7 @@ impl Keys {
             Self::Counted(at) => [counted(at), 0..0],
             Self::DestinationAndCounted => [1..2, counted(2)],
             Self::Found(find) => [find(words), 0..0],
+            Self::FirstAndOptions { named, .. } => [1..2, named(words)],
         }
     }
 }

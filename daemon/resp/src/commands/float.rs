@@ -1,4 +1,5 @@
-//! The arithmetic of `INCRBYFLOAT`. Redis uses the 80-bit `long double` and 17 decimals, so that 0.1 + 0.2 is 0.3.
+//! Floating-point arguments, and the arithmetic of `INCRBYFLOAT`. For that command, Redis uses the 80-bit `long double`
+//! and 17 decimals, so that 0.1 + 0.2 is 0.3.
 
 use rustc_apfloat::Float as _;
 use rustc_apfloat::ieee::X87DoubleExtended;
@@ -21,6 +22,10 @@ impl Float {
         text.and_then(read).map(Self).ok_or_else(|| Reply::error("ERR value is not a valid float"))
     }
 
+    pub(crate) fn is_finite(self) -> bool {
+        self.0.is_finite()
+    }
+
     /// Adds two numbers, and formats the sum as Redis does.
     pub(crate) fn add(self, other: Self) -> Result<String, Reply> {
         let sum = (self.0 + other.0).value;
@@ -36,17 +41,30 @@ impl Float {
     }
 }
 
-/// Parses a decimal number or an infinity. Returns `None` if it is invalid or out of range.
+/// Parses a decimal number or an infinity. Returns `None` if it is invalid, or would overflow or round to zero.
+pub(crate) fn parse_double(word: &[u8]) -> Option<f64> {
+    let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;
+    let mut significand = word.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
+    let is_out_of_range =
+        (number == 0.0 || number.is_infinite()) && significand.any(|byte| matches!(byte, b'1'..=b'9'));
+    (!number.is_nan() && !is_out_of_range).then_some(number)
+}
+
+/// Parses a score bound or a sort weight. For these, Redis allows leading spaces and any magnitude, and reads an empty
+/// word as zero.
+pub(crate) fn parse_double_leniently(word: &[u8]) -> Option<f64> {
+    let text = if word.is_empty() { "0" } else { str::from_utf8(word.trim_ascii_start()).ok()? };
+    text.parse().ok().filter(|number: &f64| !number.is_nan())
+}
+
+/// Parses the same numbers as [`parse_double`], with extended precision.
 fn read(text: &str) -> Option<X87DoubleExtended> {
-    let rough: f64 = text.parse().ok().filter(|number: &f64| !number.is_nan())?;
-    if !text.bytes().any(|byte| byte.is_ascii_digit()) {
-        return Some(if rough < 0.0 { -X87DoubleExtended::INFINITY } else { X87DoubleExtended::INFINITY });
+    match parse_double(text.as_bytes())? {
+        f64::INFINITY => Some(X87DoubleExtended::INFINITY),
+        f64::NEG_INFINITY => Some(-X87DoubleExtended::INFINITY),
+        0.0 => Some(X87DoubleExtended::ZERO),
+        _ => text.parse().ok(),
     }
-    if rough == 0.0 {
-        let is_zero = text.split(['e', 'E']).next()?.bytes().all(|byte| !matches!(byte, b'1'..=b'9'));
-        return is_zero.then_some(X87DoubleExtended::ZERO);
-    }
-    rough.is_finite().then(|| text.parse().ok())?
 }
 
 /// Formats `significand / 2^shift` in decimal, rounded to even and without trailing zeros.

@@ -282,7 +282,7 @@ impl Scope {
             }
             _ => return Err(Reply::error("ERR This Redis command is not allowed from script")),
         };
-        command.keys(words).try_for_each(|name| self.check_key(self.context.database, name))?;
+        command.check_keys(words, |name| self.check_key(self.context.database, name))?;
         if op.writes() && !self.may_write || op.reads() && !self.may_read {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",

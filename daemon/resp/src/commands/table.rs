@@ -178,11 +178,20 @@ static BASIC_COMMANDS: &[Command] = &[
     command("watch", -2, Kind::Watch),
 ];
 
-/// Features of Redis that are missing, and their common commands.
-const UNSUPPORTED: [(&str, &str); 4] = [
+/// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
+const UNSUPPORTED: &[(&str, &str)] = &[
     ("consumer groups", "xack xautoclaim xclaim xgroup xpending xreadgroup"),
-    ("HyperLogLog", "pfadd pfcount pfmerge"),
-    ("geospatial indexes", "geoadd geodist geohash geopos georadius geosearch"),
+    ("HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
+    (
+        "geospatial indexes",
+        "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
+         geosearchstore",
+    ),
+    (
+        "hash field expiry",
+        "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
+    ),
+    ("modules", "module bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
     ("functions", "fcall fcall_ro"),
 ];
 
@@ -202,7 +211,8 @@ pub fn command_names() -> impl Iterator<Item = &'static str> {
 /// The error for a command of a feature that is missing.
 pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
     let (name, lower) = (echoed(name), lowercase(name));
-    let lists = |names: &str| names.split(' ').any(|name| *name.as_bytes() == *lower);
+    let stem = lower.split_inclusive(|byte| *byte == b'.').next()?;
+    let lists = |names: &str| names.split(' ').any(|name| name.as_bytes() == stem);
     if let Some((remedy, _)) = REPLACED.iter().find(|(_, names)| lists(names)) {
         return Some(Reply::error(format!("ERR unknown command '{name}': {remedy}")));
     }
@@ -254,7 +264,7 @@ impl Command {
             Kind::Data(Name::Copy | Name::Rename | Name::RenameNx) => [1, 2, 1],
             Kind::Data(Name::Family(definition)) => match definition.keys {
                 Keys::Between(first, last) => [first as i64, last as i64, 1],
-                Keys::DestinationAndCounted => [1, 1, 1],
+                Keys::DestinationAndCounted | Keys::FirstAndOptions { .. } => [1, 1, 1],
                 Keys::Counted(_) | Keys::Found(_) => [0; 3],
             },
             Kind::Data(_) => [1, 1, 1],
@@ -277,6 +287,20 @@ impl Command {
             (_, [_, last, _]) => (&words[1..=last as usize], 1),
         };
         keys.iter().step_by(step).chain(more)
+    }
+
+    /// Calls `check` with each key of a request, and with the prefix of each pattern by which it reads further keys.
+    pub(crate) fn check_keys(
+        &self,
+        words: &[Bytes],
+        check: impl Fn(&[u8]) -> Result<(), Reply>,
+    ) -> Result<(), Reply> {
+        if let Kind::Data(Name::Family(definition)) = self.kind
+            && let Keys::FirstAndOptions { prefixes, .. } = definition.keys
+        {
+            prefixes(words).into_iter().try_for_each(&check)?;
+        }
+        self.keys(words).try_for_each(|name| check(name))
     }
 
     /// The command's flags, as `COMMAND` reports them.

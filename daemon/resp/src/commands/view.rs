@@ -4,6 +4,7 @@ mod collection;
 mod journal;
 mod needs;
 mod pending;
+mod sample;
 mod stored;
 mod strings;
 
@@ -17,7 +18,7 @@ use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
 use crate::protocol::reply::{Reply, WRONG_TYPE};
-pub(crate) use collection::{Collection, check_edited_rows};
+pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, row_bytes};
 pub(crate) use journal::Effects;
 pub(crate) use needs::{Misses, Need, Needs};
 use pending::{Pending, RowChange};
@@ -27,6 +28,8 @@ pub(crate) use stored::Stored;
 const WRITTEN_BYTES_MAX: usize = 64 << 20;
 /// How often rows may be read or written in one view. This bounds the time of an evaluation.
 const WORK_MAX: u64 = 1_000_000;
+/// Copying or comparing this many bytes counts as the work of one row.
+const BYTES_PER_WORK: u64 = 256;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
@@ -177,6 +180,14 @@ pub(crate) struct View {
     pub(crate) lacks_token: bool,
 }
 
+/// A random number below `bound`, by SplitMix64. Unlike the gateway's generator, it costs nothing to seed.
+const fn random(state: &mut u64, bound: u64) -> u64 {
+    *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+    let mixed = (*state ^ *state >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (((mixed ^ mixed >> 31) as u128 * bound as u128) >> 64) as u64
+}
+
 fn exhausted() -> Reply {
     Reply::error("ERR the transaction or script reads or writes too much data")
 }
@@ -256,12 +267,10 @@ impl View {
         self.cells.get(key).is_some_and(|cell| cell.is_written)
     }
 
-    /// A random number below `bound`, by SplitMix64. Unlike the gateway's generator, it costs nothing to seed.
-    pub(crate) const fn random(&mut self, bound: u64) -> u64 {
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.seed ^ self.seed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ mixed >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (((mixed ^ mixed >> 31) as u128 * bound as u128) >> 64) as u64
+    /// Counts work on rows and bytes, and fails if the view has exceeded its limits.
+    pub(crate) fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), Reply> {
+        self.work += rows + bytes / BYTES_PER_WORK;
+        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
     }
 
     pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Reply> {

@@ -115,7 +115,7 @@ impl Connection {
         let command = Command::of(words)?;
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
             let user = self.user()?;
-            command.keys(words).try_for_each(|key| user.check_key(self.session.database, key))?;
+            command.check_keys(words, |key| user.check_key(self.session.database, key))?;
         }
         Ok(command)
     }

@@ -87,6 +87,11 @@ impl Reply {
         Self::Bulk(bytes.into())
     }
 
+    /// An array of strings.
+    pub(crate) fn strings(items: impl IntoIterator<Item = Bytes>) -> Self {
+        Self::Array(items.into_iter().map(Self::Bulk).collect())
+    }
+
     pub(crate) fn count(count: impl TryInto<i64>) -> Self {
         Self::Integer(count.try_into().unwrap_or(i64::MAX))
     }
@@ -95,12 +100,24 @@ impl Reply {
         Self::Map(fields.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
     }
 
-    /// The shortest text of a number, with an exponent if it is very large or very small.
+    /// Formats a number as Redis 7.2 does: integers up to 2^62 exactly, and others with the fewest digits that identify
+    /// them. An exponent replaces long runs of zeros.
     pub fn digits(number: f64) -> String {
-        match number.abs() {
-            1e19.. => format!("{number:e}").replace('e', "e+"),
-            small if small > 0.0 && small < 1e-6 => format!("{number:e}"),
-            _ => number.to_string().to_lowercase(),
+        if number != 0.0 && number.fract() == 0.0 && number.abs() <= (1_u64 << 62) as f64 {
+            return (number as i64).to_string();
+        }
+        let scientific = format!("{number:e}");
+        let Some((significand, Ok(exponent))) =
+            scientific.split_once('e').map(|(left, right)| (left, right.parse::<i32>()))
+        else {
+            return scientific.to_lowercase();
+        };
+        let last_digit_exponent =
+            exponent + 1 - significand.bytes().filter(u8::is_ascii_digit).count() as i32;
+        if (-6..8).contains(&last_digit_exponent) || exponent.abs() < 4 {
+            number.to_string()
+        } else {
+            format!("{significand}e{exponent:+}")
         }
     }
 

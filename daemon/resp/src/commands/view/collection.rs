@@ -11,7 +11,8 @@ use bytes::Bytes;
 use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row, Select, Type};
 
 use super::pending::RowChange;
-use super::{Draft, View, Write, exhausted};
+use super::stored::FACT_OVERHEAD;
+use super::{Draft, View, Write};
 use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
@@ -34,8 +35,24 @@ pub(crate) fn check_edited_rows(count: u64) -> Result<(), Reply> {
     )))
 }
 
+/// Refuses a command that would read this many rows.
+pub(crate) fn check_read_rows(count: u64) -> Result<(), Reply> {
+    if count <= READ_ROWS_MAX {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "ERR the command would read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; use \
+         smaller ranges or counts, or HSCAN, SSCAN or ZSCAN"
+    )))
+}
+
+/// The bytes of the rows' subkeys and values.
+pub(crate) fn row_bytes(rows: &[Row]) -> u64 {
+    rows.iter().map(|row| (row.subkey.len() + row.value.len()) as u64).sum()
+}
+
 impl Collection<'_> {
-    fn draft(&self) -> Option<&Draft> {
+    pub(super) fn draft(&self) -> Option<&Draft> {
         self.view.cells.get(&self.key)?.draft.as_deref()
     }
 
@@ -62,9 +79,14 @@ impl Collection<'_> {
         self.draft().map_or(&[], |draft| &draft.metadata)
     }
 
-    /// A random number below `bound`. A repeated command draws the same fractions of its bounds.
-    pub(crate) const fn random(&mut self, bound: u64) -> u64 {
-        self.view.random(bound)
+    pub(crate) const fn kind(&self) -> Type {
+        self.kind
+    }
+
+    /// How many elements of average size a read of this many bytes holds, but at least one.
+    pub(crate) fn elements_in(&self, bytes: u64) -> u64 {
+        let stored = self.draft().map_or(0, |draft| draft.stored.index(self.kind.main_index()).len);
+        (bytes / (self.stored_bytes() / stored.max(1) + FACT_OVERHEAD as u64)).max(1)
     }
 
     /// The value of a row.
@@ -91,7 +113,7 @@ impl Collection<'_> {
     }
 
     /// Records misses that interrupt the command.
-    fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
+    pub(super) fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
         let origin = self.draft().and_then(|draft| draft.origin.clone()).unwrap_or_else(|| self.key.clone());
         let need = self.view.misses.of(&origin);
         selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
@@ -99,7 +121,7 @@ impl Collection<'_> {
     }
 
     /// Prepares an index for reads by rank.
-    fn place(&mut self, index: Index) -> Result<(), Reply> {
+    pub(super) fn place(&mut self, index: Index) -> Result<(), Reply> {
         let Some(draft) = self.view.draft_mut(&self.key) else { return Ok(()) };
         let unplaced = draft.pending[index as usize].place(draft.stored.index(index));
         let selects: Vec<_> =
@@ -134,20 +156,12 @@ impl Collection<'_> {
             return Ok(Vec::new());
         }
         let count = ranks.end - ranks.start;
-        if count > READ_ROWS_MAX {
-            return Err(Reply::error(format!(
-                "ERR the command would read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; \
-                 use smaller ranges, or HSCAN, SSCAN or ZSCAN"
-            )));
-        }
-        self.view.work += count;
-        if self.view.is_exhausted() {
-            return Err(exhausted());
-        }
+        check_read_rows(count)?;
+        self.view.spend(count, 0)?;
         self.place(index)?;
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
         match pending[index as usize].range(stored.index(index), &ranks) {
-            Ok(rows) if rows.len() as u64 == count => Ok(rows),
+            Ok(rows) if rows.len() as u64 == count => self.view.spend(0, row_bytes(&rows)).map(|()| rows),
             // A wrong guess has this effect, but then the reply is discarded.
             Ok(_) => Err(Reply::error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
@@ -186,6 +200,11 @@ impl Collection<'_> {
     /// Removes a row that exists. A collection that is empty when the command ends is deleted, unless it is a stream.
     pub(crate) fn remove(&mut self, index: Index, subkey: Bytes) {
         self.set(index, subkey, None, true);
+    }
+
+    /// Removes a row if it exists, and returns its value.
+    pub(crate) fn take(&mut self, index: Index, subkey: Bytes) -> Option<Bytes> {
+        self.get(index, &subkey).inspect(|_| self.remove(index, subkey))
     }
 
     /// Adds a row to [`Index::Order`] whose subkey lies beyond all rows at this end. Its rank need not be read.

@@ -11,7 +11,11 @@ use bytes::Bytes;
 use haystack_wire::message::rows::{End, Row};
 use serde::{Deserialize, Serialize};
 
+use super::random;
 use super::stored::StoredIndex;
+
+/// How often a draw may hit removed rows before it picks among the remaining rows directly.
+const REDRAWS_MAX: usize = 16;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RowChange {
@@ -124,6 +128,24 @@ impl Pending {
     /// The rank of a subkey that has this stored rank.
     pub(super) fn rank(&self, subkey: &Bytes, stored_rank: u64) -> u64 {
         self.survivors_below(stored_rank) + self.added.partition_point(|(added, _)| added < subkey) as u64
+    }
+
+    /// A random row, or its stored rank if the row is unknown. Returns `None` only if the changes are inconsistent.
+    pub(super) fn draw(&self, stored: &StoredIndex, mut seed: u64) -> Option<Result<Row, u64>> {
+        let survivors = self.survivors_below(stored.len);
+        let choice = random(&mut seed, survivors + self.added.len() as u64);
+        let (subkey, old) = if let Some(at) = choice.checked_sub(survivors) {
+            (&self.added.get(at as usize)?.0, None)
+        } else {
+            let mut ranks = std::iter::repeat_with(|| random(&mut seed, stored.len)).take(REDRAWS_MAX);
+            let rank = ranks.find(|rank| self.removed.binary_search(rank).is_err());
+            let rank = rank.unwrap_or_else(|| self.survivor(choice));
+            let Some(row) = stored.range(&(rank..rank + 1)).and_then(|mut rows| rows.next()) else {
+                return Some(Err(rank));
+            };
+            (&row.subkey, Some(&row.value))
+        };
+        Some(Ok(Row { subkey: subkey.clone(), value: self.get(subkey).unwrap_or(old)?.clone() }))
     }
 
     /// The rows with these ranks.

@@ -8,7 +8,7 @@ use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Se
 use serde::{Deserialize, Serialize};
 
 /// The bytes that a row or rank counts for, in addition to its subkey and value.
-const FACT_OVERHEAD: usize = 32;
+pub(super) const FACT_OVERHEAD: usize = 32;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Stored {
@@ -116,6 +116,11 @@ impl StoredIndex {
         self.ranks.get(subkey).copied().or_else(|| Some(self.locate(subkey)?.0))
     }
 
+    /// The number of rows that were read with their ranks.
+    pub(super) const fn known_rows(&self) -> usize {
+        self.rows.len()
+    }
+
     fn known(&self, ranks: &Range<u64>) -> &[(u64, Row)] {
         let [start, end] =
             [ranks.start, ranks.end].map(|bound| self.rows.partition_point(|(rank, _)| *rank < bound));
@@ -123,7 +128,7 @@ impl StoredIndex {
     }
 
     /// The rows with these ranks, if all are known.
-    pub(super) fn range(&self, ranks: &Range<u64>) -> Option<impl Iterator<Item = &Row>> {
+    pub(super) fn range(&self, ranks: &Range<u64>) -> Option<impl Iterator<Item = &Row> + use<'_>> {
         let known = self.known(ranks);
         (known.len() as u64 == ranks.end - ranks.start).then(|| known.iter().map(|(_, row)| row))
     }

@@ -1,0 +1,198 @@
+//! Reads and removes elements by rank, for all collection types.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use haystack_wire::layout::names;
+use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::message::rows::{End, Index, Row, Type};
+
+use super::arguments::MultiPop;
+use crate::commands::context::timeout;
+use crate::commands::family::Request;
+use crate::commands::view::{Collection, View, check_edited_rows, check_read_rows, row_bytes};
+use crate::limits::READ_ROWS_MAX;
+use crate::protocol::reply::Reply;
+
+/// The size of a read that costs little more than its round trip.
+pub(super) const SMALL_READ_BYTES: u64 = 64 << 10;
+/// The most bytes that a command reads or rewrites at once, where it has a choice.
+pub(super) const LARGE_READ_BYTES: u64 = 1 << 20;
+const FIRST_WINDOW_ROWS: u64 = 32;
+const WINDOW_GROWTH: u64 = 8;
+
+/// The ranks from `first` to `last` inclusive. Negative indexes count from the end.
+pub(super) fn between(first: i64, last: i64, len: u64) -> Range<u64> {
+    let clamped = |index: i64, offset: i64| match index {
+        ..0 => len.saturating_add_signed(index + offset),
+        _ => index.unsigned_abs().saturating_add_signed(offset).min(len),
+    };
+    clamped(first, 0)..clamped(last, 1).max(clamped(first, 0))
+}
+
+pub(super) const fn count(ranks: &Range<u64>) -> u64 {
+    ranks.end.saturating_sub(ranks.start)
+}
+
+/// Up to `limit` of the ranks, after skipping some at one end.
+pub(super) fn part(ranks: Range<u64>, from: End, skip: u64, limit: u64) -> Range<u64> {
+    let [near, far] = [skip, skip.saturating_add(limit)].map(|distance| distance.min(count(&ranks)));
+    match from {
+        End::Front => ranks.start + near..ranks.start + far,
+        End::Back => ranks.end - far..ranks.end - near,
+    }
+}
+
+/// The rows of the main index with these ranks, starting with the one nearest to `from`.
+pub(super) fn read(collection: &mut Collection<'_>, ranks: Range<u64>, from: End) -> Result<Vec<Row>, Reply> {
+    let mut rows = collection.range(collection.kind().main_index(), ranks)?;
+    if from == End::Back {
+        rows.reverse();
+    }
+    Ok(rows)
+}
+
+/// Refuses a command that would add or remove too many elements.
+pub(super) fn check_edited(kind: Type, elements: u64) -> Result<(), Reply> {
+    check_edited_rows(elements.saturating_mul(if kind == Type::SortedSet { 2 } else { 1 }))
+}
+
+/// Removes the elements that have these rows in the main index.
+pub(super) fn remove(collection: &mut Collection<'_>, rows: &[Row]) -> Result<(), Reply> {
+    let kind = collection.kind();
+    if !rows.is_empty() && rows.len() as u64 == collection.len() {
+        collection.clear();
+        return Ok(());
+    }
+    check_edited(kind, rows.len() as u64)?;
+    for row in rows {
+        if kind == Type::SortedSet {
+            collection.remove(Index::Names, names::subkey(&Scored::from_order_row(row).member));
+        }
+        collection.remove(kind.main_index(), row.subkey.clone());
+    }
+    Ok(())
+}
+
+/// Removes up to `limit` elements from one end, and returns their rows in that order.
+pub(super) fn pop(collection: &mut Collection<'_>, from: End, limit: u64) -> Result<Vec<Row>, Reply> {
+    let len = collection.len();
+    if limit < len {
+        check_edited(collection.kind(), limit)?;
+    }
+    let rows = read(collection, part(0..len, from, 0, limit), from)?;
+    remove(collection, &rows).map(|()| rows)
+}
+
+/// Pops from the first key that exists, and returns its name and the rows.
+pub(super) fn pop_first(
+    request: &Request,
+    view: &mut View,
+    kind: Type,
+    MultiPop { keys, end, count }: MultiPop,
+) -> Result<Option<(Bytes, Vec<Row>)>, Reply> {
+    for at in keys {
+        let rows = pop(&mut view.collection(request.key(at), kind)?, end, count)?;
+        if !rows.is_empty() {
+            return Ok(Some((request.words[at].clone(), rows)));
+        }
+    }
+    Ok(None)
+}
+
+/// One attempt of a blocking pop whose arguments are `key... timeout`.
+pub(super) fn try_pop(
+    request: &Request,
+    view: &mut View,
+    kind: Type,
+    end: End,
+) -> Result<Option<(Bytes, Row)>, Reply> {
+    let keys = 1..request.words.len() - 1;
+    timeout(&request.words[keys.end])?;
+    let popped = pop_first(request, view, kind, MultiPop { keys, end, count: 1 })?;
+    Ok(popped.and_then(|(name, mut rows)| Some((name, rows.pop()?))))
+}
+
+/// Reads two ranges of a list or sorted set in the same pass.
+fn read_both(collection: &mut Collection<'_>, ranges: [Range<u64>; 2]) -> Result<Vec<Row>, Reply> {
+    let [first, second] = ranges.map(|ranks| collection.range(Index::Order, ranks));
+    Ok(first?.into_iter().chain(second?).collect())
+}
+
+/// Removes ranges from a list or sorted set. `kept` must cover all other ranks.
+///
+/// If much is removed and little remains, the rest is written to a new collection, so that the cost does not depend on
+/// the number of removed elements.
+pub(super) fn trim(
+    collection: &mut Collection<'_>,
+    removed: [Range<u64>; 2],
+    kept: [Range<u64>; 2],
+) -> Result<(), Reply> {
+    let kind = collection.kind();
+    let [removed_count, kept_count] = [&removed, &kept].map(|ranges| ranges.iter().map(count).sum::<u64>());
+    let removal = check_edited(kind, removed_count);
+    let is_cheaper = kept_count < removed_count
+        && (kept_count == 0 || removed_count > collection.elements_in(SMALL_READ_BYTES))
+        && kept_count <= collection.elements_in(LARGE_READ_BYTES);
+    if is_cheaper || removal.is_err() {
+        check_edited(kind, kept_count)?;
+        let rows = read_both(collection, kept)?;
+        // The kept elements may be much larger than the average.
+        if removal.is_err() || row_bytes(&rows) <= 2 * LARGE_READ_BYTES {
+            collection.clear();
+            rows.into_iter().for_each(|row| restore(collection, row));
+            return Ok(());
+        }
+    }
+    let rows = read_both(collection, removed)?;
+    remove(collection, &rows)
+}
+
+/// Adds the element that had this row in [`Index::Order`].
+fn restore(collection: &mut Collection<'_>, row: Row) {
+    if collection.kind() == Type::SortedSet {
+        let scored = Scored::from_order_row(&row);
+        collection
+            .insert(Index::Names, Row { subkey: names::subkey(&scored.member), value: scored.name_value() });
+    }
+    collection.insert(Index::Order, row);
+}
+
+/// A search from one end in growing windows, so that an early match costs little and a late one few passes.
+pub(super) struct Walk {
+    from: End,
+    visited: u64,
+    limit: u64,
+    window: u64,
+}
+
+impl Walk {
+    /// Starts a search of up to `limit` elements. If it `is_complete`, the caller will not stop early.
+    pub(super) fn new(
+        collection: &Collection<'_>,
+        from: End,
+        limit: u64,
+        is_complete: bool,
+    ) -> Result<Self, Reply> {
+        let limit = limit.min(collection.len());
+        let window =
+            if is_complete { limit } else { collection.elements_in(SMALL_READ_BYTES).min(FIRST_WINDOW_ROWS) };
+        check_read_rows(window).map(|()| Self { from, visited: 0, limit, window })
+    }
+
+    /// The next rows of the main index with their ranks, in the order of the search.
+    pub(super) fn next(&mut self, collection: &mut Collection<'_>) -> Result<Option<Vec<(u64, Row)>>, Reply> {
+        let size = self.window.min(self.limit.min(READ_ROWS_MAX) - self.visited);
+        if size == 0 {
+            return check_read_rows(self.limit).map(|()| None);
+        }
+        let ranks = part(0..collection.len(), self.from, self.visited, size);
+        let rows = read(collection, ranks.clone(), self.from)?;
+        self.visited += size;
+        self.window = (size * WINDOW_GROWTH).min(collection.elements_in(LARGE_READ_BYTES));
+        Ok(Some(match self.from {
+            End::Front => ranks.zip(rows).collect(),
+            End::Back => ranks.rev().zip(rows).collect(),
+        }))
+    }
+}
