@@ -17,6 +17,24 @@ use crate::protocol::words::lowercase;
 /// The Redis version that the gateway reports. Clients use it to choose features.
 const REDIS_VERSION: &str = "7.2.4";
 
+/// Redis's thresholds for its compact encodings, with their defaults. Programs may set them, which has no effect.
+const ENCODING_SETTINGS: [(&str, i64); 14] = [
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 64),
+    ("hash-max-ziplist-entries", 512),
+    ("hash-max-ziplist-value", 64),
+    ("list-compress-depth", 0),
+    ("list-max-listpack-size", -2),
+    ("list-max-ziplist-size", -2),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+    ("zset-max-ziplist-entries", 128),
+    ("zset-max-ziplist-value", 64),
+];
+
 /// Validates the name of a connection or a client library.
 fn label(word: &[u8], what: &str) -> Result<String, Reply> {
     if word.len() > NAME_BYTES_MAX {
@@ -78,6 +96,7 @@ fn config(shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
             let patterns: Vec<Vec<u8>> = patterns.iter().map(|it| it.to_ascii_lowercase()).collect();
             let matching = settings
                 .into_iter()
+                .chain(ENCODING_SETTINGS.map(|(name, default)| (name, default.to_string())))
                 .filter(|(name, _)| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
             Ok(Reply::Map(matching.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect()))
         }
@@ -85,6 +104,11 @@ fn config(shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
             if settings.iter().any(|it| name.eq_ignore_ascii_case(it.0.as_bytes()) && it.1 == *value) =>
         {
             Ok(OK)
+        }
+        (b"set", [name, value])
+            if ENCODING_SETTINGS.iter().any(|it| name.eq_ignore_ascii_case(it.0.as_bytes())) =>
+        {
+            integer(value).map(|_| OK)
         }
         (b"set", _) => {
             Err(Reply::error("ERR CONFIG SET cannot change settings here; edit the daemon's config file"))

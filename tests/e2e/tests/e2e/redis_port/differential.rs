@@ -4,6 +4,8 @@
 //! number of random seeds. A few seeds beyond the default range hit a documented difference: WATCH does not notice when
 //! a single commit creates and deletes a key.
 
+mod collections;
+
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -37,6 +39,15 @@ const WRAPPERS: [&str; 3] = [
     "redis.setresp(3) return redis.pcall(unpack(KEYS))",
 ];
 
+/// The lines of a file of commands, without comments.
+fn lines(text: &str) -> impl Iterator<Item = &str> {
+    text.lines().filter(|line| !line.is_empty() && !line.starts_with("--"))
+}
+
+fn seeds(default: u64) -> std::ops::Range<u64> {
+    0..std::env::var("HAYSTACK_REDIS_SEEDS").map_or(default, |count| count.parse().unwrap())
+}
+
 /// Whether our reply matches the reference server's, apart from the differences tolerated below.
 fn agree(command: &Words, ours: &Frame, theirs: &Frame) -> bool {
     let has = |names: [&str; 2]| command.iter().any(|word| names.iter().any(|name| name.as_bytes() == word));
@@ -68,6 +79,8 @@ struct Pair {
     queued: [Vec<Words>; 2],
     history: Vec<String>,
     compared: usize,
+    /// Adjusts both replies to a command before they are compared.
+    normalize: fn(&Words, &mut Frame),
 }
 
 impl Pair {
@@ -77,6 +90,8 @@ impl Pair {
             .args(["--pdeathsig", "KILL", program.as_deref().unwrap_or("redis-server")])
             .args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()])
             .args(["--save", "", "--databases", "1"])
+            // The locale decides the order of SORT with ALPHA.
+            .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
@@ -88,6 +103,7 @@ impl Pair {
             queued,
             history: Vec::new(),
             compared: 0,
+            normalize: |_, _| {},
         }
     }
 
@@ -113,15 +129,20 @@ impl Pair {
             self.history.push(format!("{shown} -> {theirs}"));
             self.compared += 1;
             let queued = &mut self.queued[at];
-            let agrees = if command[0] == b"exec" && !theirs.items.is_empty() {
-                let mut items = queued.iter().zip(&ours.items).zip(&theirs.items);
-                ours.line == theirs.line
-                    && items.all(|((command, ours), theirs)| agree(command, ours, theirs))
-            } else {
-                agree(command, &ours, &theirs)
+            let check = |command: &Words, ours: &Frame, theirs: &Frame| {
+                let [mut ours, mut theirs] = [ours, theirs].map(Frame::clone);
+                (self.normalize)(command, &mut ours);
+                (self.normalize)(command, &mut theirs);
+                if agree(command, &ours, &theirs) {
+                    return Ok(());
+                }
+                Err(format!("{at}: {}\n  ours:   {ours}\n  theirs: {theirs}", escaped(&command.join(&b' '))))
             };
-            if !agrees {
-                return Err(format!("{shown}\n  ours:   {ours}\n  theirs: {theirs}"));
+            if command[0] == b"exec" && !theirs.items.is_empty() && ours.line == theirs.line {
+                let mut items = queued.iter().zip(&ours.items).zip(&theirs.items);
+                items.try_for_each(|((command, ours), theirs)| check(command, ours, theirs))?;
+            } else {
+                check(command, &ours, &theirs)?;
             }
             match &*theirs.line {
                 "+QUEUED" => queued.push(command.clone()),
@@ -255,7 +276,7 @@ fn random_commands_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (Pair::start(), Vec::new());
     let is_valkey = Raw::connect(pair.server.1).ask(&["delifeq", "a", "b"]) == ":0";
     let data = if is_valkey { format!("{DATA},{VALKEY_DATA}") } else { DATA.to_owned() };
-    for seed in 0..std::env::var("HAYSTACK_REDIS_SEEDS").map_or(36, |count| count.parse().unwrap()) {
+    for seed in seeds(36) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
         let unix_seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
         let (rng, data, has_transactions) = (Rng::from_u64(seed), data.clone(), seed % 3 > 0);
@@ -271,7 +292,6 @@ fn random_commands_get_the_replies_of_a_real_server() {
 #[test]
 fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (Pair::start(), Vec::new());
-    let lines = |text: &'static str| text.lines().filter(|line| !line.is_empty() && !line.starts_with("--"));
     for protocol in ["2", "3"] {
         pair.reset(protocol);
         for command in lines(include_str!("commands.txt")).flat_map(|line| line.split("; ")) {

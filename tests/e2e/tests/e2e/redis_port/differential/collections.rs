@@ -1,0 +1,205 @@
+//! Random commands on small and large collections, generated from `templates.txt`.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::rng::Rng;
+
+use super::super::raw::{Frame, encode};
+use super::{DATA, Generator, JUNK, Pair, WRAPPERS, Words, lines, seeds};
+
+const TEMPLATES: &str = include_str!("templates.txt");
+/// The commands that would wait outside a transaction.
+const BLOCKING: [&str; 3] = ["!bl", "!br", "!bz"];
+/// More elements than a gateway reads of a collection in advance.
+const LARGE: usize = 300;
+
+pub(super) fn templates() -> impl Iterator<Item = &'static str> {
+    lines(TEMPLATES).filter(|line| !line.contains(" = ")).flat_map(|line| line.split("; "))
+}
+
+fn words(command: &str) -> Words {
+    command.split_whitespace().map(Vec::from).collect()
+}
+
+fn is_key(word: &str) -> bool {
+    word.starts_with('@') || word == "lex"
+}
+
+/// Removes what may differ between correct servers: the order of unordered replies, and the digits of scores.
+fn normalize(command: &Words, frame: &mut Frame) {
+    frame.items.iter_mut().for_each(|item| normalize(command, item));
+    let name = &command[if command[0].starts_with(b"eval") { 3 } else { 0 }][..];
+    if let [b'z', ..] | [b'b', b'z', ..] = name
+        && let Ok(score) = frame.line.strip_prefix(',').unwrap_or(&frame.body).parse::<f64>()
+    {
+        frame.line.truncate(1);
+        frame.body = (score + 0.0).to_string();
+    }
+    let is_flat = frame.items.iter().all(|item| !item.line.starts_with('*'));
+    let has_pairs = is_flat && command.iter().any(|word| word.starts_with(b"with"));
+    let group = match name {
+        b"hgetall" | b"hscan" | b"zscan" => 2,
+        b"hrandfield" | b"zrandmember" => 1 + usize::from(has_pairs),
+        b"hkeys" | b"hvals" | b"sdiff" | b"sinter" | b"smembers" | b"spop" | b"srandmember" | b"sscan"
+        | b"sunion" => 1,
+        _ => return,
+    };
+    let mut groups: Vec<_> = frame.items.chunks(group).collect();
+    groups.sort();
+    frame.items = groups.concat();
+}
+
+fn start() -> Pair {
+    let mut pair = Pair::start();
+    pair.normalize = normalize;
+    pair
+}
+
+fn compare(pair: &mut Pair, at: usize, commands: &[Words]) -> Result<(), String> {
+    pair.compare(at, commands, &commands.iter().flat_map(|words| encode(words)).collect::<Vec<_>>())
+}
+
+fn transaction(commands: Vec<Words>) -> Vec<Words> {
+    [vec![words("multi")], commands, vec![words("exec")]].concat()
+}
+
+/// Commands that add `len` elements to the keys of each type whose names end with `number`.
+fn fill(number: usize, len: usize) -> [Words; 5] {
+    [("hset h#", "# %"), ("rpush l#", "#"), ("sadd s#", "#"), ("zadd z#", "% #"), ("zadd lex", "0 #")].map(
+        |(command, element)| {
+            let element = |n: usize| {
+                words(&element.replace('#', &(n * number).to_string()).replace('%', &(n % 100).to_string()))
+            };
+            words(&command.replace('#', &number.to_string()))
+                .into_iter()
+                .chain((0..len).flat_map(element))
+                .collect()
+        },
+    )
+}
+
+struct Grammar {
+    random: Generator,
+    placeholders: BTreeMap<&'static str, &'static str>,
+}
+
+impl Grammar {
+    fn new(seed: u64) -> Self {
+        let random = Generator {
+            rng: Rng::from_u64(seed),
+            data: String::new(),
+            has_transactions: true,
+            unix_seconds: 1 << 32,
+        };
+        Self { random, placeholders: lines(TEMPLATES).filter_map(|line| line.split_once(" = ")).collect() }
+    }
+
+    fn expand(&mut self, word: &str) -> Words {
+        match (word, self.placeholders.get(word)) {
+            ("_", _) => Vec::new(),
+            ("EMPTY", _) => vec![Vec::new()],
+            ("LONG", _) => vec![vec![b'x'; 100]],
+            (_, Some(choices)) => {
+                self.random.one_of(choices).split(' ').flat_map(|word| self.expand(word)).collect()
+            }
+            (_, None) => vec![word.trim_start_matches('!').into()],
+        }
+    }
+
+    /// A random command whose template starts with none of the `excluded` texts.
+    fn command(&mut self, excluded: &[&str]) -> Words {
+        let is_among =
+            |template: &str, starts: &[&str]| starts.iter().any(|start| template.starts_with(start));
+        let template =
+            self.random.pick(&templates().filter(|it| !is_among(it, excluded)).collect::<Vec<_>>());
+        let mut parts: Vec<&str> = template.split(' ').collect();
+        let at = 1 + self.random.rng.below(parts.len() as u64 - 1) as usize;
+        match self.random.rng.below(30) {
+            0..3 if parts[at].starts_with('@') => parts[at] = "@K",
+            _ if template.starts_with('!') => {}
+            0..4 if !is_key(parts[at]) => parts[at] = self.random.one_of(JUNK),
+            4 => drop(parts.pop()),
+            5 => parts.push(self.random.one_of(JUNK)),
+            _ => {}
+        }
+        let mut command: Words = parts.into_iter().flat_map(|word| self.expand(word)).collect();
+        if !is_among(template, &BLOCKING) && self.random.rng.chance(0.15) {
+            // Scripts that get the command as arguments use keys that they have not declared.
+            let (table, count) = self.random.pick(&[("KEYS", command.len()), ("ARGV", 0)]);
+            let script = self.random.pick(&WRAPPERS).replace("KEYS", table);
+            command.splice(
+                ..0,
+                [self.random.one_of("eval,eval,eval,eval_ro"), &script, &count.to_string()].map(Vec::from),
+            );
+        }
+        command
+    }
+
+    fn commands(&mut self, excluded: &[&str]) -> Vec<Words> {
+        (0..self.random.pick(&[1, 2, 6, 20])).map(|_| self.command(excluded)).collect()
+    }
+
+    fn run(&mut self, pair: &mut Pair, len: usize) -> Result<(), String> {
+        compare(pair, 0, &[words("mset w1 30 w2 -2.5 wa 7")])?;
+        for round in 0..40 {
+            let at = self.random.pick(&[0, 1]);
+            if round % 20 == 0 {
+                compare(pair, at, &[fill(1, len), fill(2, len)].concat())?;
+            }
+            match self.random.rng.below(3) {
+                0 => compare(pair, at, &self.commands(&BLOCKING))?,
+                1 => compare(pair, at, &transaction(self.commands(&[])))?,
+                _ => {
+                    compare(pair, at, &[words("watch h1 h2 l1 l2 s1 s2 z1 z2 lex")])?;
+                    // Only in Redis does an LTRIM that removes nothing count as a change.
+                    compare(pair, 1 - at, &transaction(vec![self.command(&["ltrim"])]))?;
+                    compare(pair, at, &transaction(self.commands(&[])))?;
+                }
+            }
+        }
+        let contents = ["hgetall h#", "lrange l# 0 -1", "smembers s#", "zrange z# 0 -1 withscores"];
+        compare(
+            pair,
+            0,
+            &contents.map(|it| ["1", "2"].map(|number| words(&it.replace('#', number)))).concat(),
+        )
+    }
+}
+
+#[test]
+fn random_commands_on_collections_get_the_replies_of_a_real_server() {
+    let (mut pair, mut differences) = (start(), Vec::new());
+    for seed in seeds(24) {
+        pair.reset(if seed % 2 == 0 { "2" } else { "3" });
+        if let Err(difference) = Grammar::new(seed).run(&mut pair, if seed % 4 < 2 { 4 } else { LARGE }) {
+            println!("seed {seed}:\n{}", pair.history.join("\n"));
+            differences.push(format!("seed {seed}, {difference}"));
+        }
+    }
+    println!("compared {} commands", pair.compared);
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn every_command_treats_a_key_of_every_type_as_a_real_server_does() {
+    let (mut pair, mut grammar, mut differences) = (start(), Grammar::new(0), Vec::new());
+    pair.reset("2");
+    for create in ["del k", "set k 1", "hset k a 1", "rpush k 1", "sadd k 1", "zadd k 0 1", "xadd k 1-1 a 1"]
+    {
+        let prepare = vec![words("del k"), words(create)];
+        // A string command takes another path through the gateway if it is sent alone.
+        for template in DATA.split(',') {
+            compare(&mut pair, 0, &prepare).unwrap();
+            differences
+                .extend(compare(&mut pair, 0, &[grammar.random.expand(&template.replace('K', "k"))]).err());
+            differences.extend(compare(&mut pair, 0, &[words("type k")]).err());
+        }
+        for template in templates() {
+            let command =
+                template.split(' ').flat_map(|word| grammar.expand(if is_key(word) { "k" } else { word }));
+            let commands = [prepare.clone(), vec![command.collect(), words("type k")]].concat();
+            differences.extend(compare(&mut pair, 0, &transaction(commands)).err());
+        }
+    }
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
