@@ -5,8 +5,17 @@
 
 use bytes::Bytes;
 
+use crate::ids::Slot;
+use crate::slot::slot_of;
+
 /// The start of the prefixes of databases 1 to 15.
 pub const COMMON_PREFIX: &str = "{haystack.db";
+/// A loaded script is stored under this prefix plus its hash. The hash tag keeps all scripts in one partition.
+pub const SCRIPT_PREFIX: &str = "{haystack}.script.";
+/// The prefixes that feature level 4 reserves for databases 1 to 15 and for the Redis port's own keys.
+pub const LEVEL_4_PREFIXES: &[&str] = &["{haystack."];
+/// The start of all reserved prefixes.
+const RESERVED_START: &str = "{haystack";
 /// The letters put each database into a different sixteenth of the slots. These prefixes are permanent.
 const PREFIXES: [&str; Database::COUNT as usize] = [
     "",
@@ -26,6 +35,16 @@ const PREFIXES: [&str; Database::COUNT as usize] = [
     "{haystack.db14.ab}",
     "{haystack.db15.bb}",
 ];
+
+/// The reserved prefix with which a name begins, if any. Redis clients can neither see nor use such a name.
+#[inline]
+pub fn reserved_prefix(name: &[u8], is_level_4: bool) -> Option<&'static str> {
+    if !name.starts_with(RESERVED_START.as_bytes()) {
+        return None;
+    }
+    let newer = LEVEL_4_PREFIXES.iter().copied().filter(|_| is_level_4);
+    newer.chain([SCRIPT_PREFIX]).find(|prefix| name.starts_with(prefix.as_bytes()))
+}
 
 /// A database's number. The default is 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,6 +81,17 @@ impl Database {
         if self.0 == 0 { name.clone() } else { [self.prefix(), name].concat().into() }
     }
 
+    /// The slot of all the database's keys, or `None` for database 0.
+    pub fn slot(self) -> Option<Slot> {
+        (self.0 != 0).then(|| slot_of(self.prefix()))
+    }
+
+    /// The database in which Redis clients see a stored key at feature level 4, or `None` for an internal key.
+    pub fn showing(key: &[u8]) -> Option<Self> {
+        let (database, name) = Self::split(key);
+        reserved_prefix(name, true).is_none().then_some(database)
+    }
+
     /// Splits a stored key into its database and its name there.
     pub fn split(key: &[u8]) -> (Self, &[u8]) {
         let strip = |database: Self| Some((database, key.strip_prefix(database.prefix())?));
@@ -73,7 +103,7 @@ impl Database {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::slot::{SLOTS, slot_of};
+    use crate::slot::SLOTS;
 
     #[test]
     fn each_database_has_its_own_sixteenth_of_the_slots_whatever_the_tags_of_its_keys() {

@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod backup;
 pub mod broadcast;
+pub mod census;
 pub mod client;
 pub mod copies;
 pub mod data;

@@ -66,6 +66,7 @@ mod admit;
 mod apply;
 mod backup;
 mod calls;
+mod census;
 mod checkpoint;
 mod collections;
 mod digest;

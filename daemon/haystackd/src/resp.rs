@@ -3,6 +3,7 @@
 //! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
 //! node's heartbeats, and the node handles its peers first.
 
+mod node_stats;
 mod refusals;
 mod server;
 mod stream;
@@ -21,9 +22,11 @@ use haystack_core::node::{Event, Node};
 use haystack_resp::limits::CONNECTIONS_MAX;
 use haystack_resp::{Gateway, Peer, Pool, Port, Stats, Users};
 use haystack_socket::{Socket, bind_with_fallback};
+use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
 use haystack_wire::rng::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -34,6 +37,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
+use node_stats::Sampler;
 use server::Server;
 use threads::{Mailbox, Order, Threads};
 
@@ -60,8 +64,10 @@ pub(crate) struct RedisPort {
     suspects: BTreeSet<NodeId>,
     /// The peers and live nodes that were last sent to the Redis threads.
     peers: (Vec<Peer>, BTreeSet<NodeId>),
-    /// The epoch of the partition map that was last sent to the Redis threads.
+    /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
+    level: u32,
+    sampler: Sampler,
     log: Logger,
 }
 
@@ -153,7 +159,8 @@ impl Listeners {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
                 Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
-            let gateway = gateway.map_err(io::Error::other).map_err(failure())?;
+            let mut gateway = gateway.map_err(io::Error::other).map_err(failure())?;
+            gateway.set_level(LEVEL_MIN);
             let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
             let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
             let listeners = std::mem::take(&mut sockets);
@@ -177,8 +184,19 @@ impl Listeners {
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
             "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some(), "threads" => config.threads);
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
-        let (suspects, peers) = Default::default();
-        Ok(RedisPort { threads, pool, ended, config, suspects, peers, epoch: Epoch(0), log: log.clone() })
+        let (suspects, peers, sampler) = Default::default();
+        Ok(RedisPort {
+            threads,
+            pool,
+            ended,
+            config,
+            suspects,
+            peers,
+            epoch: Epoch(0),
+            level: LEVEL_MIN,
+            sampler,
+            log: log.clone(),
+        })
     }
 }
 
@@ -202,8 +220,15 @@ impl RedisPort {
         self.threads.broadcast(&Order::Reload { keys, users, tls });
     }
 
-    /// Tells the Redis threads if the node has a new partition map.
-    pub(crate) fn update_epoch(&mut self, node: &Node) {
+    /// Tells the Redis threads if the node has a new partition map, feature level or statistics.
+    pub(crate) fn update(&mut self, now: Instant, node: &Node) {
+        if node.mode().level != self.level {
+            self.level = node.mode().level;
+            self.threads.broadcast(&Order::Level(self.level));
+        }
+        if let Some(stats) = self.sampler.sample(now, node) {
+            self.pool.set_node_stats(stats);
+        }
         if let Some(map) = node.map().filter(|map| map.epoch != self.epoch) {
             self.epoch = map.epoch;
             self.threads.broadcast(&Order::Epoch(map.epoch));

@@ -1,11 +1,14 @@
 //! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
 
 pub(crate) mod backend;
+pub(crate) mod census;
 pub(crate) mod cursors;
 mod evaluation;
 pub(crate) mod executor;
 mod inputs;
 mod job;
+pub(crate) mod keyspace;
+pub(crate) mod lookups;
 mod queues;
 mod reads;
 pub(crate) mod scan;

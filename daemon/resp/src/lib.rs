@@ -17,8 +17,9 @@ mod protocol;
 
 pub use commands::script;
 pub use commands::table::command_names;
+pub use connections::clients::Interrupt;
 pub use connections::gateway::Gateway;
-pub use connections::pool::Pool;
+pub use connections::pool::{NodeStats, Pool};
 pub use connections::shared::{Config, Port};
 pub use connections::stats::Stats;
 pub use connections::topology::Peer;

@@ -10,8 +10,9 @@ mod transaction;
 use bytes::Bytes;
 
 use super::admin::SlotRange;
+use super::census::Census;
 use super::client::Pair;
-use super::rows::Excerpt;
+use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
 pub use codec::{Kind, stamp, unstamp};
@@ -288,6 +289,25 @@ pub enum Query {
         /// Whether to return values.
         values: bool,
     },
+    /// Like [`Self::List`], but also tells which keys hold collections. It needs feature level 4. Answered by
+    /// [`Response::TypedPage`] or [`Response::Skipped`].
+    ListTyped {
+        /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
+        slots: SlotRange,
+        /// Return only keys with this prefix.
+        prefix: Bytes,
+        /// Return only keys after this one.
+        after: Option<Bytes>,
+        /// Approximate bytes to return. At least one key is returned.
+        limit: u32,
+        /// Whether to return the values of strings.
+        values: bool,
+    },
+    /// Counts a partition's keys by database. It needs feature level 4. Answered by [`Response::Census`].
+    Census {
+        /// Any slot of the partition.
+        slot: Slot,
+    },
     /// Waits for changes. Answered by [`Response::Changes`], [`Response::HistoryLost`] or [`Response::TooManyWatchers`].
     Watch {
         /// The slots that the client expects the partition to own. After a split the request is refused with
@@ -304,7 +324,7 @@ pub enum Query {
         wait_ms: u32,
     },
     /// Like [`Self::Read`], but lets the client detect writes between two reads, even for absent keys. Answered by
-    /// [`Response::Observed`] or [`Response::TooLarge`].
+    /// [`Response::Observed`] or [`Response::TooLarge`], or by [`Response::Fetched`] if a key holds a collection.
     Observe {
         /// The keys.
         keys: Vec<Wanted>,
@@ -335,6 +355,21 @@ pub struct Listed {
     pub key: Bytes,
     /// The stored data.
     pub item: Item,
+}
+
+/// A key in a page of a typed listing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TypedEntry {
+    /// The key and its stored data. A collection has an empty value.
+    pub listed: Listed,
+    /// The type of the collection, or `None` for a string.
+    pub kind: Option<Type>,
+}
+
+impl From<Listed> for TypedEntry {
+    fn from(listed: Listed) -> Self {
+        Self { listed, kind: None }
+    }
 }
 
 impl From<Listed> for Pair {
@@ -403,6 +438,17 @@ pub enum Response {
         /// Whether more keys may follow.
         more: bool,
     },
+    /// A page of a typed listing.
+    TypedPage {
+        /// The applied index at which the page was read.
+        at: LogIndex,
+        /// The keys, in order. Never empty if `more` is set.
+        entries: Vec<TypedEntry>,
+        /// Whether more keys may follow.
+        more: bool,
+    },
+    /// The number of keys in each database.
+    Census(Census),
     /// All matching changes from the requested position up to `next`, in log order.
     Changes {
         /// The log position from which to resume the watch.

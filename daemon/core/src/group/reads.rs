@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::LogIndex;
+use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Wanted;
 use haystack_wire::message::rows::Selection;
@@ -35,8 +35,7 @@ pub(super) enum Target {
     /// Several keys.
     Items(Vec<Wanted>),
     /// Several keys. For each absent key, the result also gives a log position since which the key has not been set.
-    Observe(Vec<Wanted>),
-    /// Like [`Self::Observe`], with the heads of collections and the selected rows.
+    /// For each collection, it gives the summary and the selected rows.
     Fetch(Vec<Wanted>, Vec<Selection>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
@@ -44,6 +43,8 @@ pub(super) enum Target {
     Turn(u64),
     /// The number of keys.
     Count(SlotRange),
+    /// The number of keys in each database. The group must own the slot.
+    Census(Slot),
     /// A page of keys.
     Page {
         /// Must equal the group's slot range exactly.
@@ -52,9 +53,17 @@ pub(super) enum Target {
         after: Option<Bytes>,
         /// Approximate page size in bytes.
         limit: u32,
-        /// The prefix, and whether to return values. `None` for a plain scan.
-        list: Option<(Bytes, bool)>,
+        /// `None` for a plain scan.
+        list: Option<ListOptions>,
     },
+}
+
+/// Which keys a listing returns, and whether with their values and their types.
+#[derive(Clone, Debug)]
+pub(super) struct ListOptions {
+    pub(super) prefix: Bytes,
+    pub(super) values: bool,
+    pub(super) is_typed: bool,
 }
 
 impl Target {
@@ -62,11 +71,11 @@ impl Target {
         match self {
             Self::Get(key) => key.len(),
             Self::Leadership | Self::Turn(_) => 0,
-            Self::Count(_) => COUNT_BYTES,
-            Self::Items(keys) | Self::Observe(keys) => key_bytes(keys),
+            Self::Count(_) | Self::Census(_) => COUNT_BYTES,
+            Self::Items(keys) => key_bytes(keys),
             Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),
             Self::Page { after, limit, list, .. } => {
-                let prefix = list.as_ref().map_or(0, |(prefix, _)| prefix.len());
+                let prefix = list.as_ref().map_or(0, |list| list.prefix.len());
                 prefix + after.as_ref().map_or(0, Bytes::len) + PAGE_LIMIT.min(*limit as usize)
             }
         }
@@ -202,8 +211,6 @@ impl Reads {
 
 #[cfg(test)]
 mod tests {
-    use haystack_wire::ids::Slot;
-
     use super::*;
 
     fn read(id: u64, bytes: usize) -> Read {

@@ -18,7 +18,7 @@ use super::context::Context;
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
-use super::reads::{Asked, Read, Reads, Target};
+use super::reads::{Asked, ListOptions, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
 use super::turns::{Attempt, Turns, Work, Writer, resubmit};
@@ -152,14 +152,19 @@ impl Requests {
                 return self.on_read(cx, reply_to, id, Target::Items(keys));
             }
             Ok(Query::Observe { keys }) => {
-                return self.on_read(cx, reply_to, id, Target::Observe(keys));
+                return self.on_read(cx, reply_to, id, Target::Fetch(keys, Vec::new()));
             }
             Ok(Query::Count { slots }) => {
                 return self.on_read(cx, reply_to, id, Target::Count(slots));
             }
+            Ok(Query::Census { slot }) => return self.on_read(cx, reply_to, id, Target::Census(slot)),
+            Ok(Query::ListTyped { slots, prefix, after, limit, values }) => {
+                let list = Some(ListOptions { prefix, values, is_typed: true });
+                return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
+            }
             Ok(Query::List { slots, prefix, after, limit, values }) => {
-                let target = Target::Page { slots, after, limit, list: Some((prefix, values)) };
-                return self.on_read(cx, reply_to, id, target);
+                let list = Some(ListOptions { prefix, values, is_typed: false });
+                return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
             }
             Ok(Query::Watch { history, .. }) if history != cx.replica.history() => {
                 cx.reply(reply_to, id, Response::HistoryLost.into());

@@ -5,7 +5,7 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
-use haystack_wire::message::data::{Listed, Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
+use haystack_wire::message::data::{Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted};
 
 use super::fetches::Fetches;
 use super::reads::Target;
@@ -67,25 +67,30 @@ pub(super) fn evaluate(
         Target::Fetch(keys, selections) if store.has_collections() => bounded(
             fetches.answer(store, at, keys, observe(store, keys, time)?, selections).ok_or(Unserved::Busy)?,
         ),
-        Target::Observe(keys) | Target::Fetch(keys, _) => {
-            bounded(Response::Observed { at, keys: observe(store, keys, time)? })
-        }
+        Target::Fetch(keys, _) => bounded(Response::Observed { at, keys: observe(store, keys, time)? }),
         Target::Leadership => BackupReply::Done.into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
         Target::Count(slots) => {
             store.has_slots(*slots)?;
             Response::Count(store.count(time)).into()
         }
+        Target::Census(slot) => Response::Census(store.census(*slot, time)?).into(),
         Target::Page { slots, after, limit, list } => {
             if !mutated!(store.limits(), PageIgnoresSplit) {
                 store.has_slots(*slots)?;
             }
-            let (prefix, values) =
-                list.as_ref().map_or((&[][..], true), |(prefix, values)| (prefix, *values));
+            let (prefix, values) = list.as_ref().map_or((&[][..], true), |list| (&list.prefix, list.values));
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
             let is_collection =
                 |entry: &Listed| entry.item.value.is_empty() && store.is_collection(&entry.key);
             match (store.read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+                (Page::Entries(entries, more), Some(list)) if list.is_typed => {
+                    let typed = |listed: Listed| {
+                        let head = is_collection(&listed).then(|| store.head(&listed.key)).flatten();
+                        TypedEntry { listed, kind: head.map(|head| head.kind) }
+                    };
+                    Response::TypedPage { at, entries: entries.into_iter().map(typed).collect(), more }.into()
+                }
                 // These replies cannot hold rows, so a dump or backup would store the collection as an empty string.
                 (Page::Entries(entries, _), _) if values && entries.iter().any(is_collection) => {
                     Outcome::Refused(Refusal::Forbidden)

@@ -83,6 +83,8 @@ impl Latencies {
                 | Response::Observed { .. }
                 | Response::Count(_)
                 | Response::Page { .. }
+                | Response::TypedPage { .. }
+                | Response::Census(_)
                 | Response::Skipped(_) => &mut self.reads,
                 Response::Prepared(_) | Response::Finished { .. } | Response::Recovered { .. } => {
                     &mut self.writes

@@ -41,6 +41,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::queue::Queue as _;
@@ -519,6 +520,9 @@ fn exceeds_level(command: &Bytes, level: u32) -> bool {
         return level < LEVEL_BACKUP;
     }
     if Kind::of(command) == Kind::Query {
+        if matches!(decode_whole(command, "query"), Ok(Query::ListTyped { .. } | Query::Census { .. })) {
+            return level < LEVEL_COLLECTIONS;
+        }
         // An older node that forwards the query could not decode the reply.
         return level < LEVEL_LIMITS && queried_keys(command) > LEVEL_3_OPERATIONS_MAX;
     }

@@ -16,7 +16,7 @@ const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
 /// a watcher.
 const FREE_KEY_BYTES: usize = 64 * 1024;
 /// The maximum number of expired keys that [`Store::count`] subtracts, which bounds its scan.
-const UNCOUNTED_MAX: usize = 4096;
+pub(super) const UNCOUNTED_MAX: usize = 4096;
 
 fn schedule_key(deadline: u64, key: &[u8]) -> Vec<u8> {
     [&deadline.to_be_bytes(), key].concat()

@@ -14,7 +14,7 @@ impl EventLoop {
     /// Drains and reports the node's events.
     pub(super) fn report_events(&mut self) {
         if let Some(redis) = &mut self.parts.redis {
-            redis.update_epoch(&self.parts.node);
+            redis.update(self.now, &self.parts.node);
         }
         while let Some(event) = self.parts.node.poll_event() {
             if let Some(redis) = &mut self.parts.redis {

@@ -120,6 +120,7 @@ impl Server {
                 _ => {}
             }
             let now = self.clock.now();
+            self.gateway.set_time(now);
             for event in &events {
                 match event.token() {
                     SOCKET => self.intake.set_readable(),
@@ -135,6 +136,9 @@ impl Server {
                 self.accept(now, &mut mailbox);
             }
             self.step(now);
+            while let Some(interrupt) = self.gateway.poll_interrupt() {
+                mailbox.interrupt(interrupt);
+            }
             self.gateway.publish_stats();
         }
         let now = self.clock.now();
@@ -160,6 +164,7 @@ impl Server {
         while let Some(message) = mailbox.receive() {
             match message {
                 Message::Order(order) => self.handle_order(now, order),
+                Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
                 Message::Connection(_) if self.is_stopping => {}
                 Message::Connection(accepted) => self.offer(accepted, mailbox),
             }
@@ -176,6 +181,7 @@ impl Server {
             }
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
+            Order::Level(level) => self.gateway.set_level(level),
             Order::Stop => {
                 self.is_stopping = true;
                 self.listeners.clear();
@@ -211,7 +217,8 @@ impl Server {
         let now = self.clock.now();
         if self.measure_at <= now {
             self.measure_at = now + MEASURE_PERIOD;
-            self.gateway.set_resident_bytes(process_bytes("VmRSS:").unwrap_or(0));
+            let [bytes, peak] = ["VmRSS:", "VmHWM:"].map(|field| process_bytes(field).unwrap_or(0));
+            self.gateway.set_resident_bytes(bytes, peak);
         }
         self.gateway.run(now, clock::unix_millis());
         if let Some(client) = self.gateway.poll_refused() {

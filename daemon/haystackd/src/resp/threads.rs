@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, mpsc};
 
-use haystack_resp::{Peer, Port, Users};
+use haystack_resp::{Interrupt, Peer, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use mio::Waker;
@@ -20,6 +20,7 @@ pub(super) enum Order {
     Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
     Peers(Vec<Peer>, BTreeSet<NodeId>),
     Epoch(Epoch),
+    Level(u32),
     Stop,
 }
 
@@ -35,6 +36,7 @@ pub(super) struct Accepted {
 pub(super) enum Message {
     Order(Order),
     Connection(Accepted),
+    Interrupt(Interrupt),
 }
 
 /// The queues of all Redis threads.
@@ -88,6 +90,10 @@ impl Mailbox {
             self.threads.in_transit.fetch_sub(1, Relaxed);
         }
         Some(message)
+    }
+
+    pub(super) fn interrupt(&self, interrupt: Interrupt) {
+        self.threads.send(interrupt.gateway, Message::Interrupt(interrupt));
     }
 
     pub(super) fn is_congested(&self) -> bool {

@@ -11,6 +11,7 @@ use super::float::parse_double;
 use crate::protocol::reply::{NOT_AN_INTEGER, Reply};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[cfg_attr(test, derive(Default))]
 pub(crate) struct Context {
     /// The wall clock time, for absolute expiry times and stream IDs.
     pub(crate) unix_ms: u64,
@@ -18,6 +19,8 @@ pub(crate) struct Context {
     pub(crate) database: Database,
     /// Whether the cluster's feature level allows collections, databases and pub/sub.
     pub(crate) has_collections: bool,
+    /// Whether the client uses the cluster port, which has only database 0.
+    pub(crate) is_cluster: bool,
 }
 
 impl Context {
@@ -36,12 +39,22 @@ impl Context {
         ))
     }
 
+    /// Splits a stored key into its database and its name there. Below feature level 4, all keys are in database 0.
+    pub(crate) fn split(self, key: &[u8]) -> (Database, &[u8]) {
+        if self.has_collections { Database::split(key) } else { (Database::default(), key) }
+    }
+
     /// Parses the number of a database.
     pub(crate) fn parse_database(self, word: &[u8]) -> Result<Database, Reply> {
         let number = i32::try_from(integer(word)?).map_err(|_| {
             Reply::error("ERR value is out of range, value must between -2147483648 and 2147483647")
         })?;
         let database = Database::new(number).ok_or(Reply::error("ERR DB index is out of range"))?;
+        if number != 0 && self.is_cluster {
+            return Err(Reply::error(
+                "ERR DB index is out of range: the cluster port has only database 0; use the `resp` port",
+            ));
+        }
         if number == 0 { Ok(database) } else { self.check_level().map(|()| database) }
     }
 }

@@ -6,6 +6,7 @@ mod arguments;
 mod bits;
 mod cursor;
 mod hash;
+mod keys;
 mod list;
 mod ranks;
 mod set;
@@ -18,6 +19,7 @@ use super::family::Definition;
 pub(super) static FAMILIES: &[&[Definition]] = &[
     bits::COMMANDS,
     hash::COMMANDS,
+    keys::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,
     sort::COMMANDS,

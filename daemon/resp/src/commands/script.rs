@@ -8,13 +8,13 @@ use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::database::Database;
+use haystack_wire::database::{Database, SCRIPT_PREFIX};
 use haystack_wire::keys::Rights;
 use haystack_wire::message::data::Expiry;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA1_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
-use super::access::{SCRIPT_PREFIX, check_key};
+use super::access::check_key;
 use super::context::Context;
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
@@ -86,13 +86,13 @@ pub struct Call {
 impl Call {
     /// The script's `KEYS` table.
     pub fn key_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
-        self.keys.iter().map(|key| Database::split(key).1)
+        self.keys.iter().map(|key| self.scope.context.split(key).1)
     }
 
     /// Whether the caller's rights allow these effects on a view. The interpreter checks this too, but is not trusted.
     pub(crate) fn permits(&self, effects: &Effects, view: &View) -> bool {
         let may_use = |key: &Bytes| {
-            let (database, name) = Database::split(key);
+            let (database, name) = self.scope.context.split(key);
             if self.only_loads {
                 self.keys.contains(key)
             } else {
@@ -243,7 +243,7 @@ impl Scope {
     }
 
     fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
-        check_key(&self.user.0, &self.user.1, database, name)
+        check_key(&self.user.0, &self.user.1, Context { database, ..self.context }, name)
     }
 
     /// Whether the script cannot continue until the gateway has read more data. Its reply will be discarded.
@@ -326,6 +326,7 @@ mod tests {
             value_limit: 1 << 20,
             database: Database::default(),
             has_collections: true,
+            is_cluster: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);
         let (keys, arguments) = (vec!["k".into()], vec![vec![0; argument_bytes].into()]);

@@ -21,6 +21,8 @@ pub(crate) struct Command {
     /// The exact number of words in a request. If negative, its absolute value is the minimum number.
     arity: i32,
     pub(crate) kind: Kind,
+    /// The command's position in [`COMMANDS`].
+    pub(crate) index: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,9 +56,11 @@ pub(crate) enum Local {
     Info,
     /// A command that cluster clients send as a routing hint. It has no effect here.
     Hint,
+    Latency,
     Ping,
     Role,
     Select,
+    SlowLog,
     Time,
     Unwatch,
     Wait,
@@ -69,13 +73,14 @@ pub(crate) enum Alone {
     Flush,
     Hello,
     Keys,
+    RandomKey,
     Resolve,
     Scan,
     Script,
 }
 
 const fn command(name: &'static str, arity: i32, kind: Kind) -> Command {
-    Command { name, arity, kind }
+    Command { name, arity, kind, index: 0 }
 }
 
 const fn data(name: &'static str, arity: i32, data: Name) -> Command {
@@ -95,6 +100,7 @@ pub(crate) static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
     let of_families = FAMILIES.iter().copied().flatten().map(|it| data(it.name, it.arity, Name::Family(it)));
     let mut commands: Vec<Command> = BASIC_COMMANDS.iter().cloned().chain(of_families).collect();
     commands.sort_by_key(|command| command.name);
+    commands.iter_mut().enumerate().for_each(|(index, command)| command.index = index);
     commands
 });
 
@@ -141,6 +147,7 @@ static BASIC_COMMANDS: &[Command] = &[
     data("incrbyfloat", 3, Name::IncrByFloat),
     local("info", -1, Local::Info),
     alone("keys", 2, Alone::Keys),
+    local("latency", -2, Local::Latency),
     data("mget", -2, Name::MGet),
     data("mset", -3, Name::MSet),
     data("msetnx", -3, Name::MSetNx),
@@ -153,6 +160,7 @@ static BASIC_COMMANDS: &[Command] = &[
     data("psetex", 4, Name::SetEx(Time::Millis)),
     data("pttl", 2, Name::Ttl(Time::Millis)),
     command("quit", -1, Kind::Quit),
+    alone("randomkey", 1, Alone::RandomKey),
     local("readonly", 1, Local::Hint),
     local("readwrite", 1, Local::Hint),
     data("rename", 3, Name::Rename),
@@ -166,6 +174,7 @@ static BASIC_COMMANDS: &[Command] = &[
     data("setex", 4, Name::SetEx(Time::Seconds)),
     data("setnx", 3, Name::SetNx),
     data("setrange", 4, Name::SetRange),
+    local("slowlog", -2, Local::SlowLog),
     data("strlen", 2, Name::StrLen),
     data("substr", 4, Name::GetRange),
     local("time", 1, Local::Time),
@@ -196,11 +205,19 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 ];
 
 /// Redis's administrative commands, by what replaces them.
-const REPLACED: [(&str, &str); 4] = [
+const REPLACED: [(&str, &str); 6] = [
+    (
+        "a database is part of its keys' stored names; use MOVE, or point the clients to the other database",
+        "swapdb",
+    ),
+    (
+        "Redis's serialization is not supported; use COPY, or `haystackctl import`, `dump` and `load`",
+        "dump migrate restore",
+    ),
     ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave save"),
     ("use `systemctl stop haystackd`", "shutdown"),
     ("the cluster manages its replicas; see `haystackctl status`", "failover replicaof slaveof"),
-    ("see `haystackctl status` and the daemon's metrics", "latency memory monitor object slowlog"),
+    ("see `haystackctl status` and the daemon's metrics", "monitor"),
 ];
 
 /// The names of all commands, in lowercase and in alphabetical order.
@@ -314,7 +331,7 @@ impl Command {
                 _ => &["write", "movablekeys"],
             },
             Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
-            | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::Scan) => &["readonly"],
+            | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => &["readonly"],
             Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],
             Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
             Kind::Eval { .. } => &["noscript", "movablekeys"],

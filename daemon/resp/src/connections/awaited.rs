@@ -1,5 +1,7 @@
 //! What a connection's command can wait for.
 
+use bytes::Bytes;
+
 use super::loads::Loads;
 use crate::execution::backend::Doubt;
 use crate::execution::scan::Walk;
@@ -47,6 +49,10 @@ pub(super) enum Awaited {
     Walk(Box<Walk>),
     Resolve,
     Map(Request),
+    /// The request needs the cluster's feature level.
+    Level(Request),
+    /// `INFO`, with these sections, waits for the keys to be counted.
+    Census(Vec<Bytes>),
     /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
 }

@@ -1,11 +1,14 @@
 //! A connection's buffers and lifecycle. It runs one command at a time, which preserves their order.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use haystack_wire::Instant;
 
 use super::arrival::Arrival;
 use super::awaited::{Awaited, Request};
+use super::clients::Client;
+use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
 use super::pipeline::Run;
 use super::session::{Exec, Session};
@@ -50,6 +53,9 @@ pub(super) struct Connection {
     /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) session: Session,
+    pub(super) client: Arc<Client>,
+    pub(super) command_stats: Arc<CommandStats>,
+    pub(super) running: Running,
     pub(super) arrival: Arrival,
     pub(super) knowledge: Knowledge,
     life: Life,
@@ -97,6 +103,9 @@ impl Connection {
             port,
             addresses,
             session: Session::new(shared.default_user()),
+            client: Arc::new(Client::new(id, shared.index, addresses, shared.now)),
+            command_stats: Arc::clone(&shared.pool.commands[shared.index]),
+            running: Running::default(),
             arrival: Arrival::default(),
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::Open,
@@ -202,6 +211,7 @@ impl Connection {
 
     pub(super) fn reply(&mut self, reply: &Reply) {
         self.arrival.has_replies = true;
+        self.running.note_reply(&self.command_stats, reply);
         if !self.is_abandoned() {
             reply.encode(self.session.protocol, &mut self.output);
         }
@@ -220,6 +230,11 @@ impl Connection {
     fn drop_output(&mut self, life: Life) {
         self.close(None);
         (self.life, self.output, self.sent) = (life, Vec::new(), 0);
+    }
+
+    /// Closes the connection for `CLIENT KILL`, without waiting for a client that does not read its replies.
+    pub(super) fn kill(&mut self) {
+        if self.output().len() < FLUSH_BYTES { self.close(None) } else { self.drop_output(Life::Dropped) }
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -326,6 +341,9 @@ impl Connection {
             if self.awaited.is_some() {
                 return false;
             }
+            if self.run.is_empty() {
+                self.running.finish(&self.command_stats, shared.now);
+            }
             if let Life::Closing(error) = &mut self.life {
                 error.take().inspect(|error| self.reply(error));
             }
@@ -358,6 +376,10 @@ impl Connection {
                 self.running_bytes = size_of_words(&words);
                 if let Err(error) = self.dispatch(shared, words, (position, is_resumed)) {
                     self.reply(&error);
+                }
+                // The commands of a run never change the session.
+                if self.run.is_empty() {
+                    self.publish_profile();
                 }
             }
             Ok(Parsed::TooManyWords) => {

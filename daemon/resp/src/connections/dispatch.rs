@@ -4,17 +4,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::awaited::{Form, Request, Work};
+use super::awaited::{Awaited, Form, Request, Work};
+use super::command_stats::Figure;
 use super::connection::Connection;
 use super::loads::Loads;
 use super::scripts::{self, check_flush_mode};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
-use crate::commands::context::integer;
+use crate::commands::context::{Context, integer};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::backend::Failure;
+use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
@@ -43,7 +45,11 @@ impl Connection {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
-        let command = self.admit(&words).inspect_err(|_| self.session.abort_transaction())?;
+        let command = self.admit(shared, &words).inspect_err(|_| {
+            self.session.abort_transaction();
+            Command::named(&words[0]).inspect(|command| self.command_stats.add(command, Figure::Rejected, 1));
+        })?;
+        self.client.note_command(command, shared.now);
         if self.port == Port::Cluster {
             self.check_topology(shared, command, &words).inspect_err(|_| self.session.abort_transaction())?;
         }
@@ -57,16 +63,30 @@ impl Connection {
             self.reply(&Reply::Status("QUEUED".into()));
             return Ok(());
         }
-        if !origin.1
-            && let Some(work) = self.prerequisite(shared, command, &words, origin.0)
-        {
-            self.begin(shared, work, origin.0);
-            return Ok(());
+        if !origin.1 {
+            self.running.since = shared.now;
+            self.running.push(command);
+            if self.needs_level_probe(shared, command, &words) {
+                let request =
+                    Request { parsed: Ok(Parsed::Request(words)), position: origin.0, is_resumed: true };
+                self.start_level_probe(shared, request);
+                return Ok(());
+            }
+            if let Some(work) = self.prerequisite(shared, command, &words, origin.0) {
+                self.begin(shared, work, origin.0);
+                return Ok(());
+            }
         }
+        self.check_database(shared, command)?;
         let reply = match command.kind {
             Kind::Data(_) | Kind::Eval { .. } => {
                 let step = self.step(shared, command, &words)?;
                 self.begin_run(shared, step, origin.0);
+                return Ok(());
+            }
+            Kind::Local(Local::Info) if self.needs_census(shared, &words[1..]) => {
+                shared.key_counter.join(shared.now, &mut shared.backend, self.id);
+                self.awaited = Some(Awaited::Census(words[1..].to_vec()));
                 return Ok(());
             }
             Kind::Local(local) => self.local(shared, local, &words)?,
@@ -106,16 +126,20 @@ impl Connection {
         Ok(())
     }
 
+    pub(super) const fn context(&self, shared: &Shared) -> Context {
+        Context { is_cluster: matches!(self.port, Port::Cluster), ..shared.context(self.session.database) }
+    }
+
     pub(super) fn user(&self) -> Result<&Arc<User>, Reply> {
         self.session.user.as_ref().ok_or_else(|| Reply::error("NOAUTH Authentication required."))
     }
 
     /// Looks up a request's command, and checks that the connection may run it on the request's keys.
-    fn admit(&self, words: &[Bytes]) -> Result<&'static Command, Reply> {
+    fn admit(&self, shared: &Shared, words: &[Bytes]) -> Result<&'static Command, Reply> {
         let command = Command::of(words)?;
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
             let user = self.user()?;
-            command.check_keys(words, |key| user.check_key(self.session.database, key))?;
+            command.check_keys(words, |key| user.check_key(self.context(shared), key))?;
         }
         Ok(command)
     }
@@ -126,7 +150,7 @@ impl Connection {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
             Kind::Data(name) => {
-                if let Ok(op) = name.parse(command.name, &words, shared.context(self.session.database)) {
+                if let Ok(op) = name.parse(command.name, &words, self.context(shared)) {
                     check_op(self.user()?, command, &op)?;
                 }
             }
@@ -155,11 +179,18 @@ impl Connection {
     }
 
     /// The step and the size of a request, if it is valid and can join a run.
-    fn following_step(&self, shared: &mut Shared, request: &Request) -> Option<(Step, usize)> {
+    fn following_step(&mut self, shared: &mut Shared, request: &Request) -> Option<(Step, usize)> {
         let Ok(Parsed::Request(words)) = &request.parsed else { return None };
-        let command =
-            self.admit(words).ok().filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
-        Some((self.step(shared, command, words).ok()?, size_of_words(words)))
+        let command = self
+            .admit(shared, words)
+            .ok()
+            .filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
+        if self.needs_level_probe(shared, command, words) {
+            return None;
+        }
+        let step = self.step(shared, command, words).ok()?;
+        self.running.push(command);
+        Some((step, size_of_words(words)))
     }
 
     /// Parses a command on keys, or a script call.
@@ -167,12 +198,12 @@ impl Connection {
         let Kind::Data(name) = command.kind else {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
-        let op = name.parse(command.name, words, shared.context(self.session.database))?;
+        let op = name.parse(command.name, words, self.context(shared))?;
         check_op(self.user()?, command, &op).map(|()| Step::Op(op))
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
-    fn prerequisite(
+    pub(super) fn prerequisite(
         &self,
         shared: &Shared,
         command: &Command,
@@ -184,7 +215,9 @@ impl Connection {
             Kind::Data(_) => return None,
             Kind::Local(Local::Cluster) if self.port == Port::Standalone => return None,
             Kind::Local(Local::Cluster)
-            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::Scan) => true,
+            | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::RandomKey | Alone::Scan) => {
+                true
+            }
             Kind::Alone(Alone::Script) => scripts::is_flush(words),
             _ => false,
         };
@@ -201,7 +234,7 @@ impl Connection {
 
     fn work(&mut self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
         let user = self.user()?;
-        let walk = |goal, pattern| Walk::new(goal, &user.prefixes, pattern).map(Box::new).map(Work::Walk);
+        let context = self.context(shared);
         match command.kind {
             Kind::Watch if self.session.is_in_transaction() => {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
@@ -222,19 +255,29 @@ impl Connection {
             Kind::Alone(Alone::Flush) => {
                 user.check_right(user.rights.admin && user.rights.write, command.name)?;
                 check_flush_mode(&words[1..])?;
-                walk(Goal::Delete, None)
+                let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
+                Walk::new(Goal::Delete, databases(context, &user.prefixes), None)
+                    .map(Box::new)
+                    .map(Work::Walk)
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;
-                match listing {
-                    Alone::Keys => walk(Goal::List, Some(words[1].clone())),
-                    Alone::DbSize => walk(Goal::Count, None),
-                    _ => Walk::scan(words, &user.prefixes, &shared.pool.cursors.read())
-                        .map(Box::new)
-                        .map(Work::Walk),
-                }
+                let (keyspace, cursors) =
+                    (Keyspace::selected(context, &user.prefixes), shared.pool.cursors.read());
+                Ok(Work::Walk(Box::new(match listing {
+                    Alone::Keys => Walk::new(Goal::List, keyspace, Some(words[1].clone()))?,
+                    Alone::DbSize => Walk::new(Goal::Count, keyspace, None)?,
+                    Alone::RandomKey => Walk::random(keyspace, &cursors, &mut shared.backend)?,
+                    _ => Walk::scan(words, keyspace, &cursors)?,
+                })))
             }
-            _ => self.exec(shared),
+            _ => {
+                // A queued SELECT applies to the later commands, but lasts only if the transaction succeeds.
+                let (before, work) = (self.session.database, self.exec(shared));
+                let after = std::mem::replace(&mut self.session.database, before);
+                self.exec.iter_mut().for_each(|exec| exec.database = after);
+                work
+            }
         }
     }
 
@@ -251,6 +294,7 @@ impl Connection {
         let (mut steps, mut reply_bytes) = (Vec::with_capacity(queued.len()), 0);
         let mut loads = Loads::default();
         for (command, words) in queued {
+            self.running.push(command);
             let step = match command.kind {
                 Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
                 Kind::Alone(Alone::Script) => self.script_step(shared, &words, &mut loads, steps.len()),

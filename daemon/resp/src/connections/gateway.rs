@@ -13,6 +13,7 @@ use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
+use super::clients::Interrupt;
 use super::connection::Connection;
 use super::pool::Pool;
 use super::shared::{Config, Port, Shared};
@@ -87,12 +88,16 @@ impl Gateway {
             config,
             backend: Backend::new(Client::new(client, now, rng.fork())?, rng, pool.doubts.clone()),
             executor: Executor::default(),
+            key_counter: Default::default(),
+            node_level: LEVEL_COLLECTIONS,
+            interrupts: Vec::new(),
             pool,
             index,
             peers: Vec::new(),
             generation: 0,
             live: BTreeSet::new(),
             resident_bytes: 0,
+            peak_bytes: 0,
             refused: None,
             anyone: Arc::new(User::unrestricted()),
             stats: Stats::default(),
@@ -130,7 +135,14 @@ impl Gateway {
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
         let Executor { conflicts, scripts_aborted, bytes: job_bytes, .. } = self.shared.executor;
-        Stats { conflicts, scripts_aborted, job_bytes, users, ..self.shared.stats }
+        Stats {
+            conflicts,
+            scripts_aborted,
+            job_bytes,
+            users,
+            lookups: self.shared.executor.lookups(),
+            ..self.shared.stats
+        }
     }
 
     /// Updates this gateway's part of [`Pool::stats`]. Call this before sleeping.
@@ -166,8 +178,9 @@ impl Gateway {
         self.node_epoch = epoch;
     }
 
-    /// Sets the cluster's feature level. Until then, the gateway assumes the highest.
+    /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes the highest.
     pub const fn set_level(&mut self, level: u32) {
+        self.shared.node_level = level;
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
     }
 
@@ -194,9 +207,24 @@ impl Gateway {
         }
     }
 
-    /// Sets the memory of the process, which `INFO` reports.
-    pub const fn set_resident_bytes(&mut self, bytes: u64) {
-        self.shared.resident_bytes = bytes;
+    /// Sets the current and the highest memory of the process, which `INFO` reports.
+    pub const fn set_resident_bytes(&mut self, bytes: u64, peak: u64) {
+        (self.shared.resident_bytes, self.shared.peak_bytes) = (bytes, peak);
+    }
+
+    /// Sets the time at which the next connections are opened, since the gateway may have slept for long.
+    pub const fn set_time(&mut self, now: Instant) {
+        self.shared.now = now;
+    }
+
+    /// A request that the driver must pass to [`handle_interrupt`](Self::handle_interrupt) of the gateway that it names.
+    pub fn poll_interrupt(&mut self) -> Option<Interrupt> {
+        self.shared.interrupts.pop()
+    }
+
+    /// Closes a connection once its running command is answered.
+    pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
+        self.update(interrupt.id, |connection, _| connection.kill());
     }
 
     /// Counts a connection that the driver closes for a TLS error.
@@ -247,7 +275,10 @@ impl Gateway {
             self.handle_disconnect(oldest);
             self.ready.push_back(oldest);
         };
-        self.connections.insert(id, Box::new(Connection::new(id, port, (local, remote), &self.shared)));
+        let connection = Box::new(Connection::new(id, port, (local, remote), &self.shared));
+        connection.publish_profile();
+        self.shared.pool.clients.write().insert(id, Arc::clone(&connection.client));
+        self.connections.insert(id, connection);
         self.shared.stats.accepted += 1;
         self.shared.stats.connections = self.connections.len() as u64;
         Ok(id)
@@ -260,6 +291,7 @@ impl Gateway {
 
     /// Handles received bytes. An empty slice means that the client has half-closed the connection.
     pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
+        self.shared.stats.input_bytes += bytes.len() as u64;
         self.update(id, |connection, _| connection.handle_input(bytes));
         self.enforce_memory_limit();
     }
@@ -277,6 +309,7 @@ impl Gateway {
 
     /// Records that the driver has sent the first `bytes` of the [output](Self::output).
     pub fn handle_sent(&mut self, id: ConnectionId, bytes: usize) {
+        self.shared.stats.output_bytes += bytes as u64;
         self.update(id, |connection, _| connection.handle_sent(bytes));
     }
 
@@ -365,11 +398,16 @@ impl Gateway {
     /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
-            let Shared { backend, executor, .. } = &mut self.shared;
+            let Shared { backend, executor, key_counter, .. } = &mut self.shared;
             if let Some((id, done)) = executor.poll_done() {
                 self.update(id, |connection, shared| connection.handle_done(shared, done));
             } else {
                 match backend.poll(now) {
+                    Some((Owner::Census, outcome)) => {
+                        for id in key_counter.handle_answer(now, backend, outcome) {
+                            self.update(id, Connection::handle_census);
+                        }
+                    }
                     Some((Owner::Direct(id), outcome)) => executor.handle_direct(now, backend, id, outcome),
                     Some((Owner::Part(Reader::Batch(id), part), outcome)) => {
                         executor.handle_reads(now, backend, (id, part), outcome)
@@ -394,7 +432,7 @@ impl Gateway {
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
             self.connections.swap_remove(&id);
-            self.shared.pool.close_connection();
+            self.shared.pool.close_connection(id);
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {

@@ -1,7 +1,12 @@
 //! The state that makes several gateways appear as one server (docs/internals/redis.md#threads).
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 
+use super::clients::Client;
+use super::command_stats::CommandStats;
 use super::discovery::Primaries;
 use super::stats::Stats;
 use crate::cache::Cache;
@@ -19,9 +24,32 @@ pub struct Pool {
     pub(super) cursors: Locked<Cursors>,
     pub(super) doubts: Locked<Doubts>,
     pub(super) primaries: Locked<Primaries>,
+    pub(super) clients: Locked<BTreeMap<ConnectionId, Arc<Client>>>,
+    /// The values that `CONFIG SET` has changed.
+    pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
+    /// The command statistics of each gateway.
+    pub(super) commands: Vec<Arc<CommandStats>>,
+    pub(super) baseline: Locked<Baseline>,
+    pub(super) node: Locked<NodeStats>,
     connections: Locked<Connections>,
     /// The statistics that each gateway has last published.
     stats: Locked<Vec<Stats>>,
+}
+
+/// What `INFO` reports of the replicas on the daemon's node.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct NodeStats {
+    /// The bytes that count towards the memory limit.
+    pub stored_bytes: u64,
+    /// The expired keys that were freed since the daemon started.
+    pub expired_keys: u64,
+}
+
+/// The counters of `INFO` at the last `CONFIG RESETSTAT`.
+#[derive(Default)]
+pub(super) struct Baseline {
+    pub(super) counters: BTreeMap<&'static str, u64>,
+    pub(super) commands: Vec<[u64; 4]>,
 }
 
 #[derive(Default)]
@@ -41,7 +69,27 @@ impl Pool {
         let stats = Locked::<Vec<Stats>>::default();
         stats.write().resize(gateways, Stats::default());
         let (scripts, cursors, doubts, primaries, connections) = Default::default();
-        Self { gateways, scripts, cursors, doubts, primaries, connections, stats }
+        let (clients, settings, baseline, node) = Default::default();
+        let commands = (0..gateways).map(|_| Arc::new(CommandStats::new())).collect();
+        Self {
+            gateways,
+            scripts,
+            cursors,
+            doubts,
+            primaries,
+            clients,
+            settings,
+            commands,
+            baseline,
+            node,
+            connections,
+            stats,
+        }
+    }
+
+    /// Updates the figures of the daemon's node.
+    pub fn set_node_stats(&self, stats: NodeStats) {
+        *self.node.write() = stats;
     }
 
     pub(super) fn publish(&self, gateway: usize, stats: Stats) {
@@ -68,7 +116,8 @@ impl Pool {
         })
     }
 
-    pub(super) fn close_connection(&self) {
+    pub(super) fn close_connection(&self, id: ConnectionId) {
+        self.clients.write().remove(&id);
         self.connections.write().open -= 1;
     }
 }

@@ -8,10 +8,10 @@ use super::awaited::{Form, Work};
 use super::connection::Connection;
 use super::loads::{Loads, no_script};
 use super::shared::Shared;
-use crate::commands::access::SCRIPT_PREFIX;
 use crate::commands::op::Op;
 use crate::commands::script::{Call, Hash, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
+use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::Step;
 use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
@@ -58,7 +58,7 @@ impl Connection {
             check_flush_mode(&words[2..])
                 .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
             *shared.pool.scripts.write() = Default::default();
-            return Walk::new(Goal::Delete, &[SCRIPT_PREFIX.into()], None).map(Box::new).map(Work::Walk);
+            return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
         }
         let mut loads = Loads::default();
         Ok(match self.script_step(shared, words, &mut loads, 0)? {
@@ -124,7 +124,7 @@ impl Connection {
     }
 
     fn call(&self, shared: &Shared, hash: Hash, source: Bytes) -> Result<Box<Call>, Reply> {
-        let (user, context) = (self.user()?, shared.context(self.session.database));
+        let (user, context) = (self.user()?, self.context(shared));
         if source.len() > context.value_limit {
             return Err(Reply::error(format!("ERR the script is longer than {} bytes", context.value_limit)));
         }

@@ -43,11 +43,13 @@ pub(super) struct Watches {
     pub(super) is_broken: bool,
 }
 
-/// The properties of a transaction that determine how its failure is reported.
+/// The properties of a transaction that matter when it is answered.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Exec {
     pub(super) commands: usize,
     pub(super) is_watched: bool,
+    /// The database that is selected if the transaction succeeds.
+    pub(super) database: Database,
 }
 
 impl Session {
@@ -72,7 +74,11 @@ impl Session {
     }
 
     pub(super) fn exec(&self) -> Option<Exec> {
-        self.multi().map(|multi| Exec { commands: multi.queued.len(), is_watched: self.is_watching() })
+        self.multi().map(|multi| Exec {
+            commands: multi.queued.len(),
+            is_watched: self.is_watching(),
+            database: self.database,
+        })
     }
 
     pub(super) fn multi(&self) -> Option<&Multi> {

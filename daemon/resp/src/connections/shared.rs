@@ -9,12 +9,14 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 
+use super::clients::Interrupt;
 use super::pool::Pool;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::commands::context::Context;
 use crate::execution::backend::Backend;
+use crate::execution::census::KeyCounter;
 use crate::execution::executor::Executor;
 use crate::limits::{self, CONNECTIONS_MAX};
 
@@ -65,6 +67,10 @@ pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) backend: Backend,
     pub(super) executor: Executor,
+    pub(super) key_counter: KeyCounter,
+    /// The feature level as far as the node knows it.
+    pub(super) node_level: u32,
+    pub(super) interrupts: Vec<Interrupt>,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.
     pub(super) index: usize,
@@ -74,8 +80,9 @@ pub(super) struct Shared {
     pub(super) generation: u64,
     /// The nodes that are up, with or without a cluster port. Empty if that is unknown.
     pub(super) live: BTreeSet<NodeId>,
-    /// The resident memory of the process, reported by `INFO`.
+    /// The resident memory of the process and its maximum so far, reported by `INFO`.
     pub(super) resident_bytes: u64,
+    pub(super) peak_bytes: u64,
     /// The latest client that has failed to authenticate.
     pub(super) refused: Option<SocketAddr>,
     /// The unrestricted user, for a port without a users file.
@@ -97,6 +104,7 @@ impl Shared {
             value_limit: self.config.value_limit,
             database,
             has_collections: self.backend.has_collections,
+            is_cluster: false,
         }
     }
 

@@ -2,6 +2,8 @@
 
 use haystack_wire::link::Counter;
 
+use crate::execution::lookups::Lookups;
+
 /// A gateway's counters and gauges.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stats {
@@ -15,6 +17,9 @@ pub struct Stats {
     pub(super) rejected: u64,
     pub(super) evicted: u64,
     pub(super) commands: u64,
+    pub(super) input_bytes: u64,
+    pub(super) output_bytes: u64,
+    pub(super) lookups: Lookups,
     pub(super) protocol_errors: u64,
     pub(super) auth_failures: u64,
     pub(super) tls_failures: u64,
@@ -37,6 +42,9 @@ impl Stats {
             rejected: self.rejected + other.rejected,
             evicted: self.evicted + other.evicted,
             commands: self.commands + other.commands,
+            input_bytes: self.input_bytes + other.input_bytes,
+            output_bytes: self.output_bytes + other.output_bytes,
+            lookups: self.lookups.plus(other.lookups),
             protocol_errors: self.protocol_errors + other.protocol_errors,
             auth_failures: self.auth_failures + other.auth_failures,
             tls_failures: self.tls_failures + other.tls_failures,

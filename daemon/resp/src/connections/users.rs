@@ -5,11 +5,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
 use ring::digest::{SHA256, digest};
 
 use crate::commands::access::check_key;
+use crate::commands::context::Context;
 use crate::protocol::reply::Reply;
 use crate::protocol::words;
 
@@ -147,8 +147,13 @@ impl User {
         if has_right { Ok(()) } else { Err(Reply::error(refusal())) }
     }
 
-    pub(crate) fn check_key(&self, database: Database, name: &[u8]) -> Result<(), Reply> {
-        check_key(&self.name, &self.prefixes, database, name)
+    /// Whether the user may read all keys, and so may learn how many there are and how they are used.
+    pub(crate) fn reads_all(&self) -> bool {
+        self.rights.read && self.prefixes == [Bytes::new()]
+    }
+
+    pub(crate) fn check_key(&self, context: Context, name: &[u8]) -> Result<(), Reply> {
+        check_key(&self.name, &self.prefixes, context, name)
     }
 }
 
@@ -225,8 +230,8 @@ mod tests {
                 && users.authenticate(b"default", b"secret").is_none()
         );
         assert!(
-            user.check_key(Database::default(), b"a/c").is_ok()
-                && user.check_key(Database::default(), b"a").is_err()
+            user.check_key(Context::default(), b"a/c").is_ok()
+                && user.check_key(Context::default(), b"a").is_err()
         );
     }
 

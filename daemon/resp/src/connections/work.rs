@@ -186,6 +186,7 @@ impl Connection {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
                 self.settles_before_scripts = false;
             }
+            (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => self.held = Some(request),
             (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
             (_, Ok(Answer::Executed { .. })) => self.reply(&Reply::Integer(1)),
@@ -211,6 +212,10 @@ impl Connection {
                 self.reply(&reply);
             }
             (Form::Exec(loads), Ok(Done::Replies(replies))) => {
+                if let Some(exec) = self.exec.filter(|exec| exec.database != self.session.database) {
+                    self.session.database = exec.database;
+                    self.publish_profile();
+                }
                 self.reply(&Reply::Array(loads.finish(shared, replies)))
             }
             (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),

@@ -64,6 +64,8 @@ pub struct ConnectionId(pub u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Owner {
     Connection(ConnectionId),
+    /// The count of keys for `INFO`.
+    Census,
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
     /// One of a reader's requests, by index.
@@ -170,6 +172,15 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
+    fn level_error() -> Reply {
+        Reply::error(format!("ERR {}", ClientError::FeatureLevel))
+    }
+
+    /// Whether a leader has refused the request because the feature level that it knows is too low.
+    pub(crate) fn is_level_too_low(&self) -> bool {
+        matches!(self, Self::Refused(reply) if *reply == Self::level_error())
+    }
+
     /// Converts the error of a request that definitely wrote nothing.
     fn definite(error: Error) -> Self {
         let refused = |text: String| Self::Refused(Reply::error(text));
@@ -178,7 +189,7 @@ impl Failure {
             Error::Refused(Refusal::Full) => refused(format!(
                 "OOM command not allowed when used memory > 'maxmemory'. The write was {error}"
             )),
-            Error::Refused(Refusal::Malformed) => refused(format!("ERR {}", ClientError::FeatureLevel)),
+            Error::Refused(Refusal::Malformed) => Self::Refused(Self::level_error()),
             Error::Refused(Refusal::TooLarge { .. } | Refusal::Forbidden)
             | Error::Usage(_)
             | Error::Io { .. } => refused(format!("ERR {error}")),

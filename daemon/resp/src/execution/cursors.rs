@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use haystack_wire::database::Database;
 use haystack_wire::slot::SLOTS;
 use ring::digest::{SHA256, digest};
 
@@ -83,21 +84,27 @@ pub(crate) struct Cursors {
     /// The cached cursors by serial number, which orders them by age.
     order: BTreeMap<u64, u64>,
     used: VecDeque<u64>,
-    /// For each partition's first slot, the latest cursor whose key is known.
-    latest: BTreeMap<u16, u64>,
+    /// For each database and each partition's first slot, the latest cursor whose key is known.
+    latest: BTreeMap<(Database, u16), u64>,
+    /// For each database, the slot and the key after which the next `RANDOMKEY` looks.
+    pub(super) windows: BTreeMap<Database, (u16, Option<Bytes>)>,
     bytes: usize,
 }
 
 impl Cursors {
     /// Where a scan with this cursor continues, or begins to search.
-    pub(super) fn position(&self, cursor: u64) -> Position {
+    pub(super) fn position(&self, database: Database, cursor: u64) -> Position {
         if cursor >> SLOT_BITS == 0 {
             return Position::default();
         }
         if let Some(entry) = self.entries.get(&cursor) {
             return entry.position.clone();
         }
-        match self.latest.get(&slot_of_cursor(cursor)).and_then(|hint| self.entries.get_key_value(hint)) {
+        match self
+            .latest
+            .get(&(database, slot_of_cursor(cursor)))
+            .and_then(|hint| self.entries.get_key_value(hint))
+        {
             Some((&hint, Entry { position, .. })) => {
                 let search = Search::Near { hint, until: position.rank + DENSE_KEYS / 2 };
                 Position { search: Some(search), ..position.clone() }
@@ -107,12 +114,12 @@ impl Cursors {
     }
 
     /// Caches the position of a cursor that is sent to a client.
-    pub(super) fn issue(&mut self, cursor: u64, mut position: Position) {
+    pub(super) fn issue(&mut self, database: Database, cursor: u64, mut position: Position) {
         if cursor >> SLOT_BITS == 0 {
             return;
         }
         if position.search.is_none() {
-            self.latest.insert(slot_of_cursor(cursor), cursor);
+            self.latest.insert((database, slot_of_cursor(cursor)), cursor);
         }
         // Copy the key, so that it does not keep its whole page in memory.
         position.after = position.after.as_deref().map(Bytes::copy_from_slice);
@@ -161,14 +168,15 @@ mod tests {
     fn long_scan_keeps_the_cursor_of_a_paused_scan_but_abandoned_cursors_evict_it() {
         let (mut cursors, paused) = (Cursors::default(), 1 << SLOT_BITS);
         let position = Position { after: Some(vec![0; 16 << 10].into()), ..Position::default() };
+        let database = Database::default();
         let others = (1..2000).map(|hash| hash << SLOT_BITS);
-        cursors.issue(paused, position.clone());
+        cursors.issue(database, paused, position.clone());
         for cursor in others.clone() {
-            cursors.issue(cursor, position.clone());
+            cursors.issue(database, cursor, position.clone());
             cursors.release(cursor);
         }
-        assert_eq!((cursors.position(paused).search, cursors.entries.len()), (None, USED_MAX + 1));
-        others.for_each(|cursor| cursors.issue(cursor, position.clone()));
-        assert!(cursors.position(paused).search.is_some() && cursors.bytes <= CACHE_BYTES_MAX);
+        assert_eq!((cursors.position(database, paused).search, cursors.entries.len()), (None, USED_MAX + 1));
+        others.for_each(|cursor| cursors.issue(database, cursor, position.clone()));
+        assert!(cursors.position(database, paused).search.is_some() && cursors.bytes <= CACHE_BYTES_MAX);
     }
 }

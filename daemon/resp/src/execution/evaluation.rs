@@ -2,6 +2,7 @@
 
 use super::backend::Failure;
 use super::inputs::Inputs;
+use super::lookups::Lookups;
 use super::unit::{Done, Step, Unit, Watch};
 use crate::commands::script::{Call, Outcome};
 use crate::commands::view::View;
@@ -28,6 +29,7 @@ pub(super) struct Evaluation {
     /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
+    pub(super) lookups: Lookups,
     /// The view's count of writes when the current step began.
     writes_before: u64,
 }
@@ -82,6 +84,9 @@ impl Evaluation {
             match unit.steps.get(self.replies.len()) {
                 Some(Step::Op(op)) => {
                     self.view.seed = self.seed_at(self.position());
+                    if !op.writes() {
+                        op.for_each_key(|key, _| self.lookups.note(self.view.get(key).is_some()));
+                    }
                     let reply = op.execute(&mut self.view);
                     self.end_step(unit, reply);
                 }

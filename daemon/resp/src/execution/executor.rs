@@ -16,6 +16,7 @@ use haystack_wire::message::turn::CommitOptions;
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::job::{Context, Job, Progress, is_contended};
+use super::lookups::Lookups;
 use super::queues::Queues;
 use super::reads::{Ended, Reads};
 use super::snapshot::{Mode, Round};
@@ -61,6 +62,7 @@ pub(crate) struct Executor {
     /// The number of commits that failed because a key had changed.
     pub(crate) conflicts: u64,
     pub(crate) scripts_aborted: u64,
+    lookups: Lookups,
 }
 
 impl Executor {
@@ -69,7 +71,13 @@ impl Executor {
         self.last_id
     }
 
-    pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    pub(crate) const fn lookups(&self) -> Lookups {
+        self.lookups.plus(self.reads.lookups)
+    }
+
+    pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        // The feature level may have risen without this gateway's knowledge. Only a job can then notice a collection.
+        unit.must_read |= !backend.has_collections && unit.needs_type_check();
         let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
         if is_reads && !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
             self.reads.start_alone(now, backend, unit);
@@ -276,18 +284,23 @@ impl Executor {
         }
         match outcome {
             Ok(Answer::Executed { verdict, .. }) => match verdict {
-                Verdict::Then(results)
-                    if unit.may_have_read_collection(&results) && backend.has_collections =>
-                {
-                    self.retry(now, backend, Unit { must_read: true, ..unit })
+                Verdict::Then(results) if unit.may_have_read_collection(&results) => {
+                    self.retry(now, backend, Unit { must_read: true, has_read_empty: true, ..unit })
                 }
-                Verdict::Then(results) => self.finish(&unit, Ok(unit.replies(true, &results))),
+                Verdict::Then(results) => {
+                    self.lookups.note_results(&results);
+                    self.finish(&unit, Ok(unit.replies(true, &results)))
+                }
                 Verdict::Otherwise(results) => self.finish(&unit, Ok(unit.replies(false, &results))),
                 // A failed increment has discarded the whole transaction, but in Redis the other commands take effect.
                 // A transaction that was too large may fit as a job, whose commit carries no old values.
                 Verdict::Failed(_) => self.retry(now, backend, Unit { must_read: true, ..unit }),
             },
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
+            // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
+            Err(failure) if backend.has_collections && failure.is_level_too_low() => {
+                self.retry(now, backend, Unit { must_read: true, ..unit })
+            }
             Err(failure) => self.finish(&unit, Err(failure)),
         }
         self.resume(now, backend);
@@ -347,8 +360,11 @@ impl Executor {
     fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
-        let (units, Evaluation { results, writers, .. }) =
+        let (units, Evaluation { results, writers, lookups, .. }) =
             job.end(&mut Context { now, backend, contended: &mut self.contended });
+        if failure.is_none() {
+            self.lookups = self.lookups.plus(lookups);
+        }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
         for (at, mut unit) in units.into_iter().enumerate() {
             match (&failure, results.next()) {
@@ -362,6 +378,10 @@ impl Executor {
                 (Some(Failure::OldLeader), _) if !unit.is_pipeline => self.retry(now, backend, unit),
                 // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
                 (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
+                // Below feature level 3 no job can run, but then the key that had an empty value was a string.
+                (Some(failure), _) if unit.has_read_empty && failure.is_level_too_low() => {
+                    self.finish(&unit, Ok(unit.replies_for_empty_string()))
+                }
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
                 (Some(failure), _) => self.finish(&unit, Err(failure.clone())),

@@ -366,7 +366,7 @@ impl Job {
         let refreshed = |(old, result): (&Seen, _)| {
             old.refreshed(
                 if let OpResult::Got(item) = result { item } else { None },
-                cx.backend.has_collections,
+                !cx.backend.has_old_leaders(cx.now),
             )
         };
         let seen: Option<Vec<Seen>> = self.inputs.seen.values().zip(results).map(refreshed).collect();

@@ -12,6 +12,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::data::Wanted;
 
 use super::backend::{Backend, Deadline, Failure, Reader};
+use super::lookups::Lookups;
 use super::snapshot::{Mode, Round};
 use super::unit::{Done, Unit};
 use crate::limits::RESULT_BYTES_MAX;
@@ -53,6 +54,7 @@ pub(super) struct Reads {
     separate_until: Instant,
     /// The memory of the values that unfinished batches have read.
     pub(super) bytes: usize,
+    pub(super) lookups: Lookups,
     ended: VecDeque<(Unit, Ended)>,
 }
 
@@ -169,9 +171,14 @@ impl Reads {
         let mut later = validation.iter().flat_map(|round| &round.seen);
         for unit in units {
             let (mut replies, mut has_changed) = (Vec::with_capacity(unit.steps.len()), false);
+            let mut lookups = self.lookups;
             for (read, seen) in unit.steps.iter().filter_map(|step| step.as_read()).zip(&mut values) {
                 has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
+                lookups.note(seen.item.is_some());
                 replies.push(read.reply(seen.into_entry()));
+            }
+            if !has_changed {
+                self.lookups = lookups;
             }
             // Independent reads need no common snapshot, so they run in smaller parts instead of delaying writers.
             let done = if has_changed { Err(Failure::Unmergeable) } else { Ok(Done::Replies(replies)) };

@@ -1,21 +1,23 @@
-//! `SCAN`, `KEYS`, `DBSIZE` and `FLUSHDB`, which walk the partitions one page at a time.
+//! `SCAN`, `KEYS`, `RANDOMKEY`, `DBSIZE` and the flushes, which walk the partitions one page at a time.
 //!
 //! A daemon that does not know a [cursor's](super::cursors) key searches the partition for it, over as many commands as
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
+use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction};
+use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
 use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
-use super::backend::Failure;
+use super::backend::{Backend, Failure};
 use super::cursors::{
     CURSOR_BITS, Cursors, DENSE_KEYS, Position, Search, cursor, is_landmark, slot_of_cursor,
 };
-use crate::commands::access::SCRIPT_PREFIX;
+use super::keyspace::Keyspace;
 use crate::commands::context::integer;
 use crate::commands::glob;
 use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
@@ -29,6 +31,8 @@ const KEY_BYTES: usize = 64;
 const DEFAULT_COUNT: usize = 10;
 /// The keys to request beyond `COUNT`, so that the page usually reaches a landmark.
 const LANDMARK_LOOKAHEAD: usize = 128;
+/// `RANDOMKEY` chooses among at least this many consecutive keys, and the next call among the following ones.
+const WINDOW_KEYS: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
@@ -37,20 +41,30 @@ pub(crate) enum Goal {
     List,
     Count,
     Delete,
+    /// `RANDOMKEY`, with its random number, and whether the walk has begun at the first key.
+    Random {
+        choice: usize,
+        is_from_start: bool,
+    },
 }
 
 #[derive(Debug)]
 pub(crate) struct Walk {
     goal: Goal,
-    /// The key prefixes to walk, disjoint and sorted.
-    prefixes: Vec<Bytes>,
+    keyspace: Keyspace,
     pattern: Option<Bytes>,
+    /// The name of the only type to return.
+    type_name: Option<&'static str>,
     /// The first slot of the current partition, and its slots as last requested.
     slot: u16,
     slots: SlotRange,
-    /// The current index into `prefixes`.
-    prefix: usize,
+    /// The current index into the key space's ranges.
+    range: usize,
     position: Position,
+    /// Where the next page starts, if hidden keys follow `position`. A cursor never names a hidden key.
+    hidden_until: Option<Bytes>,
+    /// A page with [doubtful](Keyspace::is_doubtful) keys, which waits until its leader has revealed the feature level.
+    unchecked: Option<(Vec<TypedEntry>, bool)>,
     /// The cursor that the client sent.
     cursor: u64,
     /// An earlier cursor of this daemon, which the same scan has evidently used on another daemon.
@@ -61,31 +75,34 @@ pub(crate) struct Walk {
     is_counted: bool,
     /// The number of `keys`, their `bytes` and the `count` before the current partition.
     totals_before: (usize, usize, i64),
+    /// The names for the reply, or the stored keys that a flush deletes next.
     keys: Vec<Bytes>,
     pub(crate) bytes: usize,
     count: i64,
 }
 
-fn is_reserved(key: &[u8]) -> bool {
-    key.starts_with(SCRIPT_PREFIX.as_bytes())
+fn type_name(kind: Option<Type>) -> &'static str {
+    kind.map_or("string", Type::name)
 }
 
 impl Walk {
-    /// A walk over the keys that have one of these prefixes and match the pattern.
-    pub(crate) fn new(goal: Goal, prefixes: &[Bytes], pattern: Option<Bytes>) -> Result<Self, Reply> {
+    /// A walk over the keys that match the pattern.
+    pub(crate) fn new(goal: Goal, mut keyspace: Keyspace, pattern: Option<Bytes>) -> Result<Self, Reply> {
         if pattern.as_ref().is_some_and(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
             return Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")));
         }
-        let literal = Bytes::from(pattern.as_deref().map(glob::prefix).unwrap_or_default());
-        let overlapping =
-            prefixes.iter().filter(|prefix| prefix.starts_with(&literal) || literal.starts_with(prefix));
+        keyspace.narrow(&pattern.as_deref().map(glob::prefix).unwrap_or_default().into());
         Ok(Self {
             goal,
-            prefixes: overlapping.map(|prefix| prefix.max(&literal).clone()).collect(),
+            // A split never separates a database from its own slot, so a scan of it never starts over.
+            slot: keyspace.database().slot().map_or(0, |slot| slot.0),
+            keyspace,
             pattern,
-            slot: 0,
+            type_name: None,
             slots: SlotRange { first: Slot(0), last: Slot(0) },
-            prefix: 0,
+            range: 0,
+            hidden_until: None,
+            unchecked: None,
             position: Position::default(),
             cursor: 0,
             passed: None,
@@ -98,12 +115,12 @@ impl Walk {
         })
     }
 
-    pub(crate) fn scan(words: &[Bytes], prefixes: &[Bytes], cursors: &Cursors) -> Result<Self, Reply> {
+    pub(crate) fn scan(words: &[Bytes], mut keyspace: Keyspace, cursors: &Cursors) -> Result<Self, Reply> {
         // Any slot is valid: the cursor may come from a daemon that knows of a later split.
         let is_valid = |cursor: &u64| cursor >> CURSOR_BITS == 0;
         let cursor = str::from_utf8(&words[1]).ok().and_then(|text| text.parse().ok());
         let cursor = cursor.filter(is_valid).ok_or(Reply::error("ERR invalid cursor"))?;
-        let (mut count, mut pattern, mut prefixes) = (DEFAULT_COUNT, None, prefixes);
+        let (mut count, mut pattern, mut wanted_type) = (DEFAULT_COUNT, None, None);
         for option in words[2..].chunks(2) {
             let [name, value] = option else { return Err(SYNTAX) };
             match &*lowercase(name) {
@@ -111,13 +128,30 @@ impl Walk {
                     count = usize::try_from(integer(value)?).ok().filter(|count| *count > 0).ok_or(SYNTAX)?
                 }
                 b"match" => pattern = Some(value.clone()),
-                b"type" if value.eq_ignore_ascii_case(b"string") => {}
-                b"type" => prefixes = &[],
+                b"type" => wanted_type = Some(value),
                 _ => return Err(SYNTAX),
             }
         }
-        let mut walk = Self::new(Goal::Scan(count), prefixes, pattern)?;
-        (walk.cursor, walk.slot, walk.position) = (cursor, slot_of_cursor(cursor), cursors.position(cursor));
+        let mut names = Type::ALL.map(Some).into_iter().chain([None]).map(type_name);
+        let type_name =
+            wanted_type.and_then(|word| names.find(|name| word.eq_ignore_ascii_case(name.as_bytes())));
+        if wanted_type.is_some() && type_name.is_none() {
+            keyspace.ranges.clear();
+        }
+        let position = cursors.position(keyspace.database(), cursor);
+        let walk = Self::new(Goal::Scan(count), keyspace, pattern)?;
+        Ok(Self { cursor, slot: walk.slot.max(slot_of_cursor(cursor)), position, type_name, ..walk })
+    }
+
+    pub(crate) fn random(
+        keyspace: Keyspace,
+        cursors: &Cursors,
+        backend: &mut Backend,
+    ) -> Result<Self, Reply> {
+        let window = cursors.windows.get(&keyspace.database()).filter(|(slot, _)| *slot < SLOTS);
+        let goal = Goal::Random { choice: backend.rng.u64() as usize, is_from_start: window.is_none() };
+        let mut walk = Self::new(goal, keyspace, None)?;
+        (walk.slot, walk.position.after) = window.cloned().unwrap_or_default();
         Ok(walk)
     }
 
@@ -127,12 +161,12 @@ impl Walk {
 
     /// Whether the client's result stays correct if several daemons walk the same partition.
     pub(crate) const fn tolerates_overlap(&self) -> bool {
-        matches!(self.goal, Goal::Scan(_) | Goal::Delete)
+        matches!(self.goal, Goal::Scan(_) | Goal::Delete | Goal::Random { .. })
     }
 
     /// Whether the walk implements `SCRIPT FLUSH`.
     pub(crate) fn is_of_scripts(&self) -> bool {
-        self.writes() && self.prefixes.iter().any(|prefix| prefix == SCRIPT_PREFIX)
+        self.keyspace.is_of_scripts
     }
 
     /// Whether the walk is a flush that may already have deleted keys.
@@ -140,9 +174,9 @@ impl Walk {
         self.writes() && self.count > 0
     }
 
-    /// Whether partitions report their sizes, so that only the reserved keys need to be listed.
+    /// Whether partitions report their sizes. Below feature level 4, the scripts are then listed and subtracted.
     fn counts_whole(&self) -> bool {
-        self.goal == Goal::Count && self.prefixes == [Bytes::new()]
+        self.goal == Goal::Count && self.keyspace.is_whole_database()
     }
 
     /// The next request, or `None` if the walk is over. It covers the partitions that `includes` accepts.
@@ -156,7 +190,18 @@ impl Walk {
             self.bytes = 0;
             return Some(Request::Transaction(Transaction { then, ..Transaction::default() }));
         }
+        if self.unchecked.is_some() {
+            return Some(Request::Query(Query::Census { slot: Slot(self.slot) }));
+        }
         loop {
+            if let Goal::Random { is_from_start, .. } = &mut self.goal {
+                if self.keys.len() >= WINDOW_KEYS {
+                    return None;
+                }
+                if self.slot == SLOTS && !std::mem::replace(is_from_start, true) {
+                    self.slot = 0;
+                }
+            }
             let partition = map.partition_of(Slot(self.slot))?;
             // After a split, the upper half is walked from its start again. Only a scan or a flush tolerates the
             // repeated keys, so the other walks discard what they have found in the partition.
@@ -167,6 +212,9 @@ impl Walk {
                 self.rewind();
             }
             self.slots = partition.slots();
+            while self.keyspace.ranges.get(self.range).is_some_and(|range| !range.overlaps(self.slots)) {
+                self.next_range();
+            }
             let query = self.query().filter(|_| includes(partition));
             if let Some(query) = query {
                 // Do not stop at the very start: its cursor is 0, which tells the client that the scan is complete.
@@ -176,52 +224,96 @@ impl Walk {
                 return (self.goal != Goal::Scan(0)).then_some(Request::Query(query));
             }
             if self.position.search.is_none() {
-                self.slot = partition.last.0 + 1;
-                self.totals_before = (self.keys.len(), self.bytes, self.count);
+                self.pass_slots(partition.last);
             }
             self.rewind();
         }
     }
 
+    /// Records that all slots up to `last` are finished.
+    const fn pass_slots(&mut self, last: Slot) {
+        self.slot = last.0 + 1;
+        self.totals_before = (self.keys.len(), self.bytes, self.count);
+    }
+
+    fn next_range(&mut self) {
+        // The stored keys of database 0 lie both before and after those of the other databases.
+        if matches!(&self.keyspace.ranges[self.range..], [old, new, ..] if old.database != new.database) {
+            self.position.after = None;
+        }
+        (self.range, self.hidden_until) = (self.range + 1, None);
+    }
+
     /// Goes to the start of the current partition. A search that began elsewhere continues from there.
     fn rewind(&mut self) {
         let search = matches!(self.position.search, Some(Search::Near { .. })).then_some(Search::Whole);
-        (self.prefix, self.position, self.is_counted) =
-            (0, Position { search, ..Position::default() }, false);
+        (self.range, self.hidden_until, self.position, self.is_counted) =
+            (0, None, Position { search, ..Position::default() }, false);
     }
 
     /// The next query of the current partition.
     fn query(&self) -> Option<Query> {
-        let (slots, mut prefix) = (self.slots, self.prefixes.get(self.prefix)?.clone());
+        let (slots, mut prefix) = (self.slots, self.keyspace.ranges.get(self.range)?.prefix.clone());
         if self.counts_whole() {
+            if self.keyspace.is_level_4 {
+                return Some(Query::Census { slot: Slot(self.slot) });
+            }
             if !self.is_counted {
                 return Some(Query::Count { slots });
             }
             prefix = Bytes::from(SCRIPT_PREFIX);
-        }
-        if is_reserved(&prefix) && !(slots.first..=slots.last).contains(&slot_of(&prefix)) {
-            return None;
+            if !(slots.first..=slots.last).contains(&slot_of(&prefix)) {
+                return None;
+            }
         }
         let limit = match self.goal {
             Goal::Scan(count) if self.position.search.is_none() => {
                 let lookahead = if self.position.rank < DENSE_KEYS { 0 } else { LANDMARK_LOOKAHEAD };
                 count.saturating_add(lookahead).saturating_mul(KEY_BYTES).min(PAGE_BYTES)
             }
+            Goal::Random { .. } => WINDOW_KEYS * KEY_BYTES,
             _ => PAGE_BYTES,
-        };
-        Some(Query::List {
-            slots,
-            prefix,
-            after: self.position.after.clone(),
-            limit: limit as u32,
-            values: false,
+        } as u32;
+        let after = self.hidden_until.clone().or_else(|| self.position.after.clone());
+        Some(if self.type_name.is_some() && self.keyspace.is_level_4 {
+            Query::ListTyped { slots, prefix, after, limit, values: false }
+        } else {
+            Query::List { slots, prefix, after, limit, values: false }
         })
     }
 
     pub(crate) fn handle_answer(&mut self, outcome: Result<Answer, Failure>) -> Result<(), Failure> {
+        let is_level_too_low = outcome.as_ref().is_err_and(Failure::is_level_too_low);
+        if let Some((entries, more)) = self.unchecked.take().filter(|_| outcome.is_ok() || is_level_too_low) {
+            self.keyspace.is_level_4 = outcome.is_ok();
+            self.on_page(entries, more);
+            return self.check_size();
+        }
         match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(entries, more),
-            Ok(Answer::Response(Response::Skipped(key))) => self.position.after = Some(key),
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+                let is_doubtful = entries.iter().any(|entry| self.keyspace.is_doubtful(&entry.key));
+                let entries = entries.into_iter().map(TypedEntry::from).collect();
+                if is_doubtful { self.unchecked = Some((entries, more)) } else { self.on_page(entries, more) }
+            }
+            Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => self.on_page(entries, more),
+            Ok(Answer::Response(Response::Skipped(key))) => {
+                if !self.skip_if_hidden(&key) {
+                    self.position.after = Some(key);
+                }
+            }
+            Ok(Answer::Response(Response::Census(census))) => {
+                self.count = self.count.saturating_add_unsigned(census.of(self.keyspace.database()).keys);
+                self.pass_slots(census.slots.last);
+            }
+            // The leader has not learned of level 4 yet, so it has only strings in database 0.
+            Err(_)
+                if is_level_too_low
+                    && self.keyspace.is_level_4
+                    && self.keyspace.database().number() == 0
+                    && !self.writes() =>
+            {
+                self.keyspace.is_level_4 = false
+            }
             Ok(Answer::Response(Response::Count(count))) => {
                 (self.count, self.is_counted) = (self.count.saturating_add_unsigned(count), true);
             }
@@ -229,6 +321,10 @@ impl Walk {
             Ok(_) => return Err(Failure::unexpected()),
             Err(failure) => return Err(failure),
         }
+        self.check_size()
+    }
+
+    fn check_size(&mut self) -> Result<(), Failure> {
         match self.goal {
             _ if self.bytes <= RESULT_BYTES_MAX / 2 => {}
             Goal::Scan(_) => self.goal = Goal::Scan(0),
@@ -242,11 +338,24 @@ impl Walk {
         Ok(())
     }
 
-    fn on_page(&mut self, entries: Vec<Listed>, more: bool) {
-        let (counts_whole, shows_reserved) = (self.counts_whole(), self.is_of_scripts());
-        for Listed { key, .. } in entries {
+    /// Returns whether a key is hidden. If so, a page that ends here is followed by one beyond the key's reserved prefix.
+    fn skip_if_hidden(&mut self, key: &Bytes) -> bool {
+        let hidden = self.keyspace.hidden_prefix(self.keyspace.ranges[self.range].database, key);
+        // Text follows each reserved prefix, unless a native client wrote the key.
+        let end = |prefix: &[u8]| Bytes::from([prefix, &[u8::MAX]].concat()).max(key.clone());
+        self.hidden_until = hidden.filter(|_| !self.counts_whole()).map(end);
+        self.hidden_until.is_some()
+    }
+
+    fn on_page(&mut self, entries: Vec<TypedEntry>, more: bool) {
+        let counts_whole = self.counts_whole();
+        let name_start = self.keyspace.ranges[self.range].database.prefix().len();
+        for TypedEntry { listed: Listed { key, .. }, kind } in entries {
             if self.goal == Goal::Scan(0) {
                 return;
+            }
+            if self.skip_if_hidden(&key) {
+                continue;
             }
             self.position.rank += 1;
             match self.position.search {
@@ -260,21 +369,24 @@ impl Walk {
             match &mut self.goal {
                 Goal::Scan(1) if self.position.rank > DENSE_KEYS && !is_landmark(&key) => {}
                 Goal::Scan(count) => *count -= 1,
-                Goal::List | Goal::Count | Goal::Delete => {}
+                Goal::List | Goal::Count | Goal::Delete | Goal::Random { .. } => {}
             }
-            let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, &key));
+            let name = key.get(name_start..).unwrap_or_default();
+            let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name));
             if counts_whole {
                 self.count -= 1;
-            } else if matches && (shows_reserved || !is_reserved(&key)) {
+            } else if matches && self.type_name.is_none_or(|wanted| wanted == type_name(kind)) {
                 self.count += 1;
                 if self.goal != Goal::Count {
                     self.bytes += size_of::<Bytes>() + key.len();
-                    self.keys.push(Bytes::copy_from_slice(&key));
+                    self.keys.push(Bytes::copy_from_slice(if self.writes() { &key } else { name }));
                 }
             }
             self.position.after = Some(key);
         }
-        self.prefix += usize::from(!more);
+        if !more {
+            self.next_range();
+        }
     }
 
     /// Advances the search to `key`, and ends the search if the cursor names that key.
@@ -299,7 +411,8 @@ impl Walk {
 
     /// Ends a scan that has taken long enough. If it should end at a landmark, it gets one more request to find one.
     pub(crate) fn cut_short(&mut self) {
-        if matches!(self.goal, Goal::Scan(1..)) {
+        // A cursor cannot record progress among hidden keys, so stopping there could repeat the same page forever.
+        if matches!(self.goal, Goal::Scan(1..)) && self.hidden_until.is_none() && self.unchecked.is_none() {
             let needs_landmark = self.position.search.is_none() && self.position.rank > DENSE_KEYS;
             self.goal = Goal::Scan(usize::from(needs_landmark && !self.is_late));
             self.is_late = true;
@@ -307,16 +420,23 @@ impl Walk {
     }
 
     pub(crate) fn finish(self, cursors: &mut Cursors) -> Reply {
-        let cursor = self.next_cursor();
-        let keys = Reply::Array(self.keys.into_iter().map(Reply::Bulk).collect());
+        let (cursor, database) = (self.next_cursor(), self.keyspace.database());
+        let mut keys = self.keys.into_iter().map(Reply::Bulk);
         match self.goal {
-            Goal::List => keys,
+            Goal::List => Reply::Array(keys.collect()),
+            Goal::Random { choice, .. } => {
+                cursors.windows.insert(
+                    database,
+                    (self.slot, self.position.after.as_deref().map(Bytes::copy_from_slice)),
+                );
+                keys.nth(choice % keys.len().max(1)).unwrap_or(Reply::Nil)
+            }
             Goal::Count => Reply::Integer(self.count.max(0)),
             Goal::Delete => OK,
             Goal::Scan(_) => {
                 self.passed.into_iter().chain([self.cursor]).for_each(|used| cursors.release(used));
-                cursors.issue(cursor, self.position);
-                Reply::Array(vec![Reply::bulk(cursor.to_string()), keys])
+                cursors.issue(database, cursor, self.position);
+                Reply::Array(vec![Reply::bulk(cursor.to_string()), Reply::Array(keys.collect())])
             }
         }
     }

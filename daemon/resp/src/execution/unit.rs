@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::message::data::OpResult;
+use haystack_wire::message::data::{Item, LEVEL_3_OPERATIONS_MAX, OpResult, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
@@ -41,6 +41,8 @@ pub(crate) struct Unit {
     pub(crate) is_watch: bool,
     /// Whether the unit failed as a native transaction, and must run as an optimistic job.
     pub(super) must_read: bool,
+    /// Whether the unit has read an empty value, and runs again only to learn the key's type.
+    pub(super) has_read_empty: bool,
     /// Whether the steps are independent commands, which are merged only to save round trips.
     pub(crate) is_pipeline: bool,
     /// Whether the unit must not share a job with other units.
@@ -118,6 +120,7 @@ impl Unit {
             deadline,
             is_watch: false,
             must_read: false,
+            has_read_empty: false,
             is_pipeline: false,
             is_solo: false,
             must_queue: false,
@@ -193,6 +196,24 @@ impl Unit {
             self.for_each_key(|_, needs| needs_value |= needs);
         }
         needs_value
+    }
+
+    /// Whether the unit writes, and its native transaction of feature level 3 would take a collection for an empty
+    /// string. This excludes a unit with more keys than a job may have at that level.
+    pub(super) fn needs_type_check(&self) -> bool {
+        let mut reads_value = false;
+        for op in self.ops().filter(|op| !matches!(op, Op::Increment(..) | Op::Expire { .. })) {
+            op.for_each_key(|_, needs_value| reads_value |= needs_value);
+        }
+        reads_value && self.writes() && 2 * self.key_uses() <= LEVEL_3_OPERATIONS_MAX
+    }
+
+    /// The replies of a unit whose only key holds an empty string.
+    pub(super) fn replies_for_empty_string(&self) -> Done {
+        self.replies(
+            true,
+            &[OpResult::Got(Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None }))],
+        )
     }
 
     /// Builds the unit's replies from the results of its native transaction.

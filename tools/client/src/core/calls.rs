@@ -75,9 +75,13 @@ impl Data {
             Self::Query(Query::Read { keys } | Query::Observe { keys }) => {
                 span(keys.iter().map(|wanted| slot_of(&wanted.key)))
             }
-            Self::Query(Query::List { slots, .. } | Query::Watch { slots, .. } | Query::Count { slots }) => {
-                Some(*slots)
-            }
+            Self::Query(Query::Census { slot }) => span([*slot].into_iter()),
+            Self::Query(
+                Query::List { slots, .. }
+                | Query::ListTyped { slots, .. }
+                | Query::Watch { slots, .. }
+                | Query::Count { slots },
+            ) => Some(*slots),
             Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
@@ -184,8 +188,10 @@ impl Request {
 fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
     let (keys, first, second) = match query {
         Query::Read { keys } | Query::Observe { keys } => (&keys[..], None, None),
-        Query::Count { .. } => (&[][..], None, None),
-        Query::List { prefix, after, .. } => (&[][..], Some(prefix), after.as_ref()),
+        Query::Count { .. } | Query::Census { .. } => (&[][..], None, None),
+        Query::List { prefix, after, .. } | Query::ListTyped { prefix, after, .. } => {
+            (&[][..], Some(prefix), after.as_ref())
+        }
         Query::Watch { pattern, .. } => (&[][..], Some(pattern.bytes()), None),
     };
     keys.iter().map(|wanted| &wanted.key).chain(first).chain(second)

@@ -203,7 +203,12 @@ impl Op {
     pub(super) const fn scanned(&self) -> Option<SlotRange> {
         match (&self.work, self.work.data()) {
             (Work::User(Operation::Scan { slots, .. }), _)
-            | (_, Some(Data::Query(Query::List { slots, .. } | Query::Watch { slots, .. }))) => Some(*slots),
+            | (
+                _,
+                Some(Data::Query(
+                    Query::List { slots, .. } | Query::ListTyped { slots, .. } | Query::Watch { slots, .. },
+                )),
+            ) => Some(*slots),
             (_, Some(Data::Backup(request))) => Some(request.slots),
             _ => None,
         }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes};
 use super::{
     Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, KEYS_MAX, Listed,
     Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test,
-    Transaction, TransactionId, Update, Verdict, Wanted,
+    Transaction, TransactionId, TypedEntry, Update, Verdict, Wanted,
 };
 use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
 use crate::ids::SessionId;
@@ -43,7 +43,7 @@ impl Kind {
     pub const fn of(bytes: &[u8]) -> Self {
         match bytes {
             [16..32, ..] => Self::Call,
-            [32..48, ..] => Self::Query,
+            [32..64, ..] => Self::Query,
             _ => Self::Command,
         }
     }
@@ -157,6 +157,8 @@ tagged!(Query {
     34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
     35 => Observe { keys: PER_KEY },
     36 => Count { slots: Plain },
+    48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
+    49 => Census { slot: Plain },
 });
 
 tagged!(Response {
@@ -173,6 +175,8 @@ tagged!(Response {
     11 => Observed { at: Plain, keys: PER_KEY },
     12 => Count(keys: Amount),
     13 => Fetched { at: Plain, keys: PER_KEY, excerpts: PER_KEY },
+    15 => TypedPage { at: Plain, entries: PAGE, more: Flag },
+    16 => Census(census: Plain),
 });
 
 tagged!(Test {
@@ -223,4 +227,5 @@ record!(Remote { key: KEY, locked: Plain });
 record!(Update { key: KEY, lock: Plain, change: Plain });
 record!(Decision { updates: PER_KEY, verdict: Plain });
 record!(Listed { key: KEY, item: Plain });
+record!(TypedEntry { listed: Plain, kind: Maybe(Plain) });
 record!(Event { key: KEY, version: Plain, kind: Plain });

@@ -65,7 +65,7 @@ impl<'a> Pattern<'a> {
         // The view keeps the name, so its bytes count as several rows.
         view.spend(1 + name.len() as u64 / 16, 0)?;
         // The user's access to the prefix has been checked, but the full name may be reserved or too long.
-        if check_key("", &[Bytes::new()], request.context.database, &name).is_err() {
+        if check_key("", &[Bytes::new()], request.context, &name).is_err() {
             return Ok(None);
         }
         let key = request.context.database.key(&name);

@@ -7,10 +7,15 @@ use haystack_wire::message::data::{Item, UNCOMMITTED};
 use haystack_wire::message::directory::GroupView;
 
 use super::*;
+use crate::commands::context::Context;
 
 struct Store {
     keys: Vec<Bytes>,
     requests: usize,
+}
+
+fn all_keys() -> Keyspace {
+    Keyspace::selected(Context::default(), &[Bytes::new()])
 }
 
 fn map() -> PartitionMap {
@@ -34,8 +39,7 @@ impl Store {
 
     /// Runs one `SCAN` that is out of time after its first request. Returns the next cursor and the keys.
     fn scan(&mut self, daemon: &mut Cursors, cursor: u64) -> (u64, Vec<Bytes>) {
-        let mut walk =
-            Walk::scan(&["SCAN".into(), cursor.to_string().into()], &[Bytes::new()], daemon).unwrap();
+        let mut walk = Walk::scan(&["SCAN".into(), cursor.to_string().into()], all_keys(), daemon).unwrap();
         while let Some(Request::Query(Query::List { after, limit, .. })) = walk.next_request(&map(), |_| true)
         {
             self.requests += 1;
@@ -43,7 +47,7 @@ impl Store {
             let count = (limit as usize / 16).max(1);
             let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
             let page = rest.iter().take(count).map(|key| Listed { key: key.clone(), item: item.clone() });
-            walk.on_page(page.collect(), rest.len() > count);
+            walk.on_page(page.map(Into::into).collect(), rest.len() > count);
             walk.cut_short();
         }
         let result = (walk.next_cursor(), walk.keys.clone());
@@ -122,7 +126,7 @@ fn split_map(count: u16) -> PartitionMap {
 
 /// Runs a walk with one key per page. Both partitions split after `split_after` requests.
 fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
-    let mut walk = Walk::new(goal, &[Bytes::new()], None).unwrap();
+    let mut walk = Walk::new(goal, all_keys(), None).unwrap();
     let keys_in =
         |slots: SlotRange| keys.iter().filter(move |key| (slots.first..=slots.last).contains(&slot_of(key)));
     for requests in 0.. {
@@ -135,7 +139,7 @@ fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
                 let mut rest =
                     keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
                 let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
-                let page = Vec::from_iter(rest.next().map(|key| Listed { key: key.clone(), item }));
+                let page = Vec::from_iter(rest.next().map(|key| Listed { key: key.clone(), item }.into()));
                 walk.on_page(page, rest.next().is_some());
             }
             _ => break,

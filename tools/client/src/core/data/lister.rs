@@ -7,7 +7,8 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::ids::ClusterId;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Listed, Pattern, Query, Response};
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Listed, Pattern, Query, Response, TypedEntry};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
 
@@ -34,6 +35,7 @@ const REQUESTS_MAX: usize = 16;
 pub struct Lister {
     prefix: Bytes,
     values: bool,
+    is_typed: bool,
     cluster: Option<ClusterId>,
     /// One cursor per slot range. A cursor's index is the tag of its request.
     cursors: Vec<Cursor>,
@@ -55,15 +57,17 @@ pub struct Lister {
 struct Cursor {
     slots: SlotRange,
     after: Option<Bytes>,
-    entries: VecDeque<Listed>,
+    entries: VecDeque<TypedEntry>,
     more: bool,
     limit: usize,
     /// Whether the last page was dropped to save memory. The next page is then always kept.
     was_dropped: bool,
+    /// Whether the leader has refused a typed page, so that this page is requested without types.
+    lacks_types: bool,
 }
 
-fn size(entry: &Listed) -> usize {
-    entry.key.len() + entry.item.value.len()
+fn size(entry: &TypedEntry) -> usize {
+    entry.listed.key.len() + entry.listed.item.value.len()
 }
 
 impl Lister {
@@ -77,10 +81,12 @@ impl Lister {
             more: true,
             limit: PAGE_MIN,
             was_dropped: false,
+            lacks_types: false,
         };
         Self {
             prefix,
             values,
+            is_typed: false,
             cluster: None,
             cursors: vec![cursor],
             empty: VecDeque::from([0]),
@@ -91,6 +97,12 @@ impl Lister {
             retry_at: None,
             error: None,
         }
+    }
+
+    /// Like [`new`](Self::new), but the listing does not fail at a collection, and
+    /// [`poll_typed_entry`](Self::poll_typed_entry) tells each key's type.
+    pub fn typed(prefix: Bytes, after: Option<Bytes>, values: bool) -> Self {
+        Self { is_typed: true, ..Self::new(prefix, after, values) }
     }
 
     /// Takes the next request to submit.
@@ -117,7 +129,12 @@ impl Lister {
         }
         self.empty.pop_front();
         self.in_flight += 1;
-        let query = Query::List { slots, prefix: self.prefix.clone(), after, limit, values: self.values };
+        let (prefix, values) = (self.prefix.clone(), self.values);
+        let query = if self.is_typed && !self.cursors[index].lacks_types {
+            Query::ListTyped { slots, prefix, after, limit, values }
+        } else {
+            Query::List { slots, prefix, after, limit, values }
+        };
         Some((index as Tag, Request::Query(query)))
     }
 
@@ -126,8 +143,19 @@ impl Lister {
     pub fn handle_outcome(&mut self, tag: Tag, outcome: Result<Answer, Error>, now: Instant) {
         let index = tag as usize;
         self.in_flight -= 1;
+        let was_typed = self.is_typed && !core::mem::take(&mut self.cursors[index].lacks_types);
         match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => self.on_page(index, entries, more),
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+                self.on_page(index, entries.into_iter().map(TypedEntry::from).collect(), more)
+            }
+            Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => {
+                self.on_page(index, entries, more)
+            }
+            // Below feature level 4, all keys hold strings. The level may be raised before the following page.
+            Err(Error::Refused(Refusal::Malformed)) if was_typed => {
+                self.cursors[index].lacks_types = true;
+                self.empty.push_back(index);
+            }
             Ok(Answer::Response(Response::Skipped(key))) => {
                 let cursor = &mut self.cursors[index];
                 (cursor.after, cursor.limit) = (Some(Bytes::copy_from_slice(&key)), cursor.limit * 4);
@@ -153,6 +181,14 @@ impl Lister {
     /// # Errors
     /// If the listing has failed. A new `Lister` can continue after the last key returned.
     pub fn poll_entry(&mut self) -> Result<Option<Listed>, TaskError> {
+        Ok(self.poll_typed_entry()?.map(|entry| entry.listed))
+    }
+
+    /// Like [`poll_entry`](Self::poll_entry). Only a [typed](Self::typed) listing tells collections from strings.
+    ///
+    /// # Errors
+    /// If the listing has failed.
+    pub fn poll_typed_entry(&mut self) -> Result<Option<TypedEntry>, TaskError> {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
@@ -163,7 +199,7 @@ impl Lister {
         let entry = self.cursors[index].entries.pop_front();
         if let Some(entry) = &entry {
             self.buffered -= size(entry);
-            self.last = Some(entry.key.clone());
+            self.last = Some(entry.listed.key.clone());
         }
         self.schedule(index);
         Ok(entry)
@@ -179,15 +215,15 @@ impl Lister {
         self.in_flight > 0 || !self.empty.is_empty()
     }
 
-    fn on_page(&mut self, index: usize, mut entries: Vec<Listed>, more: bool) {
+    fn on_page(&mut self, index: usize, mut entries: Vec<TypedEntry>, more: bool) {
         let cursor = &mut self.cursors[index];
-        let last = entries.last().map(|entry| Bytes::copy_from_slice(&entry.key));
-        entries.retain(|entry| contains(cursor.slots, slot_of(&entry.key)));
+        let last = entries.last().map(|entry| Bytes::copy_from_slice(&entry.listed.key));
+        entries.retain(|entry| contains(cursor.slots, slot_of(&entry.listed.key)));
         let bytes: usize = entries.iter().map(size).sum();
         let must_keep = core::mem::take(&mut cursor.was_dropped);
         if !must_keep && bytes > 2 * cursor.limit && self.buffered + bytes > BUFFER_MAX {
             cursor.was_dropped = true;
-            return self.heads.push(Reverse((Bytes::copy_from_slice(&entries[0].key), index)));
+            return self.heads.push(Reverse((Bytes::copy_from_slice(&entries[0].listed.key), index)));
         }
         self.buffered += bytes;
         cursor.more = more && last.is_some();
@@ -202,7 +238,7 @@ impl Lister {
     fn schedule(&mut self, index: usize) {
         let cursor = &self.cursors[index];
         match cursor.entries.front() {
-            Some(entry) => self.heads.push(Reverse((entry.key.clone(), index))),
+            Some(entry) => self.heads.push(Reverse((entry.listed.key.clone(), index))),
             None if cursor.more => self.empty.push_back(index),
             None => {}
         }

@@ -2,7 +2,9 @@
 //! checkpoints.
 
 use super::*;
+use crate::message::census::{Census, KeyCounts};
 use crate::message::data::*;
+use crate::message::rows::Type;
 
 /// Encodes as `05 40c8 07 0102`.
 const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
@@ -84,6 +86,11 @@ fn queries() -> Vec<(Query, &'static str)> {
         (Query::Read { keys: wanted() }, "20 01 01 'k' 01"),
         (Query::Observe { keys: wanted() }, "23 01 01 'k' 01"),
         (Query::Count { slots: SlotRange { first: Slot(1), last: Slot(2) } }, "24 0001 0002"),
+        (Query::Census { slot: Slot(2) }, "31 0002"),
+        (
+            Query::ListTyped { slots: SLOTS, prefix: text("p"), after: None, limit: 1000, values: true },
+            "30 0000 1fff 01 'p' 00 43e8 01",
+        ),
         (
             Query::List {
                 slots: SLOTS,
@@ -149,6 +156,24 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
             "0b 09 02 01 01 'v' 05 09 01 43e8 02 09",
         ),
         (Response::Count(3), "0c 03"),
+        (
+            Response::TypedPage {
+                at: LogIndex(3),
+                entries: vec![TypedEntry {
+                    listed: Listed { key: text("k"), item: item() },
+                    kind: Some(Type::List),
+                }],
+                more: true,
+            },
+            "0f 03 01 01 'k' 01 'v' 05 09 01 43e8 01 02 01",
+        ),
+        (
+            Response::Census(Census {
+                slots: SLOTS,
+                databases: vec![KeyCounts { keys: 3, expiring: 2, mean_ttl_ms: 1000 }],
+            }),
+            "10 0000 1fff 01 03 02 43e8",
+        ),
     ];
     let mut samples = responses.map(|(response, bytes)| (response.into(), format!("0a {bytes}"))).to_vec();
     samples.push((Outcome::Executed { at: VERSION, decision: text("d") }, "09 05 09 01 'd'".to_owned()));

@@ -1,0 +1,37 @@
+//! Measures the node's replicas for `INFO`.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_core::node::Node;
+use haystack_resp::NodeStats;
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+
+const PERIOD: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Sampler {
+    due: Instant,
+    /// Each replica's count of expired keys in the last sample. The total must not fall when a replica leaves.
+    expired: BTreeMap<GroupId, u64>,
+    expired_total: u64,
+}
+
+impl Sampler {
+    /// The node's figures, unless the last sample is recent.
+    pub(super) fn sample(&mut self, now: Instant, node: &Node) -> Option<NodeStats> {
+        if now < self.due {
+            return None;
+        }
+        self.due = now + PERIOD;
+        let (before, mut stored_bytes) = (std::mem::take(&mut self.expired), 0);
+        for group in node.groups() {
+            let expired = group.store().map_or(0, |store| store.stats().keys_expired);
+            self.expired_total += expired.saturating_sub(before.get(&group.id()).copied().unwrap_or(0));
+            self.expired.insert(group.id(), expired);
+            stored_bytes += group.stored_bytes();
+        }
+        Some(NodeStats { stored_bytes, expired_keys: self.expired_total })
+    }
+}

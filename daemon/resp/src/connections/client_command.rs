@@ -1,0 +1,146 @@
+//! The `CLIENT` command.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::clients::{Client, Interrupt};
+use super::connection::Connection;
+use super::shared::Shared;
+use crate::commands::context::integer;
+use crate::limits::NAME_BYTES_MAX;
+use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// `CLIENT KILL` has six filters, and each costs a pass over all connections.
+const FILTERS_MAX: usize = 6;
+
+/// Validates the name of a connection or a client library.
+pub(super) fn label(word: &[u8], what: &str) -> Result<String, Reply> {
+    if word.len() > NAME_BYTES_MAX {
+        return Err(Reply::error(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes.")));
+    }
+    if !word.iter().all(u8::is_ascii_graphic) {
+        return Err(Reply::error(format!(
+            "ERR {what} cannot contain spaces, newlines or special characters."
+        )));
+    }
+    Ok(String::from_utf8_lossy(word).into_owned())
+}
+
+fn parse_id(word: &Bytes) -> Result<u64, Reply> {
+    integer(word).map(i64::cast_unsigned).map_err(|_| Reply::error("ERR Invalid client ID"))
+}
+
+/// Keeps the clients that match one filter of `CLIENT LIST` or `CLIENT KILL`.
+fn filter(clients: &mut Vec<Arc<Client>>, name: &[u8], value: &Bytes) -> Result<(), Reply> {
+    match (&*lowercase(name), &*lowercase(value)) {
+        (b"id", _) => parse_id(value).map(|id| clients.retain(|it| it.id.0 == id))?,
+        (b"addr", _) => clients.retain(|it| it.addresses.1.to_string() == *value),
+        (b"laddr", _) => clients.retain(|it| it.addresses.0.to_string() == *value),
+        (b"user", _) => clients.retain(|it| it.profile.read().user == *value),
+        (b"type", b"normal") => clients.retain(|it| !it.is_subscriber()),
+        (b"type", b"pubsub") => clients.retain(|it| it.is_subscriber()),
+        (b"type", b"master" | b"replica" | b"slave") => clients.clear(),
+        (b"type", _) => return Err(Reply::error(format!("ERR Unknown client type '{}'", echoed(value)))),
+        _ => return Err(SYNTAX),
+    }
+    Ok(())
+}
+
+impl Connection {
+    /// Shows the session's state to the other connections.
+    pub(super) fn publish_profile(&self) {
+        let (session, mut profile) = (&self.session, self.client.profile.write());
+        profile.name.clone_from(&session.name);
+        session.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
+        profile.library.clone_from(&session.library);
+        (profile.database, profile.protocol) = (session.database, self.protocol_number());
+        profile.queued = session.multi().map(|multi| multi.queued.len());
+    }
+
+    /// The connections of this daemon that the user may see. Only an administrator of all keys sees those of other users.
+    pub(super) fn visible_clients(&self, shared: &Shared) -> Result<Vec<Arc<Client>>, Reply> {
+        let user = self.user()?;
+        let mut clients: Vec<_> = shared.pool.clients.read().values().cloned().collect();
+        if !(user.rights.admin && user.reads_all()) {
+            clients.retain(|client| client.profile.read().user == user.name);
+        }
+        Ok(clients)
+    }
+
+    pub(super) fn client(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+        // Earlier commands of the same transaction may have changed the session.
+        self.publish_profile();
+        let session = &mut self.session;
+        match (&*lowercase(&words[1]), &words[2..]) {
+            (b"id", []) => return Ok(Reply::Integer(self.id.0.cast_signed())),
+            (b"getname", []) if session.name.is_empty() => return Ok(Reply::Nil),
+            (b"getname", []) => return Ok(Reply::bulk(session.name.clone())),
+            (b"info", []) => return Ok(Reply::Text(self.client.line(shared.now))),
+            (b"list", options) => return self.list_clients(shared, options),
+            (b"kill", [address]) => {
+                let filters = ["addr".into(), address.clone(), "skipme".into(), "no".into()];
+                if self.kill_clients(shared, &filters)? == 0 {
+                    return Err(Reply::error("ERR No such client"));
+                }
+            }
+            (b"kill", filters @ [_, ..]) => return self.kill_clients(shared, filters).map(Reply::count),
+            (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
+            (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
+            (b"setname", [name]) => session.name = label(name, "Client names")?,
+            (b"setinfo", [field, value]) => match &*lowercase(field) {
+                b"lib-name" => session.library[0] = label(value, "lib-name")?,
+                b"lib-ver" => session.library[1] = label(value, "lib-ver")?,
+                _ => return Err(Reply::error(format!("ERR Unrecognized option '{}'", echoed(field)))),
+            },
+            (name @ (b"id" | b"getname" | b"info" | b"kill" | b"setname" | b"setinfo"), _) => {
+                return Err(wrong_arity(&format!("client|{}", echoed(name))));
+            }
+            _ => {
+                return Err(unknown_subcommand(
+                    words,
+                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, SETINFO or SETNAME",
+                ));
+            }
+        }
+        Ok(OK)
+    }
+
+    fn list_clients(&self, shared: &Shared, options: &[Bytes]) -> Result<Reply, Reply> {
+        let mut clients = self.visible_clients(shared)?;
+        match options {
+            [] => {}
+            [name, value] => filter(&mut clients, name, value)?,
+            [name, ids @ ..] if name.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+                let ids = ids.iter().map(parse_id).collect::<Result<BTreeSet<_>, _>>()?;
+                clients.retain(|client| ids.contains(&client.id.0));
+            }
+            _ => return Err(SYNTAX),
+        }
+        Ok(Reply::Text(clients.iter().map(|client| client.line(shared.now)).collect()))
+    }
+
+    /// Asks the gateways to close the matching connections, and returns their number.
+    fn kill_clients(&self, shared: &mut Shared, filters: &[Bytes]) -> Result<usize, Reply> {
+        let (user, (filters, rest)) = (self.user()?, filters.as_chunks());
+        user.check_right(user.rights.admin, "client|kill")?;
+        if !rest.is_empty() || filters.len() > FILTERS_MAX {
+            return Err(SYNTAX);
+        }
+        let (mut clients, mut skips_own) = (self.visible_clients(shared)?, true);
+        for [name, value] in filters {
+            match (&*lowercase(name), &*lowercase(value)) {
+                (b"skipme", answer @ (b"yes" | b"no")) => skips_own = answer == b"yes",
+                _ => filter(&mut clients, name, value)?,
+            }
+        }
+        clients.retain(|client| !skips_own || client.id != self.id);
+        for client in &clients {
+            shared.pool.clients.write().remove(&client.id);
+            shared.interrupts.push(Interrupt { gateway: client.gateway, id: client.id });
+        }
+        Ok(clients.len())
+    }
+}

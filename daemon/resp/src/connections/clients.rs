@@ -1,0 +1,103 @@
+//! What the other threads of a daemon can see of a connection.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
+
+use haystack_wire::Instant;
+use haystack_wire::database::Database;
+
+use crate::commands::table::{COMMANDS, Command};
+use crate::execution::backend::ConnectionId;
+use crate::locked::Locked;
+
+/// A request to close a connection, which may belong to another gateway of the pool.
+#[derive(Clone, Copy, Debug)]
+pub struct Interrupt {
+    /// The index of the gateway that must handle the request.
+    pub gateway: usize,
+    pub(super) id: ConnectionId,
+}
+
+/// The properties of a connection that commands on keys do not change.
+#[derive(Debug, Default)]
+pub(super) struct Profile {
+    pub(super) name: String,
+    /// Empty before authentication.
+    pub(super) user: String,
+    pub(super) library: [String; 2],
+    pub(super) database: Database,
+    pub(super) protocol: i64,
+    /// The number of queued commands, within a transaction.
+    pub(super) queued: Option<usize>,
+    /// The numbers of subscribed channels, patterns and shard channels.
+    pub(super) subscriptions: [usize; 3],
+}
+
+/// A connection's entry in `CLIENT LIST`. Only the connection's own gateway writes it.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub(super) id: ConnectionId,
+    /// The index of the connection's gateway in the pool.
+    pub(super) gateway: usize,
+    /// The local and the remote address.
+    pub(super) addresses: (SocketAddr, SocketAddr),
+    pub(super) profile: Locked<Profile>,
+    pub(super) is_blocked: AtomicBool,
+    opened: Instant,
+    /// The index of the latest command, and when it began in nanoseconds.
+    command: AtomicUsize,
+    active_at: AtomicU64,
+}
+
+impl Client {
+    pub(super) fn new(
+        id: ConnectionId,
+        gateway: usize,
+        addresses: (SocketAddr, SocketAddr),
+        now: Instant,
+    ) -> Self {
+        let (profile, is_blocked) = Default::default();
+        Self {
+            id,
+            gateway,
+            addresses,
+            profile,
+            is_blocked,
+            opened: now,
+            command: usize::MAX.into(),
+            active_at: now.as_nanos().into(),
+        }
+    }
+
+    pub(super) fn note_command(&self, command: &Command, now: Instant) {
+        self.command.store(command.index, Relaxed);
+        self.active_at.store(now.as_nanos(), Relaxed);
+    }
+
+    pub(super) fn is_subscriber(&self) -> bool {
+        self.profile.read().subscriptions != [0; 3]
+    }
+
+    /// The connection's line in `CLIENT LIST`.
+    pub(super) fn line(&self, now: Instant) -> String {
+        let is_subscriber = self.is_subscriber();
+        let Profile { name, user, library, database, protocol, queued, subscriptions } =
+            &*self.profile.read();
+        let flags = [('P', is_subscriber), ('x', queued.is_some()), ('b', self.is_blocked.load(Relaxed))];
+        let flags: String = flags.into_iter().filter_map(|(flag, is_set)| is_set.then_some(flag)).collect();
+        let [age, idle] = [self.opened, Instant::from_nanos(self.active_at.load(Relaxed))]
+            .map(|at| now.saturating_since(at).as_secs());
+        let ((local, remote), [library, version], [sub, psub, ssub]) =
+            (self.addresses, library, subscriptions);
+        format!(
+            "id={} addr={remote} laddr={local} name={name} age={age} idle={idle} flags={} db={} sub={sub} psub={psub} \
+             ssub={ssub} multi={} cmd={} user={user} resp={protocol} lib-name={library} lib-ver={version}\n",
+            self.id.0,
+            if flags.is_empty() { "N" } else { &flags },
+            database.number(),
+            queued.map_or(-1, usize::cast_signed),
+            COMMANDS.get(self.command.load(Relaxed)).map_or("NULL", |command| command.name),
+        )
+    }
+}

@@ -1,0 +1,254 @@
+//! The `INFO` command (docs/reference/redis-monitoring.md).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::message::census::KeyCounts;
+use haystack_wire::slot::SLOTS;
+
+use super::awaited::Awaited;
+use super::command_stats::Figure;
+use super::connection::Connection;
+use super::shared::{Port, Shared};
+use super::stats::Stats;
+use crate::commands::table::{COMMANDS, Command};
+use crate::protocol::reply::Reply;
+
+/// The Redis version that the gateway reports. Clients use it to choose features.
+pub(super) const REDIS_VERSION: &str = "7.2.4";
+
+/// Formats the lines of a section.
+macro_rules! fields {
+    ($($name:ident: $value:expr),* $(,)?) => {
+        format!(concat!($(stringify!($name), ":{}\r\n"),*), $($value),*)
+    };
+}
+
+/// Which users see a section.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Audience {
+    Everyone,
+    /// The section reveals something about the keys of all users.
+    ReadersOfAll,
+}
+
+type Section = (&'static str, Audience, fn(&Connection, &Shared) -> String);
+
+const SECTIONS: [Section; 10] = [
+    ("Server", Audience::Everyone, server),
+    ("Clients", Audience::Everyone, clients),
+    ("Memory", Audience::Everyone, memory),
+    ("Persistence", Audience::Everyone, persistence),
+    ("Stats", Audience::Everyone, stats),
+    ("Replication", Audience::Everyone, |_, _| fields! { role: "master", connected_slaves: 0 }),
+    ("Commandstats", Audience::ReadersOfAll, command_stats),
+    ("Errorstats", Audience::ReadersOfAll, error_stats),
+    ("Cluster", Audience::Everyone, cluster),
+    ("Keyspace", Audience::ReadersOfAll, keyspace),
+];
+
+fn is_wanted(section: &str, wanted: &[Bytes]) -> bool {
+    let has = |name: &str| wanted.iter().any(|word| word.eq_ignore_ascii_case(name.as_bytes()));
+    has(section)
+        || has("all")
+        || has("everything")
+        || section != "Commandstats" && (wanted.is_empty() || has("default"))
+}
+
+/// A size as Redis abbreviates it.
+fn human(bytes: u64) -> String {
+    match bytes.max(1).ilog(1024) as usize {
+        0 => format!("{bytes}B"),
+        power => {
+            format!("{:.2}{}", bytes as f64 / (1_u64 << (10 * power)) as f64, char::from(b"BKMGTPE"[power]))
+        }
+    }
+}
+
+fn server(connection: &Connection, shared: &Shared) -> String {
+    let uptime = shared.now.saturating_since(shared.started).as_secs();
+    fields! {
+        redis_version: REDIS_VERSION,
+        server_name: "stormy-haystack",
+        haystack_version: env!("CARGO_PKG_VERSION"),
+        redis_mode: connection.mode(),
+        arch_bits: usize::BITS,
+        tcp_port: connection.addresses.0.port(),
+        server_time_usec: shared.unix_ms * 1000,
+        uptime_in_seconds: uptime,
+        uptime_in_days: uptime / (24 * 3600),
+    }
+}
+
+fn clients(_: &Connection, shared: &Shared) -> String {
+    let stats = shared.daemon_stats();
+    fields! {
+        connected_clients: stats.connections,
+        blocked_clients: 0,
+        maxclients: shared.config.connections,
+    }
+}
+
+fn memory(connection: &Connection, shared: &Shared) -> String {
+    let (used, peak, limit) = (shared.resident_bytes, shared.peak_bytes, shared.config.memory_limit);
+    let mut text = fields! {
+        used_memory: used,
+        used_memory_human: human(used),
+        used_memory_rss: used,
+        used_memory_peak: peak,
+        used_memory_peak_human: human(peak),
+        maxmemory: limit,
+        maxmemory_human: human(limit),
+        maxmemory_policy: "noeviction",
+    };
+    if connection.reads_all() {
+        text += &fields! { used_memory_dataset: shared.pool.node.read().stored_bytes };
+    }
+    text
+}
+
+fn persistence(connection: &Connection, shared: &Shared) -> String {
+    let mut text = fields! {
+        loading: 0,
+        rdb_bgsave_in_progress: 0,
+        aof_enabled: u8::from(shared.config.is_durable),
+        aof_rewrite_in_progress: 0,
+    };
+    if connection.reads_all() {
+        // A durable cluster saves each write before acknowledging it, and any other cluster never does.
+        let unsaved = COMMANDS.iter().filter(|it| !shared.config.is_durable && it.flags().contains(&"write"));
+        let succeeded =
+            unsaved.map(|it| shared.figures(it)).map(|[calls, .., failed]| calls.saturating_sub(failed));
+        text += &fields! { rdb_changes_since_last_save: succeeded.sum::<u64>() };
+    }
+    text
+}
+
+fn stats(connection: &Connection, shared: &Shared) -> String {
+    let counters = shared.counters().into_iter().filter(|(_, audience, _)| connection.is_in(*audience));
+    let baseline = shared.pool.baseline.read();
+    let since_reset =
+        |name, count: u64| count.saturating_sub(baseline.counters.get(name).copied().unwrap_or(0));
+    counters.map(|(name, _, count)| format!("{name}:{}\r\n", since_reset(name, count))).collect()
+}
+
+fn command_stats(_: &Connection, shared: &Shared) -> String {
+    let baseline = shared.pool.baseline.read();
+    let line = |command: &Command| {
+        let (new, old) = (shared.figures(command), baseline.commands.get(command.index).unwrap_or(&[0; 4]));
+        let [calls, nanos, rejected, failed] = std::array::from_fn(|at| new[at].wrapping_sub(old[at]));
+        let (name, micros, mean) = (command.name, nanos / 1000, nanos as f64 / 1000.0 / calls.max(1) as f64);
+        (calls > 0 || rejected > 0).then(|| {
+            format!(
+                "cmdstat_{name}:calls={calls},usec={micros},usec_per_call={mean:.2},rejected_calls={rejected},\
+                 failed_calls={failed}\r\n"
+            )
+        })
+    };
+    COMMANDS.iter().filter_map(line).collect()
+}
+
+fn error_stats(_: &Connection, shared: &Shared) -> String {
+    shared.errors().into_iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
+}
+
+fn cluster(connection: &Connection, shared: &Shared) -> String {
+    let mut text = fields! { cluster_enabled: u8::from(connection.port == Port::Cluster) };
+    if connection.reads_all() {
+        let stale = u64::from(SLOTS).saturating_sub(shared.key_counter.fresh_slots);
+        text += &fields! { haystack_keyspace_stale_slots: stale };
+    }
+    text
+}
+
+fn keyspace(connection: &Connection, shared: &Shared) -> String {
+    let is_own = |slot| {
+        shared.topology().is_some_and(|it| it.map.partition_of(slot).is_some_and(|part| it.owns(part)))
+    };
+    let line = |database: Database| {
+        let number = database.number();
+        let includes = |slot| connection.port == Port::Standalone || number == 0 && is_own(slot);
+        let KeyCounts { keys, expiring, mean_ttl_ms } = shared.key_counter.total(database, includes);
+        (keys > 0).then(|| format!("db{number}:keys={keys},expires={expiring},avg_ttl={mean_ttl_ms}\r\n"))
+    };
+    Database::all().filter_map(line).collect()
+}
+
+impl Shared {
+    fn daemon_stats(&self) -> Stats {
+        self.pool.stats_without(self.index).plus(&Stats { lookups: self.executor.lookups(), ..self.stats })
+    }
+
+    /// The counters of the Stats section, since the daemon started.
+    fn counters(&self) -> Vec<(&'static str, Audience, u64)> {
+        use Audience::{Everyone, ReadersOfAll};
+        let (stats, errors) = (self.daemon_stats(), self.errors().values().sum());
+        vec![
+            ("total_connections_received", Everyone, stats.accepted),
+            ("total_commands_processed", Everyone, stats.commands),
+            ("total_net_input_bytes", ReadersOfAll, stats.input_bytes),
+            ("total_net_output_bytes", ReadersOfAll, stats.output_bytes),
+            ("rejected_connections", Everyone, stats.rejected),
+            ("expired_keys", ReadersOfAll, self.pool.node.read().expired_keys),
+            ("evicted_keys", Everyone, 0),
+            ("evicted_clients", ReadersOfAll, stats.evicted),
+            ("keyspace_hits", ReadersOfAll, stats.lookups.hits),
+            ("keyspace_misses", ReadersOfAll, stats.lookups.misses),
+            ("total_error_replies", ReadersOfAll, errors),
+        ]
+    }
+
+    /// A command's figures in all gateways, since the daemon started.
+    fn figures(&self, command: &Command) -> [u64; 4] {
+        [Figure::Calls, Figure::Nanoseconds, Figure::Rejected, Figure::Failed].map(|figure| {
+            self.pool.commands.iter().map(|stats| stats.get(command, figure)).fold(0, u64::wrapping_add)
+        })
+    }
+
+    fn errors(&self) -> BTreeMap<String, u64> {
+        let mut sums = BTreeMap::new();
+        for (code, count) in self.pool.commands.iter().flat_map(|stats| stats.errors.read().clone()) {
+            *sums.entry(code).or_default() += count;
+        }
+        sums
+    }
+
+    /// Makes `INFO` count from now on. The daemon's metrics keep counting from its start.
+    pub(super) fn reset_info(&self) {
+        self.pool.commands.iter().for_each(|stats| stats.errors.write().clear());
+        let counters = self.counters().into_iter().map(|(name, _, count)| (name, count)).collect();
+        let mut baseline = self.pool.baseline.write();
+        (baseline.counters, baseline.commands) =
+            (counters, COMMANDS.iter().map(|it| self.figures(it)).collect());
+    }
+}
+
+impl Connection {
+    fn reads_all(&self) -> bool {
+        self.session.user.as_ref().is_some_and(|user| user.reads_all())
+    }
+
+    fn is_in(&self, audience: Audience) -> bool {
+        audience == Audience::Everyone || self.reads_all()
+    }
+
+    /// Whether the keys should be counted before `INFO` is answered with these sections.
+    pub(super) fn needs_census(&self, shared: &Shared, wanted: &[Bytes]) -> bool {
+        shared.backend.has_collections && self.reads_all() && is_wanted("Keyspace", wanted)
+    }
+
+    pub(super) fn handle_census(&mut self, shared: &mut Shared) {
+        if let Some(Awaited::Census(wanted)) = self.awaited.take() {
+            self.reply(&self.info(shared, &wanted));
+        }
+    }
+
+    pub(super) fn info(&self, shared: &Shared, wanted: &[Bytes]) -> Reply {
+        let sections =
+            SECTIONS.iter().filter(|(name, audience, _)| self.is_in(*audience) && is_wanted(name, wanted));
+        let texts: Vec<String> =
+            sections.map(|(name, _, text)| format!("# {name}\r\n{}", text(self, shared))).collect();
+        Reply::Text(texts.join("\r\n"))
+    }
+}

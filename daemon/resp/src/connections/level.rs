@@ -1,0 +1,109 @@
+//! Finds out whether the cluster is at feature level 4, before a command that may need it
+//! (docs/internals/redis.md#feature-levels).
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request as Native};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::data::Query;
+use haystack_wire::message::maintenance::LEVEL_DATA;
+
+use super::awaited::{Awaited, Form, Request};
+use super::connection::Connection;
+use super::shared::Shared;
+use crate::commands::context::Context;
+use crate::commands::op::Name;
+use crate::commands::table::{Alone, Command, Kind, Local};
+use crate::execution::backend::{Failure, Owner};
+use crate::protocol::parser::Parsed;
+use crate::protocol::reply::{OK, Reply};
+
+const fn uses_store(command: &Command) -> bool {
+    !matches!(
+        command.kind,
+        Kind::Local(_)
+            | Kind::Alone(Alone::Auth | Alone::Hello)
+            | Kind::Multi
+            | Kind::Discard
+            | Kind::Quit
+            | Kind::Reset
+    )
+}
+
+impl Connection {
+    /// Whether the gateway must ask a leader for the level first. A node that has just started reports level 1.
+    #[inline]
+    pub(super) fn needs_level_probe(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> bool {
+        if shared.backend.has_collections || shared.node_level >= LEVEL_DATA {
+            return false;
+        }
+        match command.kind {
+            Kind::Local(Local::Select) => words[1] != "0",
+            Kind::Data(name) => {
+                matches!(name, Name::Family(_) | Name::Copy) || self.session.database.number() != 0
+            }
+            _ => uses_store(command),
+        }
+    }
+
+    /// Refuses a command in a database that was selected while the level was unknown, and has turned out not to exist.
+    #[inline]
+    pub(super) fn check_database(&mut self, shared: &Shared, command: &Command) -> Result<(), Reply> {
+        if shared.backend.has_collections || self.session.database.number() == 0 || !uses_store(command) {
+            return Ok(());
+        }
+        self.session.end_transaction();
+        self.context(shared).check_level()
+    }
+
+    /// Sends a query that only a leader at level 4 accepts. The request keeps a third of its time.
+    pub(super) fn start_level_probe(&mut self, shared: &mut Shared, request: Request) {
+        if let Some(failure) = self.refusal(shared, request.position) {
+            return self.handle_level_probe(shared, request, Err(failure));
+        }
+        let (query, spare) =
+            (Query::Census { slot: Slot(0) }, self.deadline.saturating_since(shared.now) / 3);
+        shared.backend.submit(
+            shared.now,
+            Owner::Connection(self.id),
+            Native::Query(query),
+            self.deadline - spare,
+        );
+        self.awaited = Some(Awaited::Level(request));
+    }
+
+    pub(super) fn handle_level_probe(
+        &mut self,
+        shared: &mut Shared,
+        request: Request,
+        outcome: Result<Answer, Failure>,
+    ) {
+        let Ok(Parsed::Request(words)) = &request.parsed else { return };
+        let Ok(command) = Command::of(words) else { return };
+        shared.backend.has_collections |= outcome.is_ok();
+        match outcome
+            .err()
+            .filter(|it| !it.is_level_too_low() && self.needs_level_probe(shared, command, words))
+        {
+            // Some libraries ignore a failed SELECT, and would then write to database 0.
+            Some(_) if command.kind == Kind::Local(Local::Select) => {
+                let database =
+                    Context { has_collections: true, ..self.context(shared) }.parse_database(&words[1]);
+                let reply = database.map(|database| self.session.database = database).err().unwrap_or(OK);
+                self.publish_profile();
+                self.reply(&reply);
+            }
+            Some(failure) => {
+                if command.kind == Kind::Watch {
+                    self.session.break_watches();
+                }
+                let is_unjoined = matches!(failure, Failure::Unavailable(_)) && shared.topology().is_none();
+                let failure = if is_unjoined { Failure::no_map() } else { failure };
+                self.fail(shared, &Form::Lookup(request), &failure);
+            }
+            None => match self.prerequisite(shared, command, words, request.position) {
+                Some(work) => self.begin(shared, work, request.position),
+                None => self.held = Some(request),
+            },
+        }
+    }
+}

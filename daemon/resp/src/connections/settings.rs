@@ -1,0 +1,130 @@
+//! `CONFIG`, and the commands for the logs that its settings report as turned off.
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+
+use super::connection::Connection;
+use super::shared::Shared;
+use crate::commands::context::integer;
+use crate::commands::glob;
+use crate::limits::{PATTERN_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// The settings that choose among Redis's encodings, with their defaults. They change no result, so any number is
+/// accepted and remembered.
+const ENCODING_SETTINGS: [(&str, i64); 16] = [
+    ("hash-max-listpack-entries", 512),
+    ("hash-max-listpack-value", 64),
+    ("hash-max-ziplist-entries", 512),
+    ("hash-max-ziplist-value", 64),
+    ("list-compress-depth", 0),
+    ("list-max-listpack-size", -2),
+    ("list-max-ziplist-size", -2),
+    ("set-max-intset-entries", 512),
+    ("set-max-listpack-entries", 128),
+    ("set-max-listpack-value", 64),
+    ("stream-node-max-bytes", 4096),
+    ("stream-node-max-entries", 100),
+    ("zset-max-listpack-entries", 128),
+    ("zset-max-listpack-value", 64),
+    ("zset-max-ziplist-entries", 128),
+    ("zset-max-ziplist-value", 64),
+];
+
+pub(super) fn slow_log(words: &[Bytes]) -> Result<Reply, Reply> {
+    match &*lowercase(&words[1]) {
+        b"get" => Ok(Reply::Array(Vec::new())),
+        b"len" => Ok(Reply::Integer(0)),
+        b"reset" => Ok(OK),
+        _ => Err(unknown_subcommand(words, "GET, LEN or RESET")),
+    }
+}
+
+pub(super) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
+    match &*lowercase(&words[1]) {
+        b"latest" | b"history" => Ok(Reply::Array(Vec::new())),
+        b"histogram" => Ok(Reply::Map(Vec::new())),
+        b"reset" => Ok(Reply::Integer(0)),
+        _ => Err(unknown_subcommand(words, "HISTOGRAM, HISTORY, LATEST or RESET; see the daemon's metrics")),
+    }
+}
+
+fn unchangeable(name: &[u8]) -> Reply {
+    Reply::error(if name.starts_with(b"maxmemory-") || name.starts_with(b"lfu-") {
+        "ERR stormy-haystack never evicts keys; give them a time to live, or raise `memory_limit`"
+    } else if name == b"notify-keyspace-events" {
+        "ERR stormy-haystack sends no keyspace notifications; use `haystackctl watch`"
+    } else {
+        "ERR CONFIG SET cannot change settings here; edit the daemon's config file"
+    })
+}
+
+impl Connection {
+    fn settings(&self, shared: &Shared) -> Vec<(&'static str, String)> {
+        let (config, context) = (&shared.config, self.context(shared));
+        let databases = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
+        let mut settings = vec![
+            ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
+            ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),
+            ("databases", databases.to_string()),
+            ("latency-monitor-threshold", "0".to_owned()),
+            ("latency-tracking", "no".to_owned()),
+            ("maxclients", config.connections.to_string()),
+            ("maxmemory", config.memory_limit.to_string()),
+            ("maxmemory-policy", "noeviction".to_owned()),
+            ("notify-keyspace-events", String::new()),
+            ("proto-max-bulk-len", REQUEST_BYTES_MAX.to_string()),
+            ("save", String::new()),
+            ("slowlog-log-slower-than", "-1".to_owned()),
+            ("timeout", "0".to_owned()),
+        ];
+        let changed = shared.pool.settings.read();
+        settings.extend(
+            ENCODING_SETTINGS
+                .map(|(name, default)| (name, changed.get(name).unwrap_or(&default).to_string())),
+        );
+        settings
+    }
+
+    pub(super) fn config(&self, shared: &Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+        let (user, settings) = (self.user()?, self.settings(shared));
+        match (&*lowercase(&words[1]), &words[2..]) {
+            (b"get", patterns @ [_, ..]) => {
+                if patterns.iter().map(|it| it.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
+                    return Err(Reply::error(format!(
+                        "ERR the patterns are longer than {PATTERN_BYTES_MAX} bytes"
+                    )));
+                }
+                let patterns: Vec<Vec<u8>> = patterns.iter().map(|it| it.to_ascii_lowercase()).collect();
+                let matching = settings
+                    .into_iter()
+                    .filter(|(name, _)| patterns.iter().any(|it| glob::matches(it, name.as_bytes())));
+                Ok(Reply::Map(
+                    matching.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect(),
+                ))
+            }
+            (b"set", pairs @ [_, ..]) if pairs.len().is_multiple_of(2) => {
+                let mut changes = Vec::new();
+                for [name, value] in pairs.as_chunks().0 {
+                    let name = name.to_ascii_lowercase();
+                    if !settings.iter().any(|it| it.0.as_bytes() == name && it.1 == *value) {
+                        let known = ENCODING_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
+                        changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
+                        user.check_right(user.rights.admin, "config|set")?;
+                    }
+                }
+                shared.pool.settings.write().extend(changes);
+                Ok(OK)
+            }
+            (b"resetstat", []) => {
+                user.check_right(user.rights.admin, "config|resetstat")?;
+                shared.reset_info();
+                Ok(OK)
+            }
+            (b"get", _) => Err(wrong_arity("config|get")),
+            (b"set", _) => Err(wrong_arity("config|set")),
+            _ => Err(unknown_subcommand(words, "GET, RESETSTAT or SET")),
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! The stored keys that a listing covers (docs/internals/redis.md#databases).
+
+use bytes::Bytes;
+use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::Pattern;
+
+use crate::commands::context::Context;
+
+/// The names in one database that begin with one prefix.
+#[derive(Debug)]
+pub(super) struct KeyRange {
+    pub(super) database: Database,
+    /// The prefix of the stored keys.
+    pub(super) prefix: Bytes,
+}
+
+/// The keys that a user can see in some databases.
+#[derive(Debug)]
+pub(crate) struct Keyspace {
+    /// Sorted by database and prefix. The ranges of one database are disjoint.
+    pub(super) ranges: Vec<KeyRange>,
+    /// Whether the cluster is known to be at feature level 4.
+    pub(super) is_level_4: bool,
+    /// Whether these are the loaded scripts, which are hidden otherwise.
+    pub(super) is_of_scripts: bool,
+}
+
+impl KeyRange {
+    /// The slot of all keys in the range, if the prefix has a hash tag.
+    fn slot(&self) -> Option<Slot> {
+        Pattern::Prefix(self.prefix.clone()).slot()
+    }
+
+    /// Whether a partition with these slots can have keys in the range.
+    pub(super) fn overlaps(&self, slots: SlotRange) -> bool {
+        self.slot().is_none_or(|slot| (slots.first..=slots.last).contains(&slot))
+    }
+}
+
+impl Keyspace {
+    fn new(context: Context, databases: impl Iterator<Item = Database>, prefixes: &[Bytes]) -> Self {
+        let ranges = |database: Database| {
+            prefixes.iter().map(move |it| KeyRange { database, prefix: database.key(it) })
+        };
+        Self {
+            ranges: databases.flat_map(ranges).collect(),
+            is_level_4: context.has_collections,
+            is_of_scripts: false,
+        }
+    }
+
+    /// The keys in the selected database that have one of a user's prefixes.
+    pub(crate) fn selected(context: Context, prefixes: &[Bytes]) -> Self {
+        Self::new(context, [context.database].into_iter(), prefixes)
+    }
+
+    /// Like [`Self::selected`], for all databases that the client could select.
+    pub(crate) fn all(context: Context, prefixes: &[Bytes]) -> Self {
+        let count = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
+        Self::new(context, Database::all().take(count.into()), prefixes)
+    }
+
+    pub(crate) fn scripts() -> Self {
+        let ranges = vec![KeyRange { database: Database::default(), prefix: SCRIPT_PREFIX.into() }];
+        Self { ranges, is_level_4: false, is_of_scripts: true }
+    }
+
+    /// Keeps only the names that begin with `literal`.
+    pub(super) fn narrow(&mut self, literal: &Bytes) {
+        self.ranges.retain_mut(|range| {
+            let wanted = range.database.key(literal);
+            if wanted.starts_with(&range.prefix) {
+                range.prefix.clone_from(&wanted);
+            }
+            range.prefix.starts_with(&wanted)
+        });
+    }
+
+    /// The database of the first range.
+    pub(super) fn database(&self) -> Database {
+        self.ranges.first().map(|range| range.database).unwrap_or_default()
+    }
+
+    /// Whether these are all keys of one database.
+    pub(super) fn is_whole_database(&self) -> bool {
+        matches!(&self.ranges[..], [range] if range.prefix == range.database.prefix())
+    }
+
+    /// If a listing of `database` must omit this stored key, the prefix that it shares with its hidden neighbors.
+    pub(super) fn hidden_prefix<'a>(&self, database: Database, key: &'a [u8]) -> Option<&'a [u8]> {
+        let start = database.prefix().len();
+        let reserved = reserved_prefix(key.get(start..)?, self.is_level_4).filter(|_| !self.is_of_scripts)?;
+        Some(&key[..start + reserved.len()])
+    }
+
+    /// Whether the key is hidden at feature level 4, which the cluster may have reached without the gateway's knowledge.
+    pub(super) fn is_doubtful(&self, key: &[u8]) -> bool {
+        !self.is_level_4 && reserved_prefix(key, true) != reserved_prefix(key, false)
+    }
+}
