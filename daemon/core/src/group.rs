@@ -34,6 +34,7 @@ mod transfer;
 mod turns;
 mod types;
 mod views;
+mod waits;
 mod watchers;
 
 use std::collections::VecDeque;

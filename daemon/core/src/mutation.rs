@@ -257,6 +257,12 @@ mutations! {
         PartitionsNotProbed,
         /// After a conflict, a job tries again without taking a turn.
         TurnNotTaken,
+        /// A leader holds a `Wait` although its key has changed since the gateway read it.
+        WaitIgnoresState,
+        /// A blocking pop of unknown outcome is tried again instead of being resolved.
+        PopRepeated,
+        /// A claim is cleared as soon as its pop is committed.
+        ClaimClearedEarly,
         /// A job that has taken a turn commits without checking the versions that it read.
         TurnReplacesValidation,
     }

@@ -71,6 +71,7 @@ mod checkpoint;
 mod collections;
 mod digest;
 mod distribution;
+mod edits;
 mod expiry;
 mod frozen;
 mod history;
@@ -111,6 +112,7 @@ pub use subscriptions::ByPattern;
 pub use tree::Lookup;
 
 use digest::Digest;
+pub(crate) use edits::edit_hash;
 use overlays::Overlays;
 use records::Records;
 use removals::Removals;
@@ -236,6 +238,8 @@ pub struct Store {
     reserved: u64,
     subscriptions: Box<Subscriptions>,
     removals: Removals,
+    /// The hashes of the recently edited collections, while the leader tracks them.
+    edits: Option<std::collections::BTreeSet<u64>>,
     /// The log index of the last change in the watch history, and its ordinal within that entry. Only used while that
     /// entry is applied.
     last_change: (LogIndex, u16),
@@ -266,6 +270,7 @@ impl Store {
             freed_at_once: 0,
             reserved: 0,
             subscriptions: Box::default(),
+            edits: None,
             removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(group, first, last),

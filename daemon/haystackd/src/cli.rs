@@ -179,6 +179,9 @@ pub(crate) struct Dev {
     /// The same for Redis Cluster clients [default: 7379, or free ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_cluster_port: Option<u16>,
+    /// Requeue the element of a blocking pop if its client or daemon fails before the client's next command
+    #[structopt(long)]
+    pub(crate) resp_redeliver: bool,
     /// First of the consecutive TCP ports for the status page and metrics; 0 picks free ports [default: 9742, or free
     /// ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]

@@ -145,6 +145,7 @@ impl Cluster {
         let name = format!("n{}", position + 1);
         config::Settings {
             resp: self.ports.standalone.get(position).map(SocketAddr::to_string),
+            resp_redeliver: self.options.resp_redeliver.then_some(true),
             resp_cluster: self.ports.cluster.get(position).map(SocketAddr::to_string),
             metrics: self.ports.metrics.get(position).map(SocketAddr::to_string),
             ..member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)

@@ -151,6 +151,7 @@ impl Listeners {
             memory_limit: node.memory_limit,
             is_durable,
             batches: true,
+            redelivers: config.redelivers,
             users: config.users.clone(),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));

@@ -1,6 +1,8 @@
 //! Layer 2: what each command means, as a function on a private copy of its keys.
 
 pub(crate) mod access;
+pub(crate) mod blocking;
+pub(crate) mod claims;
 pub(crate) mod context;
 mod families;
 pub(crate) mod family;

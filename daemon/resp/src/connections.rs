@@ -2,6 +2,8 @@
 
 mod arrival;
 mod awaited;
+mod blocked;
+mod blocking;
 mod client_command;
 pub(crate) mod clients;
 mod command_stats;

@@ -22,6 +22,12 @@ pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// The limit on keys per command, transaction or script, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
+/// The most bytes in the blocked commands of one daemon. Its threads get equal shares.
+pub const BLOCKED_BYTES_MAX: usize = 64 << 20;
+/// The bytes that each awaited key adds to a blocked command.
+pub const BLOCKED_KEY_BYTES: usize = 512;
+/// Blocking pops pause while a gateway has this many bytes of elements to put back, or of claims to clear.
+pub const RETURNED_BYTES_MAX: usize = 64 << 20;
 /// The most commands in one transaction.
 pub const COMMANDS_MAX: usize = 2 * KEYS_MAX;
 /// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.

@@ -113,7 +113,7 @@ fn converse(data: &[u8]) -> Vec<u8> {
         }
         if gateway.is_finished(id) {
             gateway.handle_disconnect(id);
-            assert_eq!(gateway.stats().gauges().map(|gauge| gauge.count), [0; 3], "something is left");
+            assert!(gateway.stats().gauges().iter().all(|gauge| gauge.count == 0), "something is left");
             return output;
         }
     }

@@ -11,7 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
-use crate::lab::redis::{batching, progress};
+use crate::lab::redis::{batching, blocking, progress};
 use crate::lab::{copies, durable, large, placement, splits};
 
 /// A schedule with a name.
@@ -90,6 +90,9 @@ impl Schedule {
         OverlayDroppedEarly => once(backups::a_backup_page_that_is_lost),
         OnePartitionRetried => once(backups::a_backup_source_that_dies),
         MergeIgnoresWatchers => over_seeds(batching::batching_on_and_off),
+        WaitIgnoresState => over_seeds(blocking::blocked_clients_under_changing_leaders),
+        PopRepeated => over_seeds(blocking::pops_of_unknown_outcome),
+        ClaimClearedEarly => over_seeds(blocking::claims_of_a_dead_gateway),
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),

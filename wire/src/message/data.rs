@@ -34,8 +34,10 @@ pub const TTL_MAX_MS: u64 = 36_525_000 * 24 * 3600 * 1000;
 pub const LEVEL_3_TTL_MAX_MS: u64 = 3653 * 24 * 3600 * 1000;
 /// Longest time for which a [`Call::Prepare`] may lock keys before their partition recovers the transaction.
 pub const PATIENCE_MAX_MS: u32 = 30_000;
-/// Longest time for which a leader holds a [`Query::Watch`] that has no changes to return.
+/// Longest time for which a leader holds a [`Query::Watch`] or [`Query::Wait`] that has no changes to return.
 pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
+/// Maximum keys of a [`Query::Wait`]. That many of the longest keys fit one request.
+pub const WAIT_KEYS_MAX: usize = 48;
 /// Per partition, the maximum number of waiting watchers and of distinct watched patterns.
 pub const WATCHERS_MAX: usize = 10_000;
 /// Maximum bytes of the distinct patterns of one partition.
@@ -73,6 +75,15 @@ pub struct Wanted {
     pub key: Bytes,
     /// Whether the transaction reads its value.
     pub needs_value: bool,
+}
+
+/// A key of a [`Query::Wait`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AwaitedKey {
+    /// The key.
+    pub key: Bytes,
+    /// The log position of a version that the client has no use for.
+    pub seen: Option<LogIndex>,
 }
 
 /// A key that another partition has locked for a transaction.
@@ -329,6 +340,14 @@ pub enum Query {
         /// The keys.
         keys: Vec<Wanted>,
     },
+    /// Waits until one of these keys of one partition is written as a collection. A key that exists in another version
+    /// than the one seen ends the wait at once. Answered by [`Response::Woken`]. It needs feature level 4.
+    Wait {
+        /// The keys.
+        keys: Vec<AwaitedKey>,
+        /// How long the leader may hold the request.
+        wait_ms: u32,
+    },
     /// Counts a partition's keys. Answered by [`Response::Count`].
     Count {
         /// The slots that the client expects the partition to own. A mismatch is refused with `WrongGroup`.
@@ -469,6 +488,8 @@ pub enum Response {
         /// The stored data.
         keys: Vec<Observed>,
     },
+    /// The positions of the keys of a [`Query::Wait`] that may have changed. It is empty after a timeout.
+    Woken(Vec<u32>),
     /// The number of keys. During a mass expiry it includes some that have expired.
     Count(u64),
     /// Like [`Self::Observed`], for keys of which some hold collections.

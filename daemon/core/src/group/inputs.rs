@@ -312,6 +312,7 @@ impl Group {
         }
         self.replica.flush(now);
         self.pump(now, sink);
+        self.with_requests(now, sink, Requests::expire_waits);
         if self.with_requests(now, sink, Requests::start_read_round) {
             self.pump(now, sink);
         }
@@ -352,6 +353,7 @@ impl Group {
             self.leads().then_some(self.requests.next_session_expiry()),
             self.reconfiguration.poll_timeout(&self.replica),
             self.requests.next_turn_timeout(),
+            self.requests.next_wait_timeout(),
             self.store().filter(|store| store.clock() != 0).and_then(|_| {
                 earliest([
                     self.requests.poll_timeout(),

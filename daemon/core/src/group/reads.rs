@@ -39,6 +39,8 @@ pub(super) enum Target {
     Fetch(Vec<Wanted>, Vec<Selection>),
     /// Nothing: a backup only needs to know that this replica still leads.
     Leadership,
+    /// Nothing: a `Wait` has timed out. A deposed leader must not answer it, or the client would keep waiting there.
+    WaitTimeout,
     /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
     Turn(u64),
     /// The number of keys.
@@ -70,7 +72,7 @@ impl Target {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Get(key) => key.len(),
-            Self::Leadership | Self::Turn(_) => 0,
+            Self::Leadership | Self::WaitTimeout | Self::Turn(_) => 0,
             Self::Count(_) | Self::Census(_) => COUNT_BYTES,
             Self::Items(keys) => key_bytes(keys),
             Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),

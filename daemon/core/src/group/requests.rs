@@ -22,6 +22,7 @@ use super::reads::{Asked, ListOptions, Read, Reads, Target};
 use super::replica::Replica;
 use super::resolver::Resolver;
 use super::turns::{Attempt, Turns, Work, Writer, resubmit};
+use super::waits::{Wait, Waits};
 use super::watchers::{Watch, Watchers};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
@@ -82,6 +83,8 @@ pub(super) struct Requests {
     /// `None` unless a writer has recently held or waited for a key.
     turns: Option<Box<Turns>>,
     watchers: Watchers,
+    /// `None` unless clients wait for collections.
+    waits: Option<Box<Waits>>,
     /// The indexes of this leader's `Subscribe` entries. Applied entries are dropped when another entry is added.
     subscribes: VecDeque<LogIndex>,
     headroom: Option<Headroom>,
@@ -97,6 +100,7 @@ impl Requests {
             reads,
             blocked,
             turns: None,
+            waits: None,
             watchers,
             subscribes: VecDeque::new(),
             headroom: None,
@@ -165,6 +169,13 @@ impl Requests {
             Ok(Query::List { slots, prefix, after, limit, values }) => {
                 let list = Some(ListOptions { prefix, values, is_typed: false });
                 return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
+            }
+            Ok(Query::Wait { keys, wait_ms }) => {
+                if let Err(refusal) =
+                    self.waits.get_or_insert_default().on_wait(cx, reply_to, id, &keys, wait_ms)
+                {
+                    return cx.refuse(reply_to, id, refusal);
+                }
             }
             Ok(Query::Watch { history, .. }) if history != cx.replica.history() => {
                 cx.reply(reply_to, id, Response::HistoryLost.into());
@@ -515,6 +526,24 @@ impl Requests {
     #[inline]
     pub(super) fn wake_watchers(&mut self, cx: &mut Context<'_>) {
         self.watchers.wake_watchers(cx);
+        let Some(waits) = &mut self.waits else { return };
+        waits.wake(cx);
+        if let (None, Machine::Data(store)) = (waits.poll_timeout(), &mut cx.replica.machine) {
+            store.stop_tracking_edits();
+            self.waits = None;
+        }
+    }
+
+    #[inline]
+    pub(super) fn expire_waits(&mut self, cx: &mut Context<'_>) {
+        let Some(waits) = &mut self.waits else { return };
+        for Wait { reply_to, id, .. } in waits.take_overdue(cx.now) {
+            self.on_read(cx, reply_to, id, Target::WaitTimeout);
+        }
+    }
+
+    pub(super) fn next_wait_timeout(&self) -> Option<Instant> {
+        self.waits.as_ref()?.poll_timeout()
     }
 
     /// The earliest deadline of a blocked read or a watch.
@@ -563,6 +592,9 @@ impl Requests {
         }
         while let Some((read, _)) = self.blocked.fetches.pop() {
             replica.refuse(read.reply_to, read.id, why.clone(), sink);
+        }
+        for wait in self.waits.iter_mut().flat_map(|waits| waits.take_all()) {
+            replica.refuse(wait.reply_to, wait.id, why.clone(), sink);
         }
         for waiter in self.blocked.take() {
             replica.refuse(waiter.reply_to, waiter.id, why.clone(), sink);

@@ -69,6 +69,7 @@ pub(super) fn evaluate(
         ),
         Target::Fetch(keys, _) => bounded(Response::Observed { at, keys: observe(store, keys, time)? }),
         Target::Leadership => BackupReply::Done.into(),
+        Target::WaitTimeout => Response::Woken(Vec::new()).into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
         Target::Count(slots) => {
             store.has_slots(*slots)?;

@@ -516,6 +516,9 @@ const fn is_refused_as_full(output: &Out) -> bool {
 
 /// Whether a call or query uses a feature that was added after `LEVEL_DATA`, and that `level` lacks.
 fn exceeds_level(command: &Bytes, level: u32) -> bool {
+    if Query::is_wait(command) {
+        return level < LEVEL_COLLECTIONS;
+    }
     if BackupRequest::matches(command) {
         return level < LEVEL_BACKUP;
     }

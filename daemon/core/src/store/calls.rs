@@ -306,6 +306,7 @@ impl Store {
             Change::Expire(_) if mutated!(self.limits, RenewalIgnored) || self.records.get(key).is_none() => {
             }
             Change::Edit(edit) => {
+                self.note_edit(key);
                 self.edit(key, edit);
                 self.touch_collection(key, edit.expiry);
             }

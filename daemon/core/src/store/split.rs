@@ -109,6 +109,7 @@ impl Store {
             reserved: 0,
             subscriptions: Box::new(self.subscriptions.split(at)),
             removals: self.removals.clone(),
+            edits: None,
             last_change: (LogIndex::ZERO, 0),
             digest: Digest::new(new, at, self.last).with(moved),
             overlays: Overlays::default(),

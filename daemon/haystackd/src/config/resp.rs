@@ -32,6 +32,7 @@ pub(crate) struct Resp {
     pub(crate) cluster: Option<SocketAddr>,
     pub(crate) timeout: Duration,
     pub(crate) threads: usize,
+    pub(crate) redelivers: bool,
     pub(crate) users: Option<Users>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
@@ -74,6 +75,7 @@ impl fmt::Display for Resp {
         if self.exposed().is_some() && self.tls.is_none() {
             writeln!(f, "insecure_resp_without_tls = \"{INSECURE_WORDS}\"")?;
         }
+        writeln!(f, "resp_redeliver = {}", self.redelivers)?;
         writeln!(f, "resp_threads = {}", self.threads)?;
         writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
     }
@@ -162,6 +164,7 @@ impl Check<'_> {
             cluster,
             timeout: Duration::from_millis(millis),
             threads: threads as usize,
+            redelivers: settings.resp_redeliver.unwrap_or(false),
             users: users.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users),
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),

@@ -102,6 +102,7 @@ impl Member {
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));
         flag(&mut command, "--resp", settings.resp.as_deref());
         flag(&mut command, "--resp-cluster", settings.resp_cluster.as_deref());
+        flag(&mut command, "--resp-redeliver", settings.resp_redeliver.map(|is_on| is_on.to_string()));
         flag(&mut command, "--metrics", settings.metrics.as_deref());
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());

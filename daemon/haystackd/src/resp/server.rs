@@ -113,7 +113,11 @@ impl Server {
     /// Serves until it has been stopped and every connection is closed.
     pub(super) fn run(mut self, mut mailbox: Mailbox) -> io::Result<()> {
         let mut events = Events::with_capacity(1024);
-        while !self.is_stopping || !self.streams.is_empty() || !self.lingering.is_empty() {
+        while !self.is_stopping
+            || !self.streams.is_empty()
+            || !self.lingering.is_empty()
+            || self.gateway.has_undelivered()
+        {
             let timeout = self.timeout();
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),

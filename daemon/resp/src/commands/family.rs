@@ -111,6 +111,14 @@ impl Keys {
     }
 }
 
+/// A step of the gateway itself, which needs more input than a command's words. The rules of [`Run`] apply.
+pub(crate) trait Internal: std::fmt::Debug + Send + Sync {
+    fn run(&self, view: &mut View) -> Result<Reply, Reply>;
+
+    /// Adds rows to those that the step's definition prefetches.
+    fn prefetch(&self, _: &mut Need) {}
+}
+
 /// A command with the right number of arguments.
 #[derive(Debug)]
 pub(crate) struct Request {
@@ -120,13 +128,25 @@ pub(crate) struct Request {
     /// The stored keys, in the order of the words.
     pub(crate) keys: Vec<Bytes>,
     pub(crate) context: Context,
+    /// The step that runs instead of the definition's function.
+    internal: Option<Box<dyn Internal>>,
 }
 
 impl Request {
     pub(crate) fn new(definition: &'static Definition, words: &[Bytes], context: Context) -> Self {
         let positions = definition.keys.positions(words).into_iter().flatten();
         let keys = positions.map(|at| context.database.key(&words[at])).collect();
-        Self { definition, words: words.to_vec(), keys, context }
+        Self { definition, words: words.to_vec(), keys, context, internal: None }
+    }
+
+    /// An internal step with the rights and the prefetching of `definition`.
+    pub(super) fn internal(
+        definition: &'static Definition,
+        keys: Vec<Bytes>,
+        context: Context,
+        step: impl Internal + 'static,
+    ) -> Self {
+        Self { definition, words: Vec::new(), keys, context, internal: Some(Box::new(step)) }
     }
 
     /// The stored key that the word at this position names.
@@ -139,6 +159,9 @@ impl Request {
     }
 
     pub(crate) fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+        if let Some(step) = &self.internal {
+            return step.run(view);
+        }
         if self.definition.access != Access::Read {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
@@ -147,6 +170,7 @@ impl Request {
 
     /// Adds the rows that the command will probably read from one of its keys.
     pub(crate) fn prefetch(&self, need: &mut Need) {
+        self.internal.iter().for_each(|step| step.prefetch(need));
         let by_name =
             |name: &Bytes| need.select(Select::Row { index: Index::Names, subkey: names::subkey(name) }, 0);
         match self.definition.prefetch {

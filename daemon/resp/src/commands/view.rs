@@ -263,6 +263,14 @@ impl View {
         self.cells.get_mut(key)?.draft.as_deref_mut()
     }
 
+    /// The changed keys that hold collections, with their types and lengths.
+    pub(crate) fn written_collections(&self) -> impl Iterator<Item = (&Bytes, Type, u64)> {
+        self.cells.iter().filter_map(|(key, cell)| {
+            let draft = cell.draft.as_ref().filter(|_| cell.is_written)?;
+            Some((key, draft.stored.kind, draft.rows(draft.stored.kind.main_index())))
+        })
+    }
+
     pub(crate) fn is_written(&self, key: &Bytes) -> bool {
         self.cells.get(key).is_some_and(|cell| cell.is_written)
     }

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::blocked::Blocked;
 use super::loads::Loads;
 use crate::execution::backend::Doubt;
 use crate::execution::scan::Walk;
@@ -46,6 +47,7 @@ pub(super) enum Form {
 #[derive(Debug)]
 pub(super) enum Awaited {
     Unit(Form),
+    Blocked(Box<Blocked>),
     Walk(Box<Walk>),
     Resolve,
     Map(Request),

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 
-use super::clients::{Client, Interrupt};
+use super::clients::{Action, Client, Interrupt};
 use super::connection::Connection;
 use super::shared::Shared;
 use crate::commands::context::integer;
@@ -80,6 +81,7 @@ impl Connection {
             (b"getname", []) => return Ok(Reply::bulk(session.name.clone())),
             (b"info", []) => return Ok(Reply::Text(self.client.line(shared.now))),
             (b"list", options) => return self.list_clients(shared, options),
+            (b"unblock", arguments) => return self.unblock(shared, arguments),
             (b"kill", [address]) => {
                 let filters = ["addr".into(), address.clone(), "skipme".into(), "no".into()];
                 if self.kill_clients(shared, &filters)? == 0 {
@@ -101,7 +103,7 @@ impl Connection {
             _ => {
                 return Err(unknown_subcommand(
                     words,
-                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, SETINFO or SETNAME",
+                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, SETINFO, SETNAME or UNBLOCK",
                 ));
             }
         }
@@ -122,6 +124,20 @@ impl Connection {
         Ok(Reply::Text(clients.iter().map(|client| client.line(shared.now)).collect()))
     }
 
+    fn unblock(&self, shared: &mut Shared, arguments: &[Bytes]) -> Result<Reply, Reply> {
+        let action = match arguments {
+            [_] => Action::TimeOut,
+            [_, reason] if reason.eq_ignore_ascii_case(b"timeout") => Action::TimeOut,
+            [_, reason] if reason.eq_ignore_ascii_case(b"error") => Action::Fail,
+            [_, _] => return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR")),
+            _ => return Err(wrong_arity("client|unblock")),
+        };
+        let (id, clients) = (integer(&arguments[0])?.cast_unsigned(), self.visible_clients(shared)?);
+        let client = clients.iter().find(|it| it.id.0 == id).filter(|it| it.is_blocked.swap(false, Relaxed));
+        shared.interrupts.extend(client.map(|it| Interrupt { gateway: it.gateway, id: it.id, action }));
+        Ok(Reply::Integer(client.is_some().into()))
+    }
+
     /// Asks the gateways to close the matching connections, and returns their number.
     fn kill_clients(&self, shared: &mut Shared, filters: &[Bytes]) -> Result<usize, Reply> {
         let (user, (filters, rest)) = (self.user()?, filters.as_chunks());
@@ -139,7 +155,11 @@ impl Connection {
         clients.retain(|client| !skips_own || client.id != self.id);
         for client in &clients {
             shared.pool.clients.write().remove(&client.id);
-            shared.interrupts.push(Interrupt { gateway: client.gateway, id: client.id });
+            shared.interrupts.push(Interrupt {
+                gateway: client.gateway,
+                id: client.id,
+                action: Action::Kill,
+            });
         }
         Ok(clients.len())
     }

@@ -11,12 +11,22 @@ use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
 use crate::locked::Locked;
 
-/// A request to close a connection, which may belong to another gateway of the pool.
+/// A request to close or unblock a connection, which may belong to another gateway of the pool.
 #[derive(Clone, Copy, Debug)]
 pub struct Interrupt {
     /// The index of the gateway that must handle the request.
     pub gateway: usize,
     pub(super) id: ConnectionId,
+    pub(super) action: Action,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Action {
+    Kill,
+    /// Ends a blocked command with nil.
+    TimeOut,
+    /// Ends a blocked command with an error.
+    Fail,
 }
 
 /// The properties of a connection that commands on keys do not change.

@@ -7,6 +7,7 @@ use haystack_wire::Instant;
 
 use super::arrival::Arrival;
 use super::awaited::{Awaited, Request};
+use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
@@ -67,6 +68,7 @@ pub(super) struct Connection {
     pub(super) held: Option<Request>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
+    pub(super) deliveries: Deliveries,
     /// Set while the current command is an `EXEC`.
     pub(super) exec: Option<Exec>,
     /// When the current command started, and when it must be answered.
@@ -115,6 +117,7 @@ impl Connection {
             held: None,
             run: Run::default(),
             awaited: None,
+            deliveries: Deliveries::default(),
             exec: None,
             started: shared.now,
             deadline: shared.now,
@@ -135,7 +138,12 @@ impl Connection {
         self.session.user.is_none() && self.awaited.is_none()
     }
 
-    const fn is_serving(&self) -> bool {
+    /// Whether the client has closed at least its sending side.
+    pub(super) const fn has_closed(&self) -> bool {
+        self.has_hung_up || matches!(self.life, Life::Ended)
+    }
+
+    pub(super) const fn is_serving(&self) -> bool {
         matches!(self.life, Life::Open | Life::Ended)
     }
 
@@ -165,6 +173,7 @@ impl Connection {
                     self.arrival = Arrival::default();
                 }
                 self.parser.push(bytes);
+                self.deliveries.handle_input();
                 self.arrival.handle_input(self.parser.buffered() >= READ_AHEAD_BYTES);
             }
             _ => return,
@@ -201,6 +210,7 @@ impl Connection {
 
     pub(super) fn handle_sent(&mut self, bytes: usize) {
         self.sent += bytes;
+        self.deliveries.handle_sent(bytes);
         self.flush_at = None;
         if self.sent > self.output.len() / 2 {
             self.output.drain(..std::mem::take(&mut self.sent));
@@ -282,7 +292,11 @@ impl Connection {
     }
 
     const fn freeable_bytes(&self) -> usize {
-        self.parser.memory() + self.output.capacity() + self.session.bytes() + self.run.bytes()
+        self.parser.memory()
+            + self.output.capacity()
+            + self.session.bytes()
+            + self.run.bytes()
+            + self.deliveries.bytes
     }
 
     pub(super) const fn evictable_bytes(&self) -> usize {
@@ -338,7 +352,7 @@ impl Connection {
             shared.executor.cancel(shared.now, &mut shared.backend, self.id);
         }
         for _ in 0..COMMANDS_BUDGET {
-            if self.awaited.is_some() {
+            if self.awaited.is_some() || shared.executor.waiters.holds(self.id) {
                 return false;
             }
             if self.run.is_empty() {

@@ -12,6 +12,7 @@ use super::scripts::{self, check_flush_mode};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
+use crate::commands::blocking::Blocking;
 use crate::commands::context::{Context, integer};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
@@ -29,6 +30,10 @@ type Origin = (u64, bool);
 
 fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
     user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
+}
+
+fn as_blocking(step: &Step) -> Option<Blocking> {
+    if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }
 }
 
 impl Connection {
@@ -164,6 +169,9 @@ impl Connection {
         if let Some(failure) = self.refusal(shared, position) {
             return self.fail(shared, &Form::Single, &failure);
         }
+        if let Some(command) = as_blocking(&step) {
+            return self.begin_blocking(shared, command);
+        }
         self.run.push(step, self.running_bytes);
         self.run.has_deadline = true;
         // While a slot is redirected, each command must be checked for that slot.
@@ -171,7 +179,7 @@ impl Connection {
             && self.knowledge.redirected_slot(shared.now).is_none()
             && let Some(request) = self.next_request(&mut shared.stats)
         {
-            match self.following_step(shared, &request) {
+            match self.following_step(shared, &request).filter(|(step, _)| as_blocking(step).is_none()) {
                 Some((step, bytes)) => self.run.push(step, bytes),
                 None => return self.held = Some(request),
             }

@@ -1,5 +1,7 @@
 //! The gateway's interface to its I/O driver.
 
+mod wakeups;
+
 use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,7 +15,8 @@ use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
 
-use super::clients::Interrupt;
+use super::blocked::BlockedClients;
+use super::clients::{Action, Interrupt};
 use super::connection::Connection;
 use super::pool::Pool;
 use super::shared::{Config, Port, Shared};
@@ -23,8 +26,10 @@ use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::executor::Executor;
+use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
+use crate::protocol::reply::Reply;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
@@ -85,6 +90,7 @@ impl Gateway {
         // The per-connection limits already bound the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
         let shared = Shared {
+            blocked: BlockedClients::new(config.redelivers, index, &mut rng),
             config,
             backend: Backend::new(Client::new(client, now, rng.fork())?, rng, pool.doubts.clone()),
             executor: Executor::default(),
@@ -141,6 +147,7 @@ impl Gateway {
             job_bytes,
             users,
             lookups: self.shared.executor.lookups(),
+            requeued: self.shared.blocked.returns.requeued,
             ..self.shared.stats
         }
     }
@@ -222,9 +229,15 @@ impl Gateway {
         self.shared.interrupts.pop()
     }
 
-    /// Closes a connection once its running command is answered.
+    /// Closes a connection once its running command is answered, or ends its blocked command.
     pub fn handle_interrupt(&mut self, interrupt: Interrupt) {
-        self.update(interrupt.id, |connection, _| connection.kill());
+        self.update(interrupt.id, |connection, _| match interrupt.action {
+            Action::Kill => connection.kill(),
+            Action::TimeOut => connection.interrupt(Reply::NilArray),
+            Action::Fail => {
+                connection.interrupt(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
+            }
+        });
     }
 
     /// Counts a connection that the driver closes for a TLS error.
@@ -351,6 +364,7 @@ impl Gateway {
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
             executor.poll_timeout(),
+            self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.next_map_request(),
             self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
@@ -369,6 +383,7 @@ impl Gateway {
         }
         shared.executor.handle_timeout(now, &mut shared.backend);
         self.deliver(now);
+        self.run_wakeups(now);
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };
             if let Some(connection) = self.connections.get_mut(&id) {
@@ -398,9 +413,13 @@ impl Gateway {
     /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
-            let Shared { backend, executor, key_counter, .. } = &mut self.shared;
+            let Shared { backend, executor, key_counter, blocked, .. } = &mut self.shared;
             if let Some((id, done)) = executor.poll_done() {
-                self.update(id, |connection, shared| connection.handle_done(shared, done));
+                if Returns::owns(id) {
+                    blocked.returns.handle_done(now, id, done);
+                } else {
+                    self.update(id, |connection, shared| connection.handle_done(shared, done));
+                }
             } else {
                 match backend.poll(now) {
                     Some((Owner::Census, outcome)) => {
@@ -414,6 +433,15 @@ impl Gateway {
                     }
                     Some((Owner::Part(Reader::Job(id), part), outcome)) => {
                         executor.handle_job(now, backend, (id, part), outcome)
+                    }
+                    Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
+                    Some((Owner::Sweep(slots), outcome)) => {
+                        if let Some(orphans) = &mut blocked.orphans {
+                            orphans.handle_answer(now, backend, &mut blocked.returns, slots, outcome);
+                        }
+                    }
+                    Some((Owner::Connection(id), outcome)) if Returns::owns(id) => {
+                        blocked.returns.handle_resolved(now, id, outcome)
                     }
                     Some((Owner::Connection(id), outcome)) => {
                         self.update(id, |connection, shared| connection.handle_answer(shared, outcome));
@@ -429,6 +457,7 @@ impl Gateway {
     fn update(&mut self, id: ConnectionId, change: impl FnOnce(&mut Connection, &mut Shared)) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         change(connection, &mut self.shared);
+        connection.review_blocking(&mut self.shared);
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
             self.connections.swap_remove(&id);

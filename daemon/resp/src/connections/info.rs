@@ -85,7 +85,7 @@ fn clients(_: &Connection, shared: &Shared) -> String {
     let stats = shared.daemon_stats();
     fields! {
         connected_clients: stats.connections,
-        blocked_clients: 0,
+        blocked_clients: stats.blocked,
         maxclients: shared.config.connections,
     }
 }

@@ -9,6 +9,7 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
 
+use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::pool::Pool;
 use super::stats::Stats;
@@ -35,6 +36,8 @@ pub struct Config {
     pub is_durable: bool,
     /// Whether independent commands may share a request. Tests turn this off to check that it changes no result.
     pub batches: bool,
+    /// Whether a blocking pop keeps a stored copy of its elements until the client sends its next command.
+    pub redelivers: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
 }
@@ -48,6 +51,7 @@ impl Default for Config {
             memory_limit: 0,
             is_durable: false,
             batches: true,
+            redelivers: false,
             users: None,
         }
     }
@@ -71,6 +75,7 @@ pub(super) struct Shared {
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: Vec<Interrupt>,
+    pub(super) blocked: BlockedClients,
     pub(super) pool: Pool,
     /// This gateway's index in the pool.
     pub(super) index: usize,

@@ -27,6 +27,8 @@ pub struct Stats {
     pub(super) unavailable: u64,
     pub(super) uncertain: u64,
     pub(super) conflicts: u64,
+    pub(super) blocked: u64,
+    pub(super) requeued: u64,
     pub(super) scripts_aborted: u64,
 }
 
@@ -50,6 +52,8 @@ impl Stats {
             tls_failures: self.tls_failures + other.tls_failures,
             unavailable: self.unavailable + other.unavailable,
             uncertain: self.uncertain + other.uncertain,
+            blocked: self.blocked + other.blocked,
+            requeued: self.requeued + other.requeued,
             conflicts: self.conflicts + other.conflicts,
             scripts_aborted: self.scripts_aborted + other.scripts_aborted,
             users: self.users.max(other.users),
@@ -76,6 +80,7 @@ impl Stats {
                 self.unavailable,
             ),
             ("uncertain", "Redis commands answered with UNCERTAIN.", self.uncertain),
+            ("requeued_elements", "Popped elements that were put back into their queues.", self.requeued),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
             (
                 "scripts_aborted",
@@ -88,13 +93,18 @@ impl Stats {
     }
 
     /// The gauges, for export as metrics.
-    pub const fn gauges(&self) -> [Counter; 3] {
+    pub const fn gauges(&self) -> [Counter; 4] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
             Counter {
                 name: "buffered_bytes",
                 about: "Memory of the Redis connections' buffers.",
                 count: self.buffered_bytes + self.running_bytes,
+            },
+            Counter {
+                name: "blocked_clients",
+                about: "Redis clients that wait in a blocking command.",
+                count: self.blocked,
             },
             Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
         ]

@@ -62,7 +62,7 @@ impl Connection {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
             merges_writes: !backend.has_old_leaders(*now),
-            is_idle: backend.in_flight() < IDLE_REQUESTS,
+            is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.shares_reads(*now),
         };
         let map = backend.client.map().filter(|_| config.batches);
@@ -80,7 +80,7 @@ impl Connection {
     }
 
     /// A write of unknown outcome that could still be applied after this work.
-    fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
+    pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
         let group = |key: &Bytes| shared.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
         self.doubts.iter().find(|doubt| match work {
             Work::Unit(unit, _) => {
@@ -177,6 +177,7 @@ impl Connection {
                     Ok(()) => self.walk(shared, walk),
                 }
             }
+            (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
                 self.doubts.retain(|doubt| doubt.id != id);
                 self.settles_before_scripts &= !self.doubts.is_empty();
@@ -198,7 +199,11 @@ impl Connection {
 
     /// Handles the result of a unit.
     pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
-        let Some(Awaited::Unit(form)) = self.awaited.take() else { return };
+        let form = match self.awaited.take() {
+            Some(Awaited::Unit(form)) => form,
+            Some(Awaited::Blocked(blocked)) => return self.handle_attempt(shared, blocked, done.err()),
+            _ => return,
+        };
         match (form, done) {
             (Form::Run(count @ 2..), Err(failure))
                 if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>

@@ -10,6 +10,7 @@ use haystack_client::core::{self, Client, OpId, Operation};
 use haystack_client::{ClientError, Error, Ticket, Usage};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
@@ -70,6 +71,10 @@ pub(crate) enum Owner {
     Direct(ConnectionId),
     /// One of a reader's requests, by index.
     Part(Reader, usize),
+    /// The ID of a query that waits for the keys of blocked clients.
+    Wait(u64),
+    /// A search of these slots for expired claims.
+    Sweep(SlotRange),
 }
 
 /// Work that reads several partitions at once.
@@ -325,6 +330,7 @@ impl Backend {
                 (Purpose::Write, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
+            _ if matches!(owner, Owner::Wait(_)) => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
         let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));

@@ -22,6 +22,7 @@ use super::reads::{Ended, Reads};
 use super::snapshot::{Mode, Round};
 use super::span::Span;
 use super::unit::{Done, Unit};
+use super::waiters::Waiters;
 use crate::cache::Cache;
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::id_map::IdMap;
@@ -44,6 +45,7 @@ pub(crate) struct Executor {
     queues: Queues,
     direct: IdMap<ConnectionId, Unit>,
     reads: Reads,
+    pub(crate) waiters: Waiters,
     jobs: BTreeMap<u64, Box<Job>>,
     /// The owners whose running units must not be tried again.
     cancelled: BTreeSet<ConnectionId>,
@@ -360,10 +362,13 @@ impl Executor {
     fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
-        let (units, Evaluation { results, writers, lookups, .. }) =
+        let (units, Evaluation { results, writers, view, lookups, .. }) =
             job.end(&mut Context { now, backend, contended: &mut self.contended });
         if failure.is_none() {
             self.lookups = self.lookups.plus(lookups);
+        }
+        if failure.is_none() {
+            self.waiters.handle_commit(now, &view, writers.iter().map(|at| units[*at].owner));
         }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
         for (at, mut unit) in units.into_iter().enumerate() {

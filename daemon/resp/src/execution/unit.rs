@@ -48,7 +48,7 @@ pub(crate) struct Unit {
     /// Whether the unit must not share a job with other units.
     pub(crate) is_solo: bool,
     /// Whether the unit is a read that writers have invalidated, so that it must queue like a write.
-    pub(super) must_queue: bool,
+    pub(crate) must_queue: bool,
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.

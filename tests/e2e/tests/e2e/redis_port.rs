@@ -3,6 +3,7 @@
 mod availability;
 mod bad_input;
 mod batching;
+mod blocking;
 mod contention;
 mod differential;
 mod library;

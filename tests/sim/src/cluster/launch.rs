@@ -223,8 +223,12 @@ fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<N
 
 fn new_gateway(world: &mut World, host: usize, settings: Gateways, rng: Rng) -> Driver {
     let client = client_config(world, world.daemons().map(|at| world.hosts[at].home).collect());
-    let config =
-        haystack_resp::Config { timeout: settings.timeout, batches: settings.batches, ..Default::default() };
+    let config = haystack_resp::Config {
+        timeout: settings.timeout,
+        batches: settings.batches,
+        redelivers: settings.redelivers,
+        ..Default::default()
+    };
     let local = world.hosts[host].clock.at(world.now());
     let mut gateway = Gateway::new(config, client, local, rng).expect("there are addresses");
     if let Some(mutation) = Mutation::GATEWAY.iter().find(|it| world.setup.mutations.contains(**it)) {

@@ -1,6 +1,7 @@
 //! Directed schedules for Redis gateways. Each must pass with any seed.
 
 pub(crate) mod batching;
+pub(crate) mod blocking;
 pub(crate) mod progress;
 
 use std::time::Duration;

@@ -68,6 +68,11 @@ impl std::fmt::Debug for Driver {
     }
 }
 
+/// Whether a command may wait for longer than the gateway's timeout.
+fn may_block(command: &[String]) -> bool {
+    ["BL", "BR", "BZ", "XREAD"].iter().any(|start| command[0].starts_with(start))
+}
+
 impl Driver {
     pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
         let interpreter = Interpreter::new().expect("there is memory");
@@ -226,6 +231,7 @@ impl Driver {
             wakes = wakes.min(if socket.unsent.is_empty() { socket.wakes } else { link.sends_at });
             if let Some((command, following)) = socket.pending.front()
                 && socket.unsent.len() <= *following
+                && !may_block(command)
             {
                 // Allow three timeouts for a `SCAN`: each of its requests to the cluster has its own timeout, and the
                 // last request is repeated after a split.
@@ -247,7 +253,7 @@ impl Driver {
 
     /// Closes the idle connections, and checks that their memory was within its limit and is freed.
     pub(crate) fn close(&mut self) -> Check {
-        let [connections, bytes, _] = self.gateway.stats().gauges().map(|gauge| gauge.count);
+        let [connections, bytes, ..] = self.gateway.stats().gauges().map(|gauge| gauge.count);
         ensure!(
             bytes <= connections * IDLE_BYTES,
             Memory,

@@ -25,6 +25,8 @@ pub(crate) struct Gateways {
     pub(crate) pipeline_max: u64,
     /// Whether independent commands may share a request.
     pub(crate) batches: bool,
+    /// Whether blocking pops store claims.
+    pub(crate) redelivers: bool,
 }
 
 /// Turns all clients but the first into Redis gateways. The first one watches some of their keys.
@@ -48,6 +50,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         // A pipeline must end within seconds even if its commands run one by one.
         pipeline_max: 10 * SECONDS / (20 * MILLIS + 8 * scenario.network.link_delay.1.as_nanos() as u64),
         batches: true,
+        redelivers: false,
     });
     scenario.operations = Some(Mix {
         patience: scenario.load.patience,

@@ -82,6 +82,7 @@ impl Data {
                 | Query::Watch { slots, .. }
                 | Query::Count { slots },
             ) => Some(*slots),
+            Self::Query(Query::Wait { keys, .. }) => span(keys.iter().map(|awaited| slot_of(&awaited.key))),
             Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
@@ -92,7 +93,7 @@ impl Data {
     /// How long the leader may hold the request, if it is a long poll.
     pub(super) fn wait(&self) -> Option<Duration> {
         match *self {
-            Self::Query(Query::Watch { wait_ms: ms @ 1.., .. }) => {
+            Self::Query(Query::Watch { wait_ms: ms @ 1.., .. } | Query::Wait { wait_ms: ms @ 1.., .. }) => {
                 Some(Duration::from_millis(ms.min(WATCH_WAIT_MAX_MS).into()))
             }
             _ => None,
@@ -193,8 +194,14 @@ fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
             (&[][..], Some(prefix), after.as_ref())
         }
         Query::Watch { pattern, .. } => (&[][..], Some(pattern.bytes()), None),
+        Query::Wait { .. } => (&[][..], None, None),
     };
-    keys.iter().map(|wanted| &wanted.key).chain(first).chain(second)
+    let awaited = if let Query::Wait { keys, .. } = query { &keys[..] } else { &[] };
+    keys.iter()
+        .map(|wanted| &wanted.key)
+        .chain(first)
+        .chain(second)
+        .chain(awaited.iter().map(|awaited| &awaited.key))
 }
 
 fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
@@ -289,7 +296,7 @@ impl Client {
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),
             Request::Query(query) => {
-                self.has_watched |= matches!(query, Query::Watch { .. });
+                self.has_watched |= matches!(query, Query::Watch { .. } | Query::Wait { .. });
                 let mut op = operation(Data::Query(query));
                 // Bind the query to the current cluster, since it may contain a log position that is meaningless in any
                 // other.

@@ -70,7 +70,9 @@ impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.
     pub fn wait(&self) -> Duration {
         match self {
-            Self::Query(Query::Watch { wait_ms, .. }) => Duration::from_millis(u64::from(*wait_ms)),
+            Self::Query(Query::Watch { wait_ms, .. } | Query::Wait { wait_ms, .. }) => {
+                Duration::from_millis(u64::from(*wait_ms))
+            }
             _ => Duration::ZERO,
         }
     }

@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, KEYS_MAX, Listed,
-    Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS, Test,
-    Transaction, TransactionId, TypedEntry, Update, Verdict, Wanted,
+    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, KEYS_MAX,
+    Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS,
+    Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
 use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
 use crate::ids::SessionId;
@@ -115,6 +115,11 @@ impl Call {
 }
 
 impl Query {
+    /// Whether these are the bytes of a [`Query::Wait`].
+    pub fn is_wait(encoded: &Bytes) -> bool {
+        encoded.first() == Some(&47)
+    }
+
     /// Whether these are the bytes of a [`Query::Watch`], the only query that can cause a log entry.
     pub fn is_watch(encoded: &Bytes) -> bool {
         encoded.first() == Some(&34)
@@ -157,6 +162,7 @@ tagged!(Query {
     34 => Watch { slots: Plain, history: Plain, pattern: Plain, from: Maybe(Plain), wait_ms: Amount },
     35 => Observe { keys: PER_KEY },
     36 => Count { slots: Plain },
+    47 => Wait { keys: Many::of(WAIT_KEYS_MAX, 2, Plain), wait_ms: Amount },
     48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     49 => Census { slot: Plain },
 });
@@ -175,6 +181,7 @@ tagged!(Response {
     11 => Observed { at: Plain, keys: PER_KEY },
     12 => Count(keys: Amount),
     13 => Fetched { at: Plain, keys: PER_KEY, excerpts: PER_KEY },
+    14 => Woken(positions: Many::of(WAIT_KEYS_MAX, 1, Amount)),
     15 => TypedPage { at: Plain, entries: PAGE, more: Flag },
     16 => Census(census: Plain),
 });
@@ -222,6 +229,7 @@ record!(Op { key: KEY, action: Plain });
 record!(Item { value: VALUE, version: Plain, ttl_ms: Maybe(Amount) });
 record!(TransactionId { session: Plain, seq: Counter, home: Plain });
 record!(Wanted { key: KEY, needs_value: Flag });
+record!(AwaitedKey { key: KEY, seen: Maybe(Plain) });
 record!(Locked { lock: Plain, item: Maybe(Plain) });
 record!(Remote { key: KEY, locked: Plain });
 record!(Update { key: KEY, lock: Plain, change: Plain });

@@ -14,6 +14,7 @@ use super::*;
 
 mod fairness;
 mod options;
+mod waits;
 
 const PLAIN: CommitOptions =
     CommitOptions { turn: None, is_merged: false, is_immediate: false, is_draining: false };

@@ -10,10 +10,10 @@ use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
     Test, Transaction, Verdict, Wanted, parse_number,
 };
-use haystack_wire::message::rows::EDITED_ROWS_MAX;
+use haystack_wire::message::rows::{CLAIMS_PREFIX, EDITED_ROWS_MAX};
 use haystack_wire::slot::slot_of;
 
-use super::edits::added_by;
+use super::edits::{added_by, claim_overhead};
 use super::{Admitted, Request, record_bytes};
 use crate::store::calls::{Remotes, local_keys, remotes};
 use crate::store::sessions::{Window, window};
@@ -269,6 +269,7 @@ impl Store {
     ) -> bool {
         let (verdict, changes) = self.evaluate(transaction, remotes);
         let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64);
+        let (mut claims_added, mut claims_removed, mut overhead) = (0, 0, 0);
         for (key, change) in changes {
             match (remotes.get(key), &change) {
                 (Some(locked), Change::Delete) => {
@@ -284,9 +285,17 @@ impl Store {
                 (None, Change::Edit(edit)) => {
                     let (more, less) = self.balance_of(key, edit);
                     (added, removed) = (added + more + self.moved_by(edit), removed + less);
+                    if key.starts_with(CLAIMS_PREFIX.as_bytes()) {
+                        (claims_added, claims_removed) = (claims_added + more, claims_removed + less);
+                        overhead += claim_overhead(key, edit);
+                    }
                 }
                 (None, Change::Expire(_) | Change::Touch(_)) => {}
             }
+        }
+        // Consumers must be able to drain a full partition, although a claim is slightly larger than its popped element.
+        if added - claims_added < removed - claims_removed {
+            removed += overhead;
         }
         if reply == 0
             && added <= removed

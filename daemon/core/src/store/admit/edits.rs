@@ -63,6 +63,13 @@ pub(super) fn added_by(key: &[u8], edit: &Edit) -> u64 {
         + edit.rows.iter().map(|row| row_bytes(&row.subkey, row.value.as_deref())).sum::<u64>()
 }
 
+/// The memory that storing claims takes beyond what their elements took in their queue.
+pub(super) fn claim_overhead(key: &[u8], edit: &Edit) -> u64 {
+    const HEADER_BYTES_MAX: u64 = 17;
+    let claims = edit.rows.iter().filter(|row| row.value.is_some()).count() as u64;
+    empty_bytes(key, &edit.metadata) + claims * HEADER_BYTES_MAX
+}
+
 impl Store {
     /// Refuses a transaction whose edits break the rules of [`Action::Edit`] or [`Base::Moved`], or are too large.
     pub(super) fn check_edits(&self, transaction: &Transaction) -> Result<(), Refusal> {

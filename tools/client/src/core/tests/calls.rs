@@ -122,9 +122,11 @@ impl GroupState {
                 }
                 Ok(Response::Page { at, entries, more: keys.peek().is_some() }.into())
             }
-            Query::Observe { .. } | Query::Count { .. } | Query::ListTyped { .. } | Query::Census { .. } => {
-                Err(Refusal::Malformed)
-            }
+            Query::Observe { .. }
+            | Query::Wait { .. }
+            | Query::Count { .. }
+            | Query::ListTyped { .. }
+            | Query::Census { .. } => Err(Refusal::Malformed),
             Query::Watch { .. } => Ok(Response::Changes { next: at, events: Vec::new() }.into()),
         }
     }

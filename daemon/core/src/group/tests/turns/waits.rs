@@ -1,0 +1,58 @@
+//! The `Wait` query.
+
+use haystack_wire::message::data::{AwaitedKey, WAIT_KEYS_MAX};
+use haystack_wire::message::rows::{Base, Edit, Type};
+
+use super::*;
+use crate::group::waits::HELD_KEYS_MAX;
+
+fn wait(names: &str, seen: Option<LogIndex>) -> Query {
+    Query::Wait { keys: keys(names).map(|key| AwaitedKey { key, seen }).collect(), wait_ms: 500 }
+}
+
+impl Leader {
+    /// Makes a key an empty stream, and returns the position of that write.
+    fn edit(&mut self, seq: u64, key: &'static str) -> LogIndex {
+        let edit = Edit {
+            kind: Type::Stream,
+            base: Base::Own,
+            metadata: Bytes::new(),
+            expiry: Expiry::Keep,
+            rows: Vec::new(),
+        };
+        assert!(self.serves(&self.transact(seq, Transaction::single(key, Action::Edit(Box::new(edit))))));
+        self.store().get(key.as_bytes()).unwrap().version.index
+    }
+
+    fn is_woken(&self, id: u64, positions: &[u32]) -> bool {
+        self.outcomes.get(&id) == Some(&Response::Woken(positions.to_vec()).into())
+    }
+}
+
+#[test]
+fn wait_ends_at_an_edit_or_an_unseen_version_or_its_timeout() {
+    let mut leader = Leader::new();
+    let [both, other] = ["ab", "c"].map(|names| leader.send(&wait(names, None)));
+    assert!(leader.waits(both));
+    let version = leader.edit(1, "b");
+    assert!(leader.is_woken(both, &[1]) && leader.waits(other));
+
+    let [late, current] = [None, Some(version)].map(|seen| leader.send(&wait("b", seen)));
+    assert!(leader.is_woken(late, &[0]) && leader.waits(current));
+    leader.pass(500);
+    assert!(leader.is_woken(current, &[]) && leader.is_woken(other, &[]));
+}
+
+#[test]
+fn leader_at_its_limit_refuses_to_hold_more_keys_but_still_reports_changes() {
+    let mut leader = Leader::new();
+    let [first, second] = ["a", "b"].map(|name| wait(&name.repeat(WAIT_KEYS_MAX), None));
+    for _ in 0..HELD_KEYS_MAX / WAIT_KEYS_MAX {
+        let id = leader.send(&first);
+        assert!(leader.waits(id));
+    }
+    let refused = leader.send(&second);
+    assert_eq!(leader.refusal(refused), Some(Refusal::Overloaded));
+    leader.edit(1, "b");
+    assert!(leader.serves(&second));
+}

@@ -1,0 +1,222 @@
+//! One attempt of a blocking command (docs/internals/blocking.md).
+//!
+//! The families define these commands as they run in a transaction, where they return nil instead of waiting. An
+//! [`Attempt`] runs that definition, and records what the gateway needs to make the client wait.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::layout::stream::Metadata;
+use haystack_wire::message::data::parse_number;
+use haystack_wire::message::rows::{End, Type};
+
+use super::claims::{Element, Source, store_claims};
+use super::context::timeout;
+use super::family::{Internal, Request};
+use super::op::Op;
+use super::view::View;
+use crate::locked::Locked;
+use crate::protocol::reply::Reply;
+
+/// A longer timeout counts as none.
+const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
+
+/// A command that waits if its keys have nothing for it.
+#[derive(Clone, Debug)]
+pub(crate) struct Blocking {
+    pub(crate) request: Arc<Request>,
+    /// The type that the command waits for.
+    pub(crate) kind: Type,
+    /// The positions of the words that name the awaited keys.
+    names: Range<usize>,
+    /// The end from which the command removes elements, unless it only reads or moves them.
+    pub(crate) pops: Option<End>,
+    pub(crate) timeout: Option<Duration>,
+}
+
+/// The `BLOCK` option of `XREAD`.
+fn block_option(options: &[Bytes]) -> Option<Option<Duration>> {
+    let [_, ms] = options.as_chunks().0.iter().rfind(|[name, _]| name.eq_ignore_ascii_case(b"block"))?;
+    let ms = u64::try_from(parse_number(ms)?).ok()?;
+    Some((ms > 0).then(|| Duration::from_millis(ms)))
+}
+
+impl Blocking {
+    /// Returns `None` for other commands, and for some invalid ones, which report their errors when they run.
+    pub(crate) fn of(request: &Arc<Request>) -> Option<Self> {
+        let (words, last) = (&request.words, request.words.len() - 1);
+        let names = || request.definition.keys.positions(words)[0].clone();
+        let seconds = |at: usize| timeout(&words[at]).ok();
+        let end = |front: &[u8]| {
+            words
+                .get(names().end)
+                .map(|word| if word.eq_ignore_ascii_case(front) { End::Front } else { End::Back })
+        };
+        let (kind, names, pops, timeout) = match request.definition.name {
+            "blpop" => (Type::List, names(), Some(End::Front), seconds(last)?),
+            "brpop" => (Type::List, names(), Some(End::Back), seconds(last)?),
+            "blmpop" => (Type::List, names(), end(b"left"), seconds(1)?),
+            "blmove" | "brpoplpush" => (Type::List, 1..2, None, seconds(last)?),
+            "bzpopmin" => (Type::SortedSet, names(), Some(End::Front), seconds(last)?),
+            "bzpopmax" => (Type::SortedSet, names(), Some(End::Back), seconds(last)?),
+            "bzmpop" => (Type::SortedSet, names(), end(b"min"), seconds(1)?),
+            "xread" => (Type::Stream, names(), None, block_option(words.get(1..names().start)?)?),
+            _ => return None,
+        };
+        let timeout = timeout.filter(|timeout| *timeout < TIMEOUT_MAX);
+        (!names.is_empty()).then(|| Self { request: Arc::clone(request), kind, names, pops, timeout })
+    }
+
+    /// The stored keys that the command waits for.
+    pub(crate) fn keys(&self) -> &[Bytes] {
+        &self.request.keys[..self.names.len()]
+    }
+
+    fn with_words(&self, words: &[Bytes]) -> Request {
+        Request::new(self.request.definition, words, self.request.context)
+    }
+
+    /// Prepares the command for waiting after its first attempt. `$` becomes the ID that this attempt saw, and the words
+    /// are copied, so that they do not keep the connection's input buffer alive.
+    pub(crate) fn fix(&mut self, last_ids: &[String]) {
+        let mut words: Vec<_> = self.request.words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
+        for (word, id) in words[self.names.end..].iter_mut().zip(last_ids).filter(|(word, _)| **word == "$") {
+            *word = id.clone().into();
+        }
+        self.request = Arc::new(self.with_words(&words));
+    }
+
+    /// The command without the keys that do not hold its type. The key at index `first` is the first that does.
+    fn without_other_types(&self, view: &View, first: usize) -> Arc<Request> {
+        if self.kind != Type::Stream {
+            return self.narrowed(first).request;
+        }
+        let mut words = self.request.words.clone();
+        let names_and_ids = words.split_off(self.names.start).into_iter().zip(self.keys().iter().cycle());
+        words.extend(names_and_ids.filter(|(_, key)| self.matches(view, key)).map(|(word, _)| word));
+        Arc::new(self.with_words(&words))
+    }
+
+    /// A pop that uses only its key with this index.
+    pub(crate) fn narrowed(&self, at: usize) -> Self {
+        let mut words = self.request.words.clone();
+        words[self.names.clone()].fill(self.request.words[self.names.start + at].clone());
+        Self { request: Arc::new(self.with_words(&words)), ..self.clone() }
+    }
+
+    fn matches(&self, view: &View, key: &Bytes) -> bool {
+        view.get(key).is_some_and(|entry| entry.kind == Some(self.kind))
+    }
+}
+
+/// The state of an awaited key after an attempt.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct KeyState {
+    /// The number of elements of the awaited type.
+    pub(crate) len: u64,
+    /// The log position of the key's last write, unless the key is absent or that write is not committed.
+    pub(crate) token: Option<u64>,
+}
+
+/// The result of an attempt's latest evaluation. It counts only if the attempt's job succeeds.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// The reply, unless the client must wait.
+    pub(crate) reply: Option<Reply>,
+    /// Whether the keys had nothing for the command, so that nil would be a true reply.
+    pub(crate) is_empty: bool,
+    pub(crate) states: Vec<KeyState>,
+    /// For `XREAD`, the last ID of each stream.
+    pub(crate) last_ids: Vec<String>,
+    /// The index of the key from which elements were removed, and those elements.
+    pub(crate) popped: Option<(usize, Vec<Element>)>,
+}
+
+/// The state that an attempt shares with its connection.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// Whether further evaluations must have no effect.
+    pub(crate) is_cancelled: bool,
+    /// The findings outlive the job, so a commit of unknown outcome can still be answered once it is resolved.
+    pub(crate) findings: Findings,
+}
+
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) command: Blocking,
+    /// Whether the client has waited already. As in Redis, it then ignores keys of other types.
+    pub(crate) has_waited: bool,
+    /// The indexes of the keys whose elements belong to clients that have waited longer.
+    pub(crate) reserved: Vec<usize>,
+    /// With redelivery, the key that stores the claims for each awaited key.
+    pub(crate) claim_keys: Vec<Bytes>,
+    pub(crate) first_claim: u64,
+    pub(crate) progress: Locked<Progress>,
+}
+
+/// Adds the elements in the part of a pop's reply that follows the key's name.
+fn add_elements(replies: &[Reply], end: End, ttl_ms: Option<u64>, elements: &mut Vec<Element>) {
+    for reply in replies {
+        match (reply, elements.last_mut()) {
+            (Reply::Bulk(value), _) => {
+                elements.push(Element { source: Source::List(end), ttl_ms, value: value.clone() })
+            }
+            (Reply::Double(score), Some(member)) => member.source = Source::SortedSet(*score),
+            (Reply::Array(inner), _) => add_elements(inner, end, ttl_ms, elements),
+            _ => {}
+        }
+    }
+}
+
+impl Attempt {
+    pub(crate) fn into_op(self) -> Op {
+        let Request { definition, context, ref keys, .. } = *self.command.request;
+        let keys = [&keys[..], &self.claim_keys].concat();
+        Op::Family(Arc::new(Request::internal(definition, keys, context, self)))
+    }
+
+    fn evaluate(&self, view: &mut View) -> Findings {
+        let (command, keys) = (&self.command, self.command.keys());
+        let first = keys.iter().position(|key| command.matches(view, key));
+        let has_other_type = keys.iter().any(|key| view.get(key).is_some() && !command.matches(view, key));
+        let ttl_ms = first.and_then(|at| view.get(&keys[at])?.ttl_ms);
+        let result = match first {
+            Some(first) if self.reserved.contains(&first) && !has_other_type => return Findings::default(),
+            Some(first) if self.has_waited && has_other_type => {
+                command.without_other_types(view, first).run(view)
+            }
+            None if self.has_waited => Ok(Reply::NilArray),
+            _ => command.request.run(view),
+        };
+        let (reply, mut popped) = (result.unwrap_or_else(|error| error), None);
+        if let (Reply::Array(items), Some(end), Some(first)) = (&reply, command.pops, first) {
+            let (_, elements) = popped.insert((first, Vec::new()));
+            add_elements(items.get(1..).unwrap_or_default(), end, ttl_ms, elements);
+            if let Some(key) = self.claim_keys.get(first) {
+                store_claims(view, key, self.first_claim, elements);
+            }
+        }
+        let is_empty = matches!(reply, Reply::Nil | Reply::NilArray);
+        Findings { reply: (!is_empty).then_some(reply), is_empty, popped, ..Findings::default() }
+    }
+}
+
+impl Internal for Attempt {
+    fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+        let Progress { is_cancelled, findings } = &mut *self.progress.write();
+        *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };
+        for key in self.command.keys() {
+            let token = view.get(key).and_then(|entry| entry.token);
+            let collection = view.collection(key.clone(), self.command.kind).ok();
+            findings.states.push(KeyState { len: collection.as_ref().map_or(0, |it| it.len()), token });
+            if self.command.kind == Type::Stream && findings.is_empty {
+                let metadata = collection.map(|stream| Metadata::decode(stream.metadata()));
+                findings.last_ids.push(metadata.unwrap_or_default().last_id.to_string());
+            }
+        }
+        // The job counts this copy of the reply towards its memory limit.
+        Ok(findings.reply.clone().unwrap_or(Reply::Nil))
+    }
+}

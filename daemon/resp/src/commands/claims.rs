@@ -1,0 +1,236 @@
+//! The steps that put popped elements back, and the stored claims of redelivery (docs/internals/blocking.md#claims).
+
+use std::sync::{Arc, LazyLock};
+
+use bytes::Bytes;
+use haystack_wire::codec::{Reader, put_varint};
+use haystack_wire::layout::list::Pushes;
+use haystack_wire::layout::names;
+use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::message::data::Expiry;
+use haystack_wire::message::rows::{CLAIMS_PREFIX, End, Index, Row, Select, Type};
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use super::context::Context;
+use super::family::{Access, Definition, Internal, Prefetch, Request, command};
+use super::op::Op;
+use super::view::{Need, View};
+use crate::protocol::reply::{OK, Reply};
+
+/// The bytes by which the key of a queue's claims is longer than the queue's key.
+pub(crate) const CLAIM_KEY_OVERHEAD: usize = CLAIMS_PREFIX.len() + "00000}".len() + 16;
+
+/// For each slot, the number that puts the hash tag of a claim key into that slot.
+static TAG_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+    let (mut numbers, mut missing, mut number) = (vec![0; usize::from(SLOTS)], SLOTS, 0);
+    while missing > 0 {
+        number += 1;
+        let entry = &mut numbers[usize::from(slot_of(&hash_tag(number)).0)];
+        if *entry == 0 {
+            (*entry, missing) = (number, missing - 1);
+        }
+    }
+    numbers
+});
+
+fn hash_tag(number: u32) -> Vec<u8> {
+    let letters = [16, 12, 8, 4, 0].map(|shift| b'a' + (number >> shift & 15) as u8);
+    [CLAIMS_PREFIX.as_bytes(), &letters, b"}"].concat()
+}
+
+/// The key of the list that holds one gateway's claims on a queue. It lies in the queue's slot.
+pub(crate) fn claim_key(gateway: u64, queue: &[u8]) -> Bytes {
+    let tag = hash_tag(TAG_NUMBERS[usize::from(slot_of(queue).0)]);
+    [&tag, format!("{gateway:016x}").as_bytes(), queue].concat().into()
+}
+
+/// Reverses [`claim_key`].
+pub(crate) fn queue_of(claim_key: &Bytes) -> Option<Bytes> {
+    (claim_key.len() >= CLAIM_KEY_OVERHEAD).then(|| claim_key.slice(CLAIM_KEY_OVERHEAD..))
+}
+
+/// Where an element was before its pop.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Source {
+    List(End),
+    /// The member had this score.
+    SortedSet(f64),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Element {
+    pub(crate) source: Source,
+    /// The key's time to live at the pop. The key gets it again if the element's return has to create the key.
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) value: Bytes,
+}
+
+impl Element {
+    pub(crate) const fn bytes(&self) -> usize {
+        size_of::<Self>() + self.value.len()
+    }
+
+    /// The value of the element's claim. This format is stored.
+    fn encode(&self) -> Bytes {
+        let mut header = match self.source {
+            Source::List(End::Front) => vec![1],
+            Source::List(End::Back) => vec![2],
+            Source::SortedSet(score) => [&[3][..], &score.to_be_bytes()].concat(),
+        };
+        put_varint(&mut header, self.ttl_ms.unwrap_or(0));
+        [&header[..], &self.value].concat().into()
+    }
+
+    fn decode(claim: &Bytes) -> Option<Self> {
+        let mut reader = Reader::new(claim);
+        let source = match reader.u8("source").ok()? {
+            1 => Source::List(End::Front),
+            2 => Source::List(End::Back),
+            3 => Source::SortedSet(f64::from_be_bytes(reader.array("score").ok()?)),
+            _ => return None,
+        };
+        let ttl_ms = Some(reader.varint("ttl").ok()?).filter(|ms| *ms > 0);
+        Some(Self { source, ttl_ms, value: claim.slice_ref(reader.rest()) })
+    }
+
+    /// Puts the element back, and returns whether it did. It does not if the key has been replaced by another type,
+    /// which would have deleted the element too, or if the member has been added again.
+    fn put_back(self, view: &mut View, key: &Bytes) -> bool {
+        let is_new = view.get(key).is_none();
+        match self.source {
+            Source::List(end) => {
+                let Ok(mut list) = view.collection(key.clone(), Type::List) else { return false };
+                let mut pushes = Pushes::decode(list.metadata());
+                list.push(end, Row { subkey: pushes.next(end), value: self.value });
+                list.set_metadata(pushes.encode());
+            }
+            Source::SortedSet(score) => {
+                let Ok(mut set) = view.collection(key.clone(), Type::SortedSet) else { return false };
+                let (subkey, scored) = (names::subkey(&self.value), Scored { member: self.value, score });
+                if set.get(Index::Names, &subkey).is_some() {
+                    return false;
+                }
+                set.insert(Index::Names, Row { subkey, value: scored.name_value() });
+                set.insert(Index::Order, scored.order_row());
+            }
+        }
+        if let Some(ms) = self.ttl_ms.filter(|_| is_new) {
+            view.expire(key, Expiry::After(ms));
+        }
+        true
+    }
+}
+
+fn subkey(claim: u64) -> Bytes {
+    Bytes::copy_from_slice(&claim.to_be_bytes())
+}
+
+/// Stores one claim per element, with consecutive numbers that have never been used.
+pub(super) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
+    let Ok(mut claims) = view.collection(key.clone(), Type::List) else { return };
+    claims.set_metadata(Pushes::default().encode());
+    for (claim, element) in (first..).zip(elements) {
+        claims.insert(Index::Order, Row { subkey: subkey(claim), value: element.encode() });
+    }
+}
+
+/// What to do about one popped element.
+#[derive(Clone, Debug)]
+pub(crate) enum Task {
+    /// Puts back an element that has no claim. This is the only task that must not be repeated.
+    PutBack(Element),
+    /// Removes the claim with this number.
+    Clear(u64),
+    /// Removes the claim with this number, and puts its element back.
+    Requeue(u64),
+}
+
+/// An internal step that does the tasks of one queue, and renews the lease on its other claims. It replies with the
+/// number of elements that it put back, and the number of claims that remain.
+#[derive(Debug)]
+pub(crate) struct Settle {
+    pub(crate) queue: Bytes,
+    pub(crate) claim_key: Option<Bytes>,
+    pub(crate) tasks: Vec<Task>,
+    /// How many of the newest claims to requeue, because their gateway's lease has expired.
+    pub(crate) orphans: u64,
+}
+
+static SETTLE: Definition = command("haystack.settle", 1, Access::ReadWrite, Prefetch::Head, |_, _| Ok(OK));
+
+impl Settle {
+    pub(crate) fn into_op(self, context: Context) -> Op {
+        let keys = [&self.queue].into_iter().chain(&self.claim_key).cloned().collect();
+        Op::Family(Arc::new(Request::internal(&SETTLE, keys, context, self)))
+    }
+
+    /// Removes the settled claims, and adds the elements to put back. Returns the number of remaining claims.
+    fn take_claims(&self, view: &mut View, elements: &mut Vec<Element>) -> Result<u64, Reply> {
+        let Some(key) = &self.claim_key else { return Ok(0) };
+        let mut claims = view.collection(key.clone(), Type::List)?;
+        let orphans = claims.range(Index::Order, claims.len().saturating_sub(self.orphans)..claims.len())?;
+        for Row { subkey, value } in orphans.into_iter().rev() {
+            claims.remove(Index::Order, subkey);
+            elements.extend(Element::decode(&value));
+        }
+        for task in &self.tasks {
+            if let Task::Clear(claim) | Task::Requeue(claim) = *task
+                && let Some(value) = claims.get(Index::Order, &subkey(claim))
+            {
+                claims.remove(Index::Order, subkey(claim));
+                elements.extend(Element::decode(&value).filter(|_| matches!(task, Task::Requeue(_))));
+            }
+        }
+        if claims.exists() {
+            // Any write gives the key a new version, which renews the lease.
+            claims.set_metadata(Pushes::default().encode());
+        }
+        Ok(claims.len())
+    }
+}
+
+impl Internal for Settle {
+    fn run(&self, view: &mut View) -> Result<Reply, Reply> {
+        let unclaimed =
+            |task: &Task| if let Task::PutBack(element) = task { Some(element.clone()) } else { None };
+        let mut elements = self.tasks.iter().filter_map(unclaimed).collect();
+        let remaining = self.take_claims(view, &mut elements)?;
+        let returned =
+            elements.into_iter().map(|element| i64::from(element.put_back(view, &self.queue))).sum();
+        Ok(Reply::Array(vec![Reply::Integer(returned), Reply::count(remaining)]))
+    }
+
+    fn prefetch(&self, need: &mut Need) {
+        for task in &self.tasks {
+            if let Task::Clear(claim) | Task::Requeue(claim) = *task {
+                need.select(Select::Row { index: Index::Order, subkey: subkey(claim) }, 0);
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn claims_lie_in_the_slot_of_their_queue() {
+        for queue in ["", "celery", "queue:{mail}", "{haystack.db01.fa}jobs"].map(Bytes::from) {
+            let key = claim_key(7, &queue);
+            assert_eq!((slot_of(&key), queue_of(&key)), (slot_of(&queue), Some(queue)));
+        }
+    }
+
+    #[test]
+    fn claims_keep_their_stored_format() {
+        for (source, ttl_ms, bytes) in [
+            (Source::List(End::Front), None, &b"\x01\x00job"[..]),
+            (Source::List(End::Back), Some(9), b"\x02\x09job"),
+            (Source::SortedSet(2.0), None, b"\x03\x40\0\0\0\0\0\0\0\0job"),
+        ] {
+            let element = Element { source, ttl_ms, value: "job".into() };
+            assert_eq!(element.encode(), bytes);
+            assert_eq!(Element::decode(&bytes.into()), Some(element));
+        }
+    }
+}

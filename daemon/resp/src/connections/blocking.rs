@@ -1,0 +1,378 @@
+//! Runs a connection's blocking command from its first attempt to its reply (docs/reference/redis-blocking.md).
+//!
+//! Each handler takes the command out of [`Connection::awaited`], and then puts it back or finishes it.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use haystack_client::core::data::Answer;
+use haystack_wire::Instant;
+use haystack_wire::message::client::KEY_LIMIT;
+
+use super::awaited::{Awaited, Form, Work};
+use super::blocked::{Blocked, Phase};
+use super::connection::Connection;
+use super::library::Library;
+use super::shared::Shared;
+use super::users::User;
+use crate::commands::blocking::{Attempt, Blocking, Findings};
+use crate::commands::claims::{CLAIM_KEY_OVERHEAD, Element, claim_key};
+use crate::commands::family::Access;
+use crate::execution::backend::{Failure, Owner};
+use crate::execution::returns::Popped;
+use crate::execution::unit::Step;
+use crate::limits::{BLOCKED_BYTES_MAX, BLOCKED_KEY_BYTES};
+use crate::protocol::reply::Reply;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// A command that has never been able to read its keys fails this long after its timeout.
+const UNAVAILABLE_TIME_MAX: Duration = Duration::from_secs(10);
+
+fn set_timer(shared: &mut Shared, blocked: &mut Blocked, at: Option<Instant>) {
+    if let Some(old) = std::mem::replace(&mut blocked.timer, at) {
+        shared.blocked.timers.remove(&(old, blocked.place));
+    }
+    shared.blocked.timers.extend(at.map(|at| (at, blocked.place)));
+}
+
+/// Takes responsibility for the elements that an attempt has removed from the key with this index.
+fn take_popped(shared: &mut Shared, blocked: &Blocked, (at, elements): (usize, Vec<Element>)) -> Popped {
+    let queue = &blocked.command.keys()[at];
+    let Some(first) = blocked.first_claim else { return Popped::Unclaimed(queue.clone(), elements) };
+    let key = claim_key(shared.blocked.claimant, queue);
+    shared.blocked.returns.hold(shared.now, &key);
+    Popped::Claimed(key, first..first + elements.len() as u64)
+}
+
+fn check_rights(user: &User, Blocking { request, .. }: &Blocking) -> Result<(), Reply> {
+    let definition = request.definition;
+    user.check_right(
+        user.rights.read && (user.rights.write || definition.access == Access::Read),
+        definition.name,
+    )?;
+    let mut names = definition.keys.positions(&request.words).into_iter().flatten();
+    names.try_for_each(|at| user.check_key(request.context, &request.words[at]))
+}
+
+impl Connection {
+    pub(super) fn begin_blocking(&mut self, shared: &mut Shared, command: Blocking) {
+        let key_limit = KEY_LIMIT - CLAIM_KEY_OVERHEAD;
+        if shared.config.redelivers
+            && command.pops.is_some()
+            && command.keys().iter().any(|key| key.len() > key_limit)
+        {
+            let limit = key_limit - self.session.database.prefix().len();
+            return self.reply(&Reply::error(format!(
+                "ERR with `resp_redeliver`, the key of a blocking pop may have at most {limit} bytes"
+            )));
+        }
+        let blocked = Blocked {
+            place: shared.executor.waiters.arrive(self.id),
+            phase: Phase::Running,
+            user: self.session.user.clone(),
+            timeout_at: command.timeout.map(|timeout| shared.now + timeout),
+            timer: None,
+            has_waited: false,
+            was_empty: false,
+            charge: None,
+            interruption: None,
+            progress: Default::default(),
+            first_claim: None,
+            doubt: None,
+            fence: None,
+            original: None,
+            command,
+        };
+        self.attempt(shared, Box::new(blocked));
+    }
+
+    fn take_blocked(&mut self) -> Option<Box<Blocked>> {
+        match self.awaited.take_if(|awaited| matches!(awaited, Awaited::Blocked(_))) {
+            Some(Awaited::Blocked(blocked)) => Some(blocked),
+            _ => None,
+        }
+    }
+
+    /// Tries the command again, because a key may have elements or a timer has fired.
+    pub(super) fn wake(&mut self, shared: &mut Shared) {
+        let Some(blocked) = self.take_blocked() else { return };
+        if blocked.was_empty
+            && blocked.doubt.is_none()
+            && blocked.timeout_at.is_some_and(|at| at <= shared.now)
+        {
+            self.end_blocking(shared, blocked);
+            return self.reply(&Reply::NilArray);
+        }
+        self.arrival.sent_at = shared.now;
+        self.start_timeout(shared);
+        self.attempt(shared, blocked);
+    }
+
+    /// Starts an attempt, or first resolves a write whose outcome is unknown.
+    fn attempt(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>) {
+        let is_woken = std::mem::replace(&mut blocked.phase, Phase::Running) == Phase::Sleeping;
+        set_timer(shared, &mut blocked, None);
+        let (now, owner, command) = (shared.now, Owner::Connection(self.id), &blocked.command);
+        if let Some(doubt) = blocked.doubt.clone() {
+            shared.backend.resolve(now, owner, doubt, self.deadline);
+            return self.awaited = Some(Awaited::Blocked(blocked));
+        }
+        if command.pops.is_some() && shared.blocked.returns.is_full() {
+            return self.pause(shared, blocked, &Failure::busy());
+        }
+        let claims = shared.config.redelivers && command.pops.is_some();
+        blocked.first_claim = claims.then(|| shared.blocked.returns.reserve_claims());
+        let claimed = if claims { command.keys() } else { &[] };
+        let attempt = Attempt {
+            command: command.clone(),
+            has_waited: blocked.has_waited,
+            reserved: if is_woken || blocked.original.is_some() {
+                Vec::new()
+            } else {
+                shared.executor.waiters.reserved(blocked.place, command)
+            },
+            claim_keys: claimed.iter().map(|key| claim_key(shared.blocked.claimant, key)).collect(),
+            first_claim: blocked.first_claim.unwrap_or(0),
+            progress: blocked.progress.clone(),
+        };
+        let mut unit = self.unit(vec![Step::Op(attempt.into_op())]);
+        // The readers of a stream wake together, and share jobs only if they queue.
+        (unit.must_queue, unit.is_solo) = (is_woken, !shared.config.batches);
+        let work = Work::Unit(unit, Form::Single);
+        if let Some(doubt) = self.obstacle(shared, &work).cloned() {
+            blocked.fence = Some(doubt.id);
+            shared.backend.resolve(now, owner, doubt, self.deadline);
+        } else if let Work::Unit(unit, _) = work {
+            shared.executor.submit(now, &mut shared.backend, unit);
+        }
+        self.awaited = Some(Awaited::Blocked(blocked));
+    }
+
+    /// Handles the answer to the question whether a write was applied.
+    pub(super) fn handle_resolved(
+        &mut self,
+        shared: &mut Shared,
+        mut blocked: Box<Blocked>,
+        outcome: Result<Answer, Failure>,
+    ) {
+        match (blocked.fence.take(), outcome) {
+            (_, Err(failure)) => self.pause(shared, blocked, &failure),
+            (Some(id), Ok(_)) => {
+                self.doubts.retain(|doubt| doubt.id != id);
+                self.settles_before_scripts &= !self.doubts.is_empty();
+                self.attempt(shared, blocked);
+            }
+            (None, Ok(answer)) => {
+                blocked.doubt = None;
+                let failure = match answer {
+                    Answer::Executed { .. } => None,
+                    Answer::NeverApplies => Some(Failure::timeout("its partition did not answer in time")),
+                    _ => Some(Failure::Uncertain(None)),
+                };
+                self.handle_attempt(shared, blocked, failure);
+            }
+        }
+    }
+
+    /// Handles the end of an attempt's job.
+    pub(super) fn handle_attempt(
+        &mut self,
+        shared: &mut Shared,
+        mut blocked: Box<Blocked>,
+        failure: Option<Failure>,
+    ) {
+        if let Some(failure @ Failure::Uncertain(Some(doubt))) = &failure {
+            blocked.doubt = (!shared.backend.mutation.is("PopRepeated")).then(|| doubt.clone());
+            return self.pause(shared, blocked, failure);
+        }
+        let findings = std::mem::take(&mut blocked.progress.write().findings);
+        // A full store admits a claim only if one partition sees the whole commit, with the removal that pays for it.
+        if let (Some(Failure::Refused(_)), Some((at, _)), None) =
+            (&failure, &findings.popped, &blocked.original)
+            && blocked.first_claim.is_some()
+        {
+            let narrowed = blocked.command.narrowed(*at);
+            blocked.original = Some(std::mem::replace(&mut blocked.command, narrowed));
+            return self.attempt(shared, blocked);
+        }
+        match failure {
+            None if findings.reply.is_some() => self.serve(shared, blocked, findings),
+            None if blocked.original.is_some() => {
+                self.pause(shared, blocked, &Failure::timeout("another client took the element"))
+            }
+            None => self.sleep(shared, blocked, &findings),
+            // The cluster has forgotten the outcome, but the claims exist exactly if the pop was applied.
+            Some(Failure::Uncertain(_)) if blocked.first_claim.is_some() => {
+                if let Some(popped) = findings.popped.map(|popped| take_popped(shared, &blocked, popped)) {
+                    shared.blocked.returns.put_back(shared.now, popped);
+                }
+                self.pause(shared, blocked, &Failure::timeout("its partition did not answer in time"));
+            }
+            Some(failure @ (Failure::Uncertain(_) | Failure::Refused(_))) => {
+                self.fail_blocking(shared, blocked, &failure)
+            }
+            Some(failure) => self.pause(shared, blocked, &failure),
+        }
+    }
+
+    fn serve(
+        &mut self,
+        shared: &mut Shared,
+        blocked: Box<Blocked>,
+        Findings { reply, states, popped, .. }: Findings,
+    ) {
+        shared.executor.waiters.observe(&blocked.command, &states);
+        let (popped, has_left) =
+            (popped.map(|popped| take_popped(shared, &blocked, popped)), self.has_left(&blocked));
+        self.end_blocking(shared, blocked);
+        match popped {
+            Some(popped) if has_left => {
+                shared.blocked.returns.put_back(shared.now, popped);
+                self.dismiss();
+            }
+            popped => {
+                reply.inspect(|reply| self.reply(reply));
+                let unsent =
+                    if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output().len() };
+                popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
+            }
+        }
+    }
+
+    fn sleep(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>, findings: &Findings) {
+        if let Err(failure) = self.register(shared, &mut blocked) {
+            return self.fail_blocking(shared, blocked, &failure);
+        }
+        if !std::mem::replace(&mut blocked.has_waited, true) {
+            blocked.command.fix(&findings.last_ids);
+        }
+        blocked.was_empty |= findings.is_empty;
+        shared.executor.waiters.leave(blocked.place);
+        shared.executor.waiters.sleep(blocked.place, &blocked.command, &findings.states);
+        let timeout_at = blocked.timeout_at;
+        set_timer(shared, &mut blocked, timeout_at);
+        blocked.phase = Phase::Sleeping;
+        self.awaited = Some(Awaited::Blocked(blocked));
+    }
+
+    /// Waits briefly after a failed request. The client leaves its lines meanwhile, so that it delays no client whose
+    /// partitions are all available.
+    fn pause(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>, failure: &Failure) {
+        if let Some(original) = blocked.original.take_if(|_| blocked.doubt.is_none()) {
+            blocked.command = original;
+        }
+        let is_overdue = !blocked.was_empty
+            && blocked.timeout_at.is_some_and(|at| at + UNAVAILABLE_TIME_MAX <= shared.now);
+        if (self.register(shared, &mut blocked).is_err() || is_overdue) && blocked.doubt.is_none() {
+            return self.fail_blocking(shared, blocked, failure);
+        }
+        shared.executor.waiters.leave(blocked.place);
+        let retry_at = shared.now + RETRY_PAUSE;
+        set_timer(shared, &mut blocked, Some(retry_at));
+        blocked.phase = Phase::Pausing;
+        self.awaited = Some(Awaited::Blocked(blocked));
+    }
+
+    /// Counts the client as blocked, unless it is counted already.
+    fn register(&self, shared: &mut Shared, blocked: &mut Blocked) -> Result<(), Failure> {
+        if blocked.charge.is_some() {
+            return Ok(());
+        }
+        let bytes = self.running_bytes + blocked.command.keys().len() * BLOCKED_KEY_BYTES;
+        if shared.blocked.bytes + bytes > BLOCKED_BYTES_MAX / shared.pool.gateways {
+            return Err(Failure::Refused(Reply::error(format!(
+                "ERR the blocked commands of this daemon would exceed {BLOCKED_BYTES_MAX} bytes, where each key adds \
+                 {BLOCKED_KEY_BYTES} bytes; wait for fewer keys, or use another daemon"
+            ))));
+        }
+        blocked.charge = Some(bytes);
+        shared.blocked.bytes += bytes;
+        shared.stats.blocked += 1;
+        self.client.is_blocked.store(true, Relaxed);
+        Ok(())
+    }
+
+    fn end_blocking(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>) {
+        set_timer(shared, &mut blocked, None);
+        shared.executor.waiters.leave(blocked.place);
+        let Some(bytes) = blocked.charge else { return };
+        shared.blocked.bytes -= bytes;
+        shared.stats.blocked -= 1;
+        self.client.is_blocked.store(false, Relaxed);
+        // The time spent blocked does not count against the rest of the pipeline.
+        self.arrival.sent_at = shared.now;
+    }
+
+    fn fail_blocking(&mut self, shared: &mut Shared, blocked: Box<Blocked>, failure: &Failure) {
+        self.end_blocking(shared, blocked);
+        self.fail(shared, &Form::Single, failure);
+    }
+
+    /// Refuses the command of a client that has left, and the rest of its pipeline.
+    fn dismiss(&mut self) {
+        if self.is_serving() {
+            self.reply(&Failure::cancelled().reply());
+            self.refuse_pipeline();
+        }
+    }
+
+    /// Whether no client will read the reply. A tool such as `nc` closes its sending side at once, and still gets the
+    /// result of a command that need not wait.
+    fn has_left(&self, blocked: &Blocked) -> bool {
+        let may_be_tool = blocked.charge.is_none()
+            && self.session.library() == Library::Unnamed
+            && !self.arrival.has_timed_out;
+        !self.is_serving() || self.has_closed() && !may_be_tool
+    }
+
+    /// Ends the command if it must not wait any longer, and settles popped elements. This runs after every event.
+    #[inline]
+    pub(super) fn review_blocking(&mut self, shared: &mut Shared) {
+        if let Some(blocked) = self.take_blocked() {
+            self.review(shared, blocked);
+        }
+        if !self.deliveries.is_empty() {
+            let is_closed = self.is_abandoned();
+            self.deliveries.settle(shared.now, &mut shared.blocked.returns, is_closed);
+        }
+    }
+
+    fn review(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>) {
+        if let (Some(old), Some(new)) = (&mut blocked.user, &self.session.user)
+            && !Arc::ptr_eq(old, new)
+        {
+            *old = Arc::clone(new);
+            blocked.interruption = check_rights(new, blocked.original.as_ref().unwrap_or(&blocked.command))
+                .err()
+                .or(blocked.interruption.take());
+        }
+        let has_left = self.has_left(&blocked);
+        let is_interrupted = has_left || blocked.interruption.is_some();
+        if is_interrupted {
+            blocked.progress.write().is_cancelled = true;
+        }
+        let is_undecided =
+            blocked.phase == Phase::Running || blocked.doubt.is_some() && !shared.has_stopped();
+        if is_undecided || !is_interrupted && shared.stop_at.is_none() {
+            return self.awaited = Some(Awaited::Blocked(blocked));
+        }
+        let (doubt, interruption) = (blocked.doubt.take(), blocked.interruption.take());
+        self.end_blocking(shared, blocked);
+        match interruption {
+            _ if doubt.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(doubt)),
+            _ if has_left => self.dismiss(),
+            Some(reply) => self.reply(&reply),
+            // Workers reconnect after a close, whereas an error may end them. A pipeline must not be sent again, though.
+            _ if self.is_lone_command() => self.close(None),
+            _ => self.fail(shared, &Form::Single, &Failure::timeout("the daemon is stopping")),
+        }
+    }
+
+    /// Ends the blocked command with this reply, unless a running attempt has already taken an element.
+    pub(super) fn interrupt(&mut self, reply: Reply) {
+        if let Some(Awaited::Blocked(blocked)) = &mut self.awaited {
+            blocked.interruption = Some(reply);
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! The gateway's timers and wake-ups for blocking commands.
+
+use haystack_wire::Instant;
+use haystack_wire::database::Database;
+use haystack_wire::time::earliest;
+
+use super::Gateway;
+use crate::connections::connection::Connection;
+use crate::connections::shared::Shared;
+use crate::execution::orphans::Orphans;
+
+impl Gateway {
+    /// Whether a stopping gateway still has to find out about popped elements, or to put some back. The driver should
+    /// keep it running then, even without connections.
+    pub fn has_undelivered(&self) -> bool {
+        !self.connections.is_empty() || !self.shared.blocked.returns.is_idle()
+    }
+
+    pub(super) fn next_wakeup(&self, now: Instant) -> Option<Instant> {
+        let Shared { executor, blocked, .. } = &self.shared;
+        earliest([
+            executor.waiters.poll_timeout(now),
+            blocked.timers.first().map(|(at, _)| *at),
+            blocked.returns.poll_timeout(),
+            blocked.orphans.as_ref().and_then(Orphans::poll_timeout),
+        ])
+    }
+
+    pub(super) fn run_wakeups(&mut self, now: Instant) {
+        if self.next_wakeup(now).is_none_or(|at| now < at) {
+            return;
+        }
+        while let Some(&(_, place)) = self.shared.blocked.timers.first().filter(|(at, _)| *at <= now) {
+            self.shared.blocked.timers.pop_first();
+            self.shared.executor.waiters.leave(place);
+            self.update(place.1, Connection::wake);
+        }
+        for (_, id) in self.shared.executor.waiters.wake(now, &mut self.shared.backend) {
+            self.update(id, Connection::wake);
+        }
+        for id in self.shared.executor.waiters.release(now) {
+            self.update(id, |_, _| {});
+        }
+        let context = self.shared.context(Database::default());
+        let Shared { backend, executor, blocked, config, .. } = &mut self.shared;
+        blocked.returns.run(now, now + config.timeout, context, executor, backend);
+        blocked.orphans.iter_mut().for_each(|orphans| orphans.run(now, backend));
+    }
+}

@@ -1,0 +1,88 @@
+//! Finds the claims of gateways that have died (docs/internals/blocking.md#claims).
+//!
+//! A gateway's lease is the version of the key that holds its claims. The lease has expired once several consecutive
+//! sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the owner could
+//! not have renewed its lease either.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::Instant;
+use haystack_wire::ids::Slot;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Listed, Query, Response};
+use haystack_wire::message::rows::CLAIMS_PREFIX;
+use haystack_wire::slot::SLOTS;
+
+use super::backend::{Backend, Failure, Owner};
+use super::returns::Returns;
+
+/// The pause between two sweeps, and the timeout of their requests.
+const SWEEP_PERIOD: Duration = Duration::from_secs(2);
+/// The number of sweeps that must find the same version. They span at least 10 s.
+const EXPIRY_SWEEPS: u32 = 6;
+const PAGE_BYTES: u32 = 64 << 10;
+
+#[derive(Debug, Default)]
+pub(crate) struct Orphans {
+    /// For the hash of each key and version in the previous sweep, how many consecutive sweeps have found them.
+    previous: BTreeMap<u64, u32>,
+    current: BTreeMap<u64, u32>,
+    in_flight: usize,
+    next_sweep: Instant,
+}
+
+impl Orphans {
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        (self.in_flight == 0).then_some(self.next_sweep)
+    }
+
+    /// Starts a sweep if one is due.
+    pub(crate) fn run(&mut self, now: Instant, backend: &mut Backend) {
+        if self.poll_timeout().is_none_or(|at| now < at) {
+            return;
+        }
+        (self.previous, self.next_sweep) = (std::mem::take(&mut self.current), now + SWEEP_PERIOD);
+        let partitions = match backend.client.map() {
+            _ if !backend.has_collections => return,
+            Some(map) => map.partitions.iter().map(|partition| partition.slots()).collect(),
+            // Any request makes the native client fetch the map.
+            None => vec![SlotRange { first: Slot(0), last: Slot(SLOTS - 1) }],
+        };
+        partitions.into_iter().for_each(|slots| self.list(now, backend, slots, None));
+    }
+
+    fn list(&mut self, now: Instant, backend: &mut Backend, slots: SlotRange, after: Option<Bytes>) {
+        let query =
+            Query::List { slots, prefix: CLAIMS_PREFIX.into(), after, limit: PAGE_BYTES, values: false };
+        backend.submit(now, Owner::Sweep(slots), Request::Query(query), now + SWEEP_PERIOD);
+        self.in_flight += 1;
+    }
+
+    pub(crate) fn handle_answer(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        returns: &mut Returns,
+        slots: SlotRange,
+        outcome: Result<Answer, Failure>,
+    ) {
+        (self.in_flight, self.next_sweep) = (self.in_flight - 1, now + SWEEP_PERIOD);
+        let Ok(Answer::Response(Response::Page { entries, more, .. })) = outcome else { return };
+        for Listed { key, item } in &entries {
+            let mut hasher = DefaultHasher::new();
+            (key, item.version.index.0).hash(&mut hasher);
+            let sweeps = self.previous.get(&hasher.finish()).map_or(1, |sweeps| sweeps + 1);
+            self.current.insert(hasher.finish(), sweeps);
+            if sweeps >= EXPIRY_SWEEPS {
+                returns.recover(now, key);
+            }
+        }
+        if let Some(last) = entries.last().filter(|_| more) {
+            self.list(now, backend, slots, Some(last.key.clone()));
+        }
+    }
+}

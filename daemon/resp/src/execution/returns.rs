@@ -1,0 +1,263 @@
+//! Background work on popped elements: puts back the undelivered ones, and clears and renews claims
+//! (docs/internals/blocking.md#claims).
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::Answer;
+use haystack_wire::Instant;
+
+use super::backend::{Backend, ConnectionId, Doubt, Failure, Owner};
+use super::executor::Executor;
+use super::unit::{Done, Step, Unit};
+use crate::commands::claims::{Element, Settle, Task, queue_of};
+use crate::commands::context::Context;
+use crate::limits::{READ_ROWS_MAX, RETURNED_BYTES_MAX};
+use crate::protocol::reply::Reply;
+
+/// The units of this module use these IDs, which no connection reaches.
+const OWNERS: Range<u64> = 1 << 62..1 << 63;
+/// How often a gateway renews the lease on the claims that it holds.
+const RENEWAL_PERIOD: Duration = Duration::from_secs(3);
+/// Claims are cleared after this delay, so that many share a commit.
+const CLEAR_DELAY: Duration = Duration::from_millis(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The most elements in one step.
+const BATCH_MAX: usize = 1024;
+/// After a refusal, which the elements' size may have caused, a step takes this many times fewer.
+const BATCH_DIVISOR: usize = 8;
+
+/// The elements of one reply, until they count as delivered.
+#[derive(Debug)]
+pub(crate) enum Popped {
+    /// The queue's key, and the only copy of the elements.
+    Unclaimed(Bytes, Vec<Element>),
+    /// The key of the claims, and their numbers.
+    Claimed(Bytes, Range<u64>),
+}
+
+impl Popped {
+    pub(crate) fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Unclaimed(key, elements) => {
+                    key.len() + elements.iter().map(Element::bytes).sum::<usize>()
+                }
+                Self::Claimed(key, _) => key.len(),
+            }
+    }
+}
+
+/// The work on one key. It has one step in flight at most.
+#[derive(Debug, Default)]
+struct Chore {
+    /// A key of claims if `has_claims`, and otherwise the queue's key.
+    key: Bytes,
+    has_claims: bool,
+    /// Whether all claims must be requeued, because their gateway's lease has expired.
+    is_orphaned: bool,
+    /// The number of replies whose claims connections still hold.
+    held: usize,
+    tasks: VecDeque<Task>,
+    running: Option<Vec<Task>>,
+    /// The running step's commit, while its outcome is unknown.
+    doubt: Option<Doubt>,
+    batch: usize,
+    due: Option<Instant>,
+}
+
+const fn bytes_of(task: &Task) -> usize {
+    if let Task::PutBack(element) = task { element.bytes() } else { size_of::<Task>() }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Returns {
+    chores: BTreeMap<ConnectionId, Chore>,
+    owners: BTreeMap<Bytes, ConnectionId>,
+    timers: BTreeSet<(Instant, ConnectionId)>,
+    chores_created: u64,
+    last_claim: u64,
+    /// The memory of the unfinished tasks.
+    bytes: usize,
+    /// The number of elements that were put back.
+    pub(crate) requeued: u64,
+}
+
+impl Returns {
+    pub(crate) fn owns(id: ConnectionId) -> bool {
+        OWNERS.contains(&id.0)
+    }
+
+    pub(crate) const fn is_idle(&self) -> bool {
+        self.bytes == 0
+    }
+
+    /// Whether blocking pops must pause until tasks have finished.
+    pub(crate) const fn is_full(&self) -> bool {
+        self.bytes > RETURNED_BYTES_MAX
+    }
+
+    /// Reserves enough claim numbers for any pop, and returns the first.
+    pub(crate) const fn reserve_claims(&mut self) -> u64 {
+        self.last_claim += READ_ROWS_MAX;
+        self.last_claim
+    }
+
+    /// Finds or creates a key's chore, and makes it run by `due` unless it is running.
+    fn schedule(&mut self, key: &Bytes, has_claims: bool, due: Instant) -> &mut Chore {
+        let id = self.owners.get(key).copied().unwrap_or(ConnectionId(OWNERS.start + self.chores_created));
+        let chore = self.chores.entry(id).or_insert_with(|| {
+            let key = Bytes::copy_from_slice(key);
+            self.chores_created += 1;
+            self.owners.insert(key.clone(), id);
+            Chore { key, has_claims, batch: BATCH_MAX, ..Chore::default() }
+        });
+        if chore.running.is_none() && chore.due.is_none_or(|old| due < old) {
+            if let Some(old) = chore.due.replace(due) {
+                self.timers.remove(&(old, id));
+            }
+            self.timers.insert((due, id));
+        }
+        chore
+    }
+
+    /// Keeps a pop's claims alive until [`Self::clear`] or [`Self::put_back`] is called for them.
+    pub(crate) fn hold(&mut self, now: Instant, key: &Bytes) {
+        self.schedule(key, true, now + RENEWAL_PERIOD).held += 1;
+    }
+
+    /// Forgets elements that were delivered.
+    pub(crate) fn clear(&mut self, now: Instant, popped: Popped) {
+        let Popped::Claimed(key, claims) = popped else { return };
+        self.bytes += claims.clone().count() * size_of::<Task>();
+        let chore = self.schedule(&key, true, now + CLEAR_DELAY);
+        chore.held -= 1;
+        claims.for_each(|claim| chore.tasks.push_front(Task::Clear(claim)));
+    }
+
+    /// Returns elements to their queue, in their old order.
+    pub(crate) fn put_back(&mut self, now: Instant, popped: Popped) {
+        // A copy does not keep the whole response alive from which the element was read.
+        let copied = |element: Element| {
+            Task::PutBack(Element { value: Bytes::copy_from_slice(&element.value), ..element })
+        };
+        let (key, has_claims, tasks): (_, _, Vec<_>) = match popped {
+            Popped::Unclaimed(key, elements) => (key, false, elements.into_iter().map(copied).collect()),
+            Popped::Claimed(key, claims) => (key, true, claims.map(Task::Requeue).collect()),
+        };
+        self.bytes += tasks.iter().map(bytes_of).sum::<usize>();
+        let chore = self.schedule(&key, has_claims, now);
+        chore.held -= usize::from(has_claims);
+        chore.tasks.extend(tasks.into_iter().rev());
+    }
+
+    /// Requeues all claims in a key whose lease has expired, unless this gateway is working on that key.
+    pub(super) fn recover(&mut self, now: Instant, key: &Bytes) {
+        if !self.owners.contains_key(key) && queue_of(key).is_some() {
+            self.schedule(key, true, now).is_orphaned = true;
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    /// Starts the steps that are due.
+    pub(crate) fn run(
+        &mut self,
+        now: Instant,
+        deadline: Instant,
+        context: Context,
+        executor: &mut Executor,
+        backend: &mut Backend,
+    ) {
+        for (_, id) in self.timers.extract_if(..=(now, ConnectionId(u64::MAX)), |_| true) {
+            let Some(chore) = self.chores.get_mut(&id) else { continue };
+            chore.due = None;
+            if let Some(doubt) = chore.doubt.clone() {
+                backend.resolve(now, Owner::Connection(id), doubt, deadline);
+                continue;
+            }
+            let claim_key = chore.has_claims.then(|| chore.key.clone());
+            let settle = Settle {
+                queue: claim_key.as_ref().and_then(queue_of).unwrap_or_else(|| chore.key.clone()),
+                claim_key,
+                tasks: chore.tasks.drain(..chore.batch.min(chore.tasks.len())).collect(),
+                orphans: if chore.is_orphaned { chore.batch as u64 } else { 0 },
+            };
+            chore.running = Some(settle.tasks.clone());
+            executor.submit(now, backend, Unit::new(id, vec![Step::Op(settle.into_op(context))], deadline));
+        }
+    }
+
+    pub(crate) fn handle_done(&mut self, now: Instant, id: ConnectionId, done: Result<Done, Failure>) {
+        let Some(chore) = self.chores.get_mut(&id) else { return };
+        match done {
+            Ok(done) => {
+                let (returned, remaining) = counts_of(&done).unwrap_or_default();
+                self.requeued += returned;
+                chore.is_orphaned &= remaining > 0;
+                chore.batch = BATCH_MAX.min(2 * chore.batch);
+                self.end_step(now, id, true);
+            }
+            Err(Failure::Uncertain(doubt @ Some(_))) if !chore.has_claims => {
+                chore.doubt = doubt;
+                self.timers.insert((now, id));
+            }
+            // Without redelivery, an element must not be duplicated.
+            Err(Failure::Uncertain(None)) if !chore.has_claims => self.end_step(now, id, true),
+            Err(failure) => {
+                if matches!(failure, Failure::Refused(_)) {
+                    chore.batch = chore.batch.div_ceil(BATCH_DIVISOR);
+                }
+                self.end_step(now, id, false);
+            }
+        }
+    }
+
+    /// Handles the answer to the question whether a step was applied.
+    pub(crate) fn handle_resolved(
+        &mut self,
+        now: Instant,
+        id: ConnectionId,
+        outcome: Result<Answer, Failure>,
+    ) {
+        match outcome {
+            Ok(answer) => self.end_step(now, id, answer != Answer::NeverApplies),
+            Err(_) => self.timers.extend([(now + RETRY_PAUSE, id)]),
+        }
+    }
+
+    fn end_step(&mut self, now: Instant, id: ConnectionId, is_done: bool) {
+        let Some(chore) = self.chores.get_mut(&id) else { return };
+        let tasks = chore.running.take().unwrap_or_default();
+        if is_done {
+            self.bytes -= tasks.iter().map(bytes_of).sum::<usize>();
+        } else {
+            tasks.into_iter().rev().for_each(|task| chore.tasks.push_front(task));
+        }
+        let pause = match chore.tasks.len() {
+            _ if !is_done => RETRY_PAUSE,
+            len if len >= chore.batch || chore.is_orphaned => Duration::ZERO,
+            1.. => CLEAR_DELAY,
+            0 if chore.held > 0 => RENEWAL_PERIOD,
+            0 => {
+                self.owners.remove(&chore.key);
+                self.chores.remove(&id);
+                return;
+            }
+        };
+        (chore.doubt, chore.due) = (None, Some(now + pause));
+        self.timers.insert((now + pause, id));
+    }
+}
+
+/// The numbers in the reply of a [`Settle`] step.
+fn counts_of(done: &Done) -> Option<(u64, u64)> {
+    let Done::Replies(replies) = done else { return None };
+    let [Reply::Array(counts)] = &replies[..] else { return None };
+    let [Reply::Integer(returned), Reply::Integer(remaining)] = counts[..] else { return None };
+    Some((returned.cast_unsigned(), remaining.cast_unsigned()))
+}

@@ -1,0 +1,292 @@
+//! Decides when blocked clients try their commands again (docs/internals/blocking.md#waking).
+//!
+//! No wake-up is lost, because a line with sleeping clients always has an attempt or a `Wait` query in flight, and the
+//! leader compares that query with the key's current state.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};
+use haystack_wire::message::rows::Type;
+use haystack_wire::slot::slot_of;
+use haystack_wire::time::earliest;
+
+use super::backend::{Backend, ConnectionId, Failure, Owner};
+use crate::commands::blocking::{Blocking, KeyState};
+use crate::commands::view::View;
+use crate::id_map::IdMap;
+use crate::limits::BLOCKED_KEY_BYTES;
+
+/// How long a leader holds a query. A silent leader is noticed after this time.
+const WAIT_MS: usize = 500;
+/// Each such amount of awaited keys adds a millisecond to that time, which bounds the cost of renewing the queries.
+const BYTES_PER_WAIT_MS: usize = 32 << 10;
+/// How long the native client retries a query at different daemons.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// The pause before a failed query is sent again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The most pops that one key starts at a time. They fit one job.
+const ATTEMPTS_MAX: u64 = 256;
+/// How long a writer's next command may wait for the clients that the writer has woken.
+const HOLD_MAX: Duration = Duration::from_millis(250);
+
+/// A blocked command's position in the order of arrival, and its connection.
+pub(crate) type Place = (u64, ConnectionId);
+/// A key, and the number of the type that clients expect there.
+type LineId = (Bytes, u8);
+
+fn line_id(key: &Bytes, kind: Type) -> LineId {
+    (key.clone(), kind as u8)
+}
+
+/// The clients that wait for one key to hold one type.
+#[derive(Debug, Default)]
+struct Line {
+    sleeping: BTreeSet<Place>,
+    /// The clients that were woken, and whose attempts still run.
+    trying: BTreeSet<Place>,
+    /// An estimate of the key's elements. For a stream, any number but 0 means that the stream has changed.
+    supply: u64,
+    /// The log position of a write after which the key had nothing for any sleeping client.
+    seen: Option<u64>,
+    /// The `Wait` query that covers the key.
+    query: Option<u64>,
+}
+
+impl Line {
+    fn set_seen(&mut self, seen: Option<u64>) {
+        if std::mem::replace(&mut self.seen, seen) != seen {
+            self.query = None;
+        }
+    }
+}
+
+/// Writers whose next commands wait until the clients that they woke are served.
+#[derive(Debug)]
+struct Hold {
+    writers: Vec<ConnectionId>,
+    lines: BTreeSet<LineId>,
+    /// Commands that arrived after the one with this number do not prolong the hold.
+    last_arrival: u64,
+    until: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    lines: BTreeMap<LineId, Line>,
+    line_bytes: usize,
+    /// The lines of each sleeping or trying client.
+    members: IdMap<ConnectionId, Vec<LineId>>,
+    /// The lines that may need an attempt, a query or removal.
+    changed: BTreeSet<LineId>,
+    queries: IdMap<u64, Vec<LineId>>,
+    /// The lines whose queries have failed, and when to query them again.
+    failed: Option<(Instant, BTreeSet<LineId>)>,
+    holds: Vec<Hold>,
+    held: BTreeSet<ConnectionId>,
+    last_arrival: u64,
+    last_query: u64,
+}
+
+impl Waiters {
+    pub(crate) const fn arrive(&mut self, id: ConnectionId) -> Place {
+        self.last_arrival += 1;
+        (self.last_arrival, id)
+    }
+
+    pub(crate) fn queries_in_flight(&self) -> usize {
+        self.queries.len()
+    }
+
+    /// Whether the connection's next command must wait.
+    pub(crate) fn holds(&self, id: ConnectionId) -> bool {
+        self.held.contains(&id)
+    }
+
+    /// The indexes of the command's keys from which earlier clients wait to pop.
+    pub(crate) fn reserved(&self, place: Place, command: &Blocking) -> Vec<usize> {
+        if self.lines.is_empty() || command.kind == Type::Stream {
+            return Vec::new();
+        }
+        let first = |at: usize| self.lines.get(&line_id(&command.keys()[at], command.kind))?.sleeping.first();
+        (0..command.keys().len()).filter(|at| first(*at).is_some_and(|first| *first < place)).collect()
+    }
+
+    /// Makes a client wait, after an attempt that found its keys in these states.
+    pub(crate) fn sleep(&mut self, place: Place, command: &Blocking, states: &[KeyState]) {
+        let ids: Vec<_> = command.keys().iter().map(|key| line_id(key, command.kind)).collect();
+        for (id, state) in ids.iter().zip(states) {
+            let line = self.lines.entry(id.clone()).or_insert_with(|| {
+                self.line_bytes += BLOCKED_KEY_BYTES + id.0.len();
+                Line::default()
+            });
+            if command.kind == Type::Stream {
+                // If readers have seen different versions, the query names none, and all readers try again.
+                line.set_seen(state.token.filter(|_| line.sleeping.is_empty() || line.seen == state.token));
+            }
+            line.sleeping.insert(place);
+            self.changed.insert(id.clone());
+        }
+        self.members.insert(place.1, ids);
+        self.observe(command, states);
+    }
+
+    /// Records what a pop's attempt has left in its keys.
+    pub(crate) fn observe(&mut self, command: &Blocking, states: &[KeyState]) {
+        if self.lines.is_empty() || command.kind == Type::Stream {
+            return;
+        }
+        for (key, state) in command.keys().iter().zip(states) {
+            let id = line_id(key, command.kind);
+            if let Some(line) = self.lines.get_mut(&id) {
+                line.supply = state.len;
+                line.set_seen(state.token.filter(|_| state.len == 0));
+                self.changed.insert(id);
+            }
+        }
+    }
+
+    /// Removes a client from its lines, if it is in any.
+    pub(crate) fn leave(&mut self, place: Place) {
+        for id in self.members.swap_remove(&place.1).unwrap_or_default() {
+            if let Some(line) = self.lines.get_mut(&id) {
+                line.sleeping.remove(&place);
+                line.trying.remove(&place);
+                self.changed.insert(id);
+            }
+        }
+    }
+
+    /// Notes the writes of one of this gateway's jobs, which wake clients without the leader's help.
+    pub(super) fn handle_commit(
+        &mut self,
+        now: Instant,
+        view: &View,
+        owners: impl Iterator<Item = ConnectionId>,
+    ) {
+        if self.lines.is_empty() {
+            return;
+        }
+        let mut lines = BTreeSet::new();
+        for (key, kind, len) in view.written_collections() {
+            let id = line_id(key, kind);
+            if let Some(line) = self.lines.get_mut(&id).filter(|line| !line.sleeping.is_empty()) {
+                (line.supply, line.query) = (len, None);
+                self.changed.insert(id.clone());
+                lines.insert(id);
+            }
+        }
+        if lines.is_empty() {
+            return;
+        }
+        let (woken, writers): (Vec<_>, Vec<_>) = owners.partition(|owner| self.members.contains_key(owner));
+        // A woken `BLMOVE` can wake further clients, and the original writer waits for those too.
+        for hold in &mut self.holds {
+            if woken.iter().flat_map(|owner| &self.members[owner]).any(|id| hold.lines.contains(id)) {
+                hold.lines.extend(lines.iter().cloned());
+            }
+        }
+        if !writers.is_empty() {
+            self.held.extend(&writers);
+            self.holds.push(Hold { writers, lines, last_arrival: self.last_arrival, until: now + HOLD_MAX });
+        }
+    }
+
+    pub(crate) fn handle_answer(&mut self, now: Instant, query: u64, outcome: &Result<Answer, Failure>) {
+        for (position, id) in (0..).zip(self.queries.swap_remove(&query).unwrap_or_default()) {
+            let Some(line) = self.lines.get_mut(&id).filter(|line| line.query == Some(query)) else {
+                continue;
+            };
+            line.query = None;
+            if matches!(outcome, Ok(Answer::Response(Response::Woken(keys))) if keys.contains(&position)) {
+                // The first attempt finds out how many elements there are.
+                line.supply = line.supply.max(1);
+            }
+            match outcome {
+                Ok(_) | Err(Failure::Split) => self.changed.insert(id),
+                Err(_) => self.failed.get_or_insert((now + RETRY_PAUSE, BTreeSet::new())).1.insert(id),
+            };
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
+        earliest([
+            (!self.changed.is_empty()).then_some(now),
+            self.failed.as_ref().map(|(at, _)| *at),
+            self.holds.first().map(|hold| hold.until),
+        ])
+    }
+
+    /// Returns the clients that must try again, and sends queries for the keys of the others.
+    pub(crate) fn wake(&mut self, now: Instant, backend: &mut Backend) -> BTreeSet<Place> {
+        let (mut changed, mut woken) = (std::mem::take(&mut self.changed), BTreeSet::new());
+        if let Some((_, failed)) = self.failed.take_if(|(at, _)| *at <= now) {
+            changed.extend(failed);
+        }
+        for id in &changed {
+            let Some(line) = self.lines.get_mut(id) else { continue };
+            let count = if id.1 == Type::Stream as u8 && std::mem::take(&mut line.supply) > 0 {
+                usize::MAX
+            } else {
+                (line.supply.min(ATTEMPTS_MAX) as usize).saturating_sub(line.trying.len())
+            };
+            woken.extend(line.sleeping.iter().take(count).copied());
+        }
+        for place in &woken {
+            for id in &self.members[&place.1] {
+                if let Some(line) = self.lines.get_mut(id) {
+                    line.sleeping.remove(place);
+                    line.trying.insert(*place);
+                }
+            }
+        }
+        let mut by_partition: BTreeMap<_, Vec<LineId>> = BTreeMap::new();
+        for id in changed {
+            let Some((own, line)) = self.lines.get_key_value(&id) else { continue };
+            if line.sleeping.is_empty() && line.trying.is_empty() {
+                self.line_bytes -= BLOCKED_KEY_BYTES + id.0.len();
+                self.lines.remove(&id);
+            } else if !line.sleeping.is_empty() && line.supply == 0 && line.query.is_none() {
+                let group = backend.client.map().and_then(|map| map.group_of(slot_of(&id.0)));
+                by_partition.entry(group).or_default().push(own.clone());
+            }
+        }
+        by_partition
+            .values()
+            .flat_map(|ids| ids.chunks(WAIT_KEYS_MAX))
+            .for_each(|ids| self.query(now, backend, ids));
+        woken
+    }
+
+    fn query(&mut self, now: Instant, backend: &mut Backend, ids: &[LineId]) {
+        self.last_query += 1;
+        let keys = ids.iter().filter_map(|id| {
+            let line = self.lines.get_mut(id)?;
+            line.query = Some(self.last_query);
+            Some(AwaitedKey { key: id.0.clone(), seen: line.seen.map(LogIndex) })
+        });
+        let query = Query::Wait {
+            keys: keys.collect(),
+            wait_ms: (WAIT_MS + self.line_bytes / BYTES_PER_WAIT_MS) as u32,
+        };
+        backend.submit(now, Owner::Wait(self.last_query), Request::Query(query), now + QUERY_TIMEOUT);
+        self.queries.insert(self.last_query, ids.to_vec());
+    }
+
+    /// Returns the writers that may continue. Call this after [`Self::wake`].
+    pub(crate) fn release(&mut self, now: Instant) -> Vec<ConnectionId> {
+        let is_over = |hold: &mut Hold| {
+            let mut attempts = hold.lines.iter().filter_map(|id| self.lines.get(id)?.trying.first());
+            hold.until <= now || attempts.all(|(arrival, _)| *arrival > hold.last_arrival)
+        };
+        self.holds
+            .extract_if(.., is_over)
+            .flat_map(|hold| hold.writers)
+            .filter(|id| self.held.remove(id))
+            .collect()
+    }
+}
