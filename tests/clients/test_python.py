@@ -140,3 +140,5 @@ def test_limits(cluster, strategy):
     assert limiters[0].get_window_stats(limit, "alice").remaining == 0
     limiters[1].clear(limit, "alice")
     assert limiters[2].hit(limit, "alice")
+    assert storages[0].reset() >= 1
+    assert limiters[1].get_window_stats(limit, "alice").remaining == 10

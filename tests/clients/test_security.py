@@ -71,7 +71,7 @@ def test_rights_and_prefixes(tmp_path, user):
         with pytest.raises(NoPermissionError):
             web.pipeline().incr("web/a").incr("secret").execute()
         for client, key, declared in [(web, "secret", 1), (web, "secret", 0), (reader, "web/a", 1)]:
-            with pytest.raises(redis.ResponseError, match="permissions|KEYS"):
+            with pytest.raises(redis.ResponseError, match="permissions"):
                 client.eval("return redis.call('incr', KEYS[1] or ARGV[1])", declared, key)
         assert web.eval("return redis.call('incr', KEYS[1])", 1, "web/a") == 2
         assert list(web.scan_iter()) == web.keys() == [b"web/a"] and web.dbsize() == 1 and web.keys("s*") == []

@@ -8,6 +8,7 @@ pub(crate) mod executor;
 mod inputs;
 mod job;
 pub(crate) mod keyspace;
+mod lister;
 pub(crate) mod lookups;
 pub(crate) mod orphans;
 mod queues;

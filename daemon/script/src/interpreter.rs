@@ -37,19 +37,20 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
     lua.app_data_mut().ok_or_else(|| Error::runtime("no script is running"))
 }
 
-/// Runs a command for the script. Returns the reply, and whether it is an error.
+/// Runs a command for the script. Returns the reply, and whether it is an error. An error without a reply means that the
+/// script is interrupted.
 fn redis_call(lua: &Lua, arguments: &[Value]) -> Result<(Value, bool)> {
     let mut budget = Budget::new();
     let words = arguments.iter().map(|argument| budget.word(argument)).collect::<Result<Option<Vec<_>>>>()?;
     let mut running = running(lua)?;
-    if running.scope.is_interrupted() {
-        // Unlike an error reply, this also ends a loop around `redis.pcall`.
-        return Err(Error::runtime("the script is interrupted"));
-    }
     let reply = match words {
+        _ if running.scope.is_interrupted() => Reply::Nil,
         Some(words) => running.scope.call(&words),
         None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
+    if running.scope.is_interrupted() {
+        return Ok((Value::Nil, true));
+    }
     Ok((values::from_reply(lua, &reply, running.protocol)?, matches!(reply, Reply::Error(_))))
 }
 
@@ -171,6 +172,7 @@ impl Interpreter {
         let running =
             self.lua.remove_app_data::<Running>().ok_or_else(|| Error::runtime("its state is lost"))?;
         let reply = match result? {
+            _ if running.scope.is_interrupted() => Reply::Nil,
             (true, value) => Budget::new().reply(&value, running.protocol, 0)?,
             (false, Value::Table(error)) => {
                 let (text, line) =

@@ -55,14 +55,26 @@ local redis = {
   REPL_NONE = 0, REPL_AOF = 1, REPL_REPLICA = 2, REPL_SLAVE = 2, REPL_ALL = 3,
 }
 
+-- Whether the script is stopping because it needs more data. It must not catch that error, since it might retry forever.
+local is_interrupted = false
+
+local function raise(reply)
+  is_interrupted = not reply
+  error(reply)
+end
+
 function redis.pcall(...)
-  return (call(...))
+  local reply, is_error = call(...)
+  if is_error and not reply then
+    raise()
+  end
+  return reply
 end
 
 function redis.call(...)
   local reply, is_error = call(...)
   if is_error then
-    error(reply)
+    raise(reply)
   end
   return reply
 end
@@ -104,6 +116,13 @@ function redis.set_repl() end
 -- Users' data stays out of the daemon's log.
 function redis.log() end
 
+local function unless_interrupted(...)
+  if is_interrupted then
+    raise()
+  end
+  return ...
+end
+
 local function unwrap_error(succeeded, problem, ...)
   if not succeeded and type(problem) == "table" and type(rawget(problem, "err")) == "string" then
     return false, problem.err
@@ -114,7 +133,7 @@ end
 local globals = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable, ipairs = ipairs, next = next,
   pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
-  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,
+  tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   math = frozen(math), redis = frozen(redis), string = frozen(string), table = frozen(table),
   bit = with_functions({}, native.bit), cjson = with_functions({ null = native.null }, native.cjson),
   cmsgpack = with_functions({}, native.cmsgpack), struct = with_functions({}, native.struct),
@@ -122,7 +141,11 @@ local globals = {
 globals.server = globals.redis
 
 function globals.pcall(...)
-  return unwrap_error(pcall(...))
+  return unwrap_error(unless_interrupted(pcall(...)))
+end
+
+function globals.xpcall(...)
+  return unless_interrupted(xpcall(...))
 end
 
 -- The other options would outlast the script.
@@ -147,6 +170,9 @@ setmetatable(globals, {
 
 -- Returns the text of an error, with the script's line as Redis gives it.
 local function describe(problem)
+  if is_interrupted then
+    return
+  end
   local text = type(problem) == "table" and rawget(problem, "err")
   if type(text) ~= "string" then
     text = "ERR " .. (type(problem) == "table" and "unknown error" or tostring(problem))
@@ -169,6 +195,6 @@ return function(script, keys, arguments, seed)
   -- The previous script may have set these to nil, after which an assignment would be refused.
   rawset(environment, "KEYS", keys or {})
   rawset(environment, "ARGV", arguments or {})
-  is_reusable, pending_seed = true, seed
+  is_reusable, is_interrupted, pending_seed = true, false, seed
   return xpcall(setfenv(script, environment), describe)
 end

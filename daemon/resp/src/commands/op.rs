@@ -11,7 +11,7 @@ use haystack_wire::message::data::{Expiry, parse_number};
 use super::context::value_too_long;
 use super::family::{Access, Prefetch, Request};
 use super::float::Float;
-use super::view::{Entry, View};
+use super::view::{Entry, Listing, View};
 use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
 pub(crate) use direct::Plan;
 pub(crate) use parse::{Name, Time};
@@ -64,6 +64,8 @@ pub(crate) enum Op {
     },
     /// A command that checks its arguments when it runs.
     Family(Arc<Request>),
+    /// `KEYS`, `SCAN` or `DBSIZE` in a transaction or a script.
+    List(Box<Listing>),
 }
 
 /// The property of a key that a read command returns.
@@ -132,6 +134,7 @@ impl Op {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         match self {
             Self::Read(key, read) => visit(key, read.needs_value()),
+            Self::List(_) => {}
             Self::MultiGet(keys) => keys.iter().for_each(|key| visit(key, true)),
             Self::Exists(keys) | Self::Delete(keys) => keys.iter().for_each(|key| visit(key, false)),
             Self::MultiSet { pairs, .. } => pairs.iter().for_each(|(key, _)| visit(key, false)),
@@ -157,7 +160,7 @@ impl Op {
 
     pub(crate) fn writes(&self) -> bool {
         match self {
-            Self::Read(..) | Self::MultiGet(_) | Self::Exists(_) => false,
+            Self::Read(..) | Self::MultiGet(_) | Self::Exists(_) | Self::List(_) => false,
             Self::Family(request) => request.definition.access != Access::Read,
             _ => true,
         }
@@ -189,6 +192,7 @@ impl Op {
         let truth = |truth: bool| Reply::Integer(truth.into());
         Ok(match self {
             Self::Read(key, read) => read.execute(view, key),
+            Self::List(listing) => view.list(listing)?,
             Self::Family(request) => request.run(view)?,
             Self::MultiGet(keys) => Reply::Array(
                 keys.iter()

@@ -3,6 +3,8 @@
 //! A script runs on a partial copy of the store, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
+mod guesses;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
@@ -16,15 +18,18 @@ use serde::{Deserialize, Serialize};
 
 use super::access::check_key;
 use super::context::Context;
+use super::op::Op;
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
-use super::view::{Effects, View};
+use super::view::{Effects, Listing, View};
 use crate::limits::{
     SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
     SCRIPT_TIME_MAX,
 };
 use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
+pub(crate) use guesses::Guessing;
+use guesses::{Guess, Guesser};
 
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
@@ -101,6 +106,7 @@ impl Call {
         };
         // The missed rows of a renamed collection are read under its old key, which the view has.
         effects.missed_keys().all(|key| view.has(key) || may_use(key))
+            && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
             && effects.written_keys().all(|key| self.scope.writes() && may_use(key))
     }
 
@@ -130,8 +136,9 @@ pub struct Scope {
     pub(crate) context: Context,
     /// The seed of the script's random numbers. It stays the same when the script runs again with more data.
     pub seed: u64,
-    /// Whether the script stops at its first miss, instead of continuing on a guess.
-    pub(crate) is_strict: bool,
+    pub(crate) guessing: Guessing,
+    #[serde(skip)]
+    guesser: Guesser,
     /// The caller's name and key prefixes.
     user: (String, Vec<Bytes>),
     may_read: bool,
@@ -196,6 +203,7 @@ impl Batch {
             added.push(call);
         }
         self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
+        self.bytes += part.borrow_listings(view);
         let count = added.len();
         self.sequences.push((part, added));
         count
@@ -234,7 +242,8 @@ impl Scope {
             view: View::default(),
             context,
             seed: 0,
-            is_strict: false,
+            guessing: Guessing::default(),
+            guesser: Guesser::default(),
             user: (user.to_owned(), prefixes.to_vec()),
             may_read: rights.read,
             may_write: rights.write,
@@ -273,6 +282,10 @@ impl Scope {
                 return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
             }
             Kind::Data(name) => name.parse(command.name, words, self.context)?,
+            Kind::Alone(alone) if alone.is_listing() => {
+                let (database, prefixes) = (self.context.database, self.user.1.clone());
+                Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))
+            }
             Kind::Local(Local::Select) => {
                 self.context.database = self.context.parse_database(&words[1])?;
                 return Ok(OK);
@@ -289,10 +302,32 @@ impl Scope {
                 command.name
             )));
         }
-        let mut is_ready = true;
-        op.for_each_key(|key, needs_value| is_ready &= self.view.require(key, needs_value).is_ok());
-        let reply = is_ready.then(|| op.execute(&mut self.view));
-        reply.filter(|_| !self.is_strict || self.view.misses.is_empty()).ok_or_else(|| self.view.interrupt())
+        Ok(self.execute(&op, words))
+    }
+
+    fn execute(&mut self, op: &Op, words: &[Bytes]) -> Reply {
+        let (misses_before, mut ready) = (self.view.misses.count, Ok(()));
+        op.for_each_key(|key, needs_value| {
+            if let Err(error) = self.view.require(key, needs_value) {
+                ready = Err(error);
+            }
+        });
+        let reply = ready.err().unwrap_or_else(|| op.execute(&mut self.view));
+        if self.view.misses.is_empty() {
+            self.guesser.observe(self.guessing, words, &reply);
+        }
+        if self.view.misses.count == misses_before {
+            return reply;
+        }
+        match self.guesser.guess(self.guessing, words) {
+            Guess::Stop => self.view.interrupt(),
+            Guess::Keep => reply,
+            Guess::Replace(reply) => {
+                // The script continues, and `finish` marks its result as void.
+                self.view.misses.has_interrupted = false;
+                reply
+            }
+        }
     }
 
     /// Completes `SCRIPT LOAD` for a script that compiles, and returns the reply. The source is stored unless it is
@@ -310,6 +345,7 @@ impl Scope {
 
     /// Ends the script with this reply.
     pub fn finish(mut self, reply: &Reply, protocol: Protocol) -> Outcome {
+        self.view.misses.has_interrupted |= self.guesser.has_imitated();
         let mut encoded = Vec::new();
         reply.encode(protocol, &mut encoded);
         Outcome { reply: encoded.into(), effects: self.view.take_effects(), view: self.view }

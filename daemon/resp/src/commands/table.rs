@@ -34,7 +34,7 @@ pub(crate) enum Kind {
     },
     /// Answered by the gateway alone, also within a transaction.
     Local(Local),
-    /// Not allowed within a transaction or a script.
+    /// Not allowed within a transaction or a script, unless it [lists keys](Alone::is_listing).
     Alone(Alone),
     Multi,
     Exec,
@@ -77,6 +77,12 @@ pub(crate) enum Alone {
     Resolve,
     Scan,
     Script,
+}
+
+impl Alone {
+    pub(crate) const fn is_listing(self) -> bool {
+        matches!(self, Self::DbSize | Self::Keys | Self::Scan)
+    }
 }
 
 const fn command(name: &'static str, arity: i32, kind: Kind) -> Command {

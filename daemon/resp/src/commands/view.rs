@@ -2,6 +2,7 @@
 
 mod collection;
 mod journal;
+mod listings;
 mod needs;
 mod pending;
 mod sample;
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::reply::{Reply, WRONG_TYPE};
 pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, row_bytes};
 pub(crate) use journal::Effects;
+pub(crate) use listings::{Listed, Listing, Listings};
 pub(crate) use needs::{Misses, Need, Needs};
 use pending::{Pending, RowChange};
 pub(crate) use stored::Stored;
@@ -98,6 +100,8 @@ struct Cell {
     lacks_value: bool,
     /// Whether the key was not read, and is only guessed to have been absent.
     is_guess: bool,
+    /// Whether the key existed when it was read.
+    is_stored: bool,
     is_written: bool,
     has_new_deadline: bool,
 }
@@ -128,7 +132,10 @@ impl Cell {
 
     /// Deletes the key, and returns its previous state.
     fn take(&mut self) -> Self {
-        std::mem::replace(self, Self { is_written: true, has_new_deadline: true, ..Self::default() })
+        std::mem::replace(
+            self,
+            Self { is_stored: self.is_stored, is_written: true, has_new_deadline: true, ..Self::default() },
+        )
     }
 }
 
@@ -164,6 +171,7 @@ impl Write {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct View {
     cells: BTreeMap<Bytes, Cell>,
+    pub(crate) listings: Listings,
     pub(crate) misses: Misses,
     /// The writes of the running script. Only an interpreter's view has a journal.
     journal: Option<Vec<(Bytes, Write)>>,
@@ -209,7 +217,10 @@ impl View {
         let draft =
             stored.map(|stored| Draft::new(Some(key.clone()), Arc::clone(stored), stored.metadata.clone()));
         let lacks_value = !has_value && entry.is_some() && draft.is_none();
-        self.cells.insert(key.clone(), Cell { entry, draft, lacks_value, ..Cell::default() });
+        self.cells.insert(
+            key.clone(),
+            Cell { is_stored: entry.is_some(), entry, draft, lacks_value, ..Cell::default() },
+        );
     }
 
     pub(crate) fn has(&self, key: &Bytes) -> bool {
@@ -354,7 +365,12 @@ impl View {
             (Write::Expire(expiry), _) => cell.expire(expiry),
             (Write::Delete, _) => drop(cell.take()),
             (Write::Take(_), _) => {
-                *cell = Cell { has_new_deadline: true, is_guess: false, ..taken.unwrap_or_default() }
+                *cell = Cell {
+                    has_new_deadline: true,
+                    is_guess: false,
+                    is_stored: cell.is_stored,
+                    ..taken.unwrap_or_default()
+                }
             }
             (Write::Clear(kind), old) => {
                 let metadata = old.take().map(|old| old.metadata).unwrap_or_default();

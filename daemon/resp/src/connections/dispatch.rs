@@ -16,6 +16,7 @@ use crate::commands::blocking::Blocking;
 use crate::commands::context::{Context, integer};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
+use crate::commands::view::Listing;
 use crate::execution::backend::Failure;
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
@@ -153,6 +154,7 @@ impl Connection {
     fn queue(&mut self, shared: &Shared, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
         match command.kind {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
+            Kind::Alone(alone) if alone.is_listing() => drop(self.listing(command, &words)?),
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
             Kind::Data(name) => {
                 if let Ok(op) = name.parse(command.name, &words, self.context(shared)) {
@@ -208,6 +210,16 @@ impl Connection {
         };
         let op = name.parse(command.name, words, self.context(shared))?;
         check_op(self.user()?, command, &op).map(|()| Step::Op(op))
+    }
+
+    fn listing(&self, command: &Command, words: &[Bytes]) -> Result<Listing, Reply> {
+        let user = self.user()?;
+        user.check_right(user.rights.read, command.name)?;
+        Ok(Listing {
+            words: words.to_vec(),
+            database: self.session.database,
+            prefixes: user.prefixes.clone(),
+        })
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
@@ -306,6 +318,9 @@ impl Connection {
             let step = match command.kind {
                 Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
                 Kind::Alone(Alone::Script) => self.script_step(shared, &words, &mut loads, steps.len()),
+                Kind::Alone(alone) if alone.is_listing() => {
+                    self.listing(command, &words).map(|listing| Step::Op(Op::List(Box::new(listing))))
+                }
                 Kind::Eval { .. } => self.eval(shared, command, &words, &mut loads, steps.len()),
                 _ => self.step(shared, command, &words),
             };

@@ -92,7 +92,12 @@ impl Gateway {
         let shared = Shared {
             blocked: BlockedClients::new(config.redelivers, index, &mut rng),
             config,
-            backend: Backend::new(Client::new(client, now, rng.fork())?, rng, pool.doubts.clone()),
+            backend: Backend::new(
+                Client::new(client, now, rng.fork())?,
+                rng,
+                pool.doubts.clone(),
+                pool.cursors.clone(),
+            ),
             executor: Executor::default(),
             key_counter: Default::default(),
             node_level: LEVEL_COLLECTIONS,

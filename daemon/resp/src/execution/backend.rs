@@ -20,6 +20,7 @@ use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
+use super::cursors::Cursors;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
@@ -150,6 +151,7 @@ pub(crate) struct Backend {
     flights: IdMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     doubts: Locked<Doubts>,
+    pub(super) cursors: Locked<Cursors>,
 }
 
 impl Failure {
@@ -262,7 +264,7 @@ fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
 }
 
 impl Backend {
-    pub(crate) fn new(client: Client, rng: Rng, doubts: Locked<Doubts>) -> Self {
+    pub(crate) fn new(client: Client, rng: Rng, doubts: Locked<Doubts>, cursors: Locked<Cursors>) -> Self {
         Self {
             client,
             rng,
@@ -273,6 +275,7 @@ impl Backend {
             flights: IdMap::default(),
             ended: VecDeque::new(),
             doubts,
+            cursors,
         }
     }
 

@@ -9,7 +9,7 @@ use haystack_wire::message::rows::Select;
 
 use super::snapshot::Seen;
 use super::unit::Unit;
-use crate::commands::view::{Misses, Needs, View};
+use crate::commands::view::{Listings, Misses, Needs, View};
 
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
@@ -19,6 +19,7 @@ pub(super) struct Inputs {
     pub(super) discovered: BTreeSet<Bytes>,
     /// The state of every key in `needs`, once it is read.
     pub(super) seen: BTreeMap<Bytes, Seen>,
+    pub(super) listings: Listings,
 }
 
 /// What the read of an evaluation's misses has shown.
@@ -51,16 +52,30 @@ impl Inputs {
     }
 
     /// Starts an attempt with a read of all `needs`.
-    pub(super) fn reset(&mut self, seen: Vec<Seen>) {
-        self.seen = self.needs.keys().cloned().zip(seen).collect();
+    pub(super) fn reset(&mut self, units: &[Unit], seen: Vec<Seen>) {
+        let old = std::mem::replace(&mut self.seen, self.needs.keys().cloned().zip(seen).collect());
+        if self.listings.is_empty() {
+            return;
+        }
+        // A new listing could add keys that the turn does not cover, again and again. It is needed only if a declared
+        // key has changed, since a client can use such a key to order its scripts.
+        for unit in units {
+            unit.for_each_key(|key, _| {
+                if old[key].version() != self.seen[key].version() {
+                    self.listings = Listings::default();
+                }
+            });
+        }
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.seen.values().map(Seen::bytes).chain(self.discovered.iter().map(Bytes::len)).sum()
+        self.listings.bytes
+            + self.seen.values().map(Seen::bytes).chain(self.discovered.iter().map(Bytes::len)).sum::<usize>()
     }
 
     pub(super) fn view(&self) -> View {
         let mut view = View::default();
+        view.listings = self.listings.clone();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {
             view.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
         }
@@ -76,7 +91,8 @@ impl Inputs {
             need.value |= missed.value;
             need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
             let Some(old) = self.seen.get_mut(key) else {
-                is_confirmed &= new.item.is_none();
+                // A listing may show the key although it is gone. Another pass removes it from there.
+                is_confirmed &= new.item.is_none() && self.listings.is_empty();
                 self.seen.insert(key.clone(), new);
                 continue;
             };

@@ -18,10 +18,11 @@ use haystack_wire::slot::slot_of;
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::inputs::{Inputs, Supplement};
+use super::lister::Lister;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
-use super::unit::{Done, Unit, Watch};
+use super::unit::{Done, Step, Unit, Watch};
 use crate::cache::Cache;
-use crate::commands::script::{Batch, Call, Outcome};
+use crate::commands::script::{Batch, Call, Guessing, Outcome};
 use crate::commands::view::Need;
 use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
@@ -32,6 +33,10 @@ const CONTENDED_TIME: Duration = Duration::from_secs(1);
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
 /// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
 const SHARED_PASSES_MAX: u32 = 6;
+/// After this many passes, scripts [imitate](Guessing::Imitation) earlier replies.
+const PASSES_BEFORE_IMITATION: u32 = 4;
+/// The passes that a unit gets without guesses, after it has read too much with them.
+const STRICT_PASSES_MAX: u32 = 32;
 /// Each pass reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
 
@@ -80,6 +85,8 @@ enum Phase {
     Evaluating,
     /// The job reads what the last pass has missed.
     Supplementing(Round),
+    /// The job reads the listings that the last pass has missed.
+    Listing(Box<Lister>),
     /// The job has nothing to write, and reads its keys again to check that they are unchanged.
     Validating(Round),
     Committing,
@@ -107,6 +114,8 @@ pub(super) struct Job {
     unix_ms: Option<u64>,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
     pub(super) is_suspect: bool,
+    /// Whether a suspicion has been lifted before.
+    was_suspect: bool,
     pub(super) conflicts: u64,
 }
 
@@ -124,7 +133,8 @@ impl Job {
 
     /// An upper bound on the memory of the job's reads, writes and replies.
     pub(super) const fn bytes(&self) -> usize {
-        self.read_bytes + self.evaluation.bytes()
+        let listing = if let Phase::Listing(lister) = &self.phase { lister.bytes() } else { 0 };
+        self.read_bytes + listing + self.evaluation.bytes()
     }
 
     pub(super) fn owners(&self) -> impl Iterator<Item = ConnectionId> {
@@ -212,8 +222,14 @@ impl Job {
                 self.on_validated(cx, round)
             }
             Phase::Supplementing(mut round) => {
-                round.handle_answer(cx.now, cx.backend, part, outcome)?;
-                self.on_supplemented(cx, round)
+                let handled = round.handle_answer(cx.now, cx.backend, part, outcome);
+                handled
+                    .and_then(|()| self.on_supplemented(cx, round))
+                    .or_else(|failure| self.retry_without_guesses(failure))
+            }
+            Phase::Listing(mut lister) => {
+                lister.handle_answer(outcome)?;
+                self.list(cx, lister)
             }
             Phase::Locking => self.on_locked_read(cx, outcome?),
             Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome?),
@@ -299,6 +315,61 @@ impl Job {
                  declare its keys, or split it"
             ))));
         }
+        if let Some(failure) =
+            self.units[0].guessed_failure.clone().filter(|_| self.passes > STRICT_PASSES_MAX)
+        {
+            return Err(*failure);
+        }
+        // Without guesses, each key takes a pass. The job gets a second chance, since another job's script or a single
+        // wrong guess may have caused the suspicion.
+        if self.is_suspect {
+            self.is_suspect = std::mem::replace(&mut self.was_suspect, true);
+        }
+        let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
+        if listings.is_empty() {
+            self.read_missed(cx)
+        } else if self.units.iter().any(|unit| !unit.doubted.is_empty()) {
+            Err(Failure::Unsettled)
+        } else {
+            self.is_atomic &= self.inputs.needs.is_empty();
+            self.list(cx, Box::new(Lister::new(listings)))
+        }
+    }
+
+    /// Sends the lister's next request, or continues the job once all listings are read.
+    fn list(&mut self, cx: &mut Context<'_>, mut lister: Box<Lister>) -> Result<Progress, Failure> {
+        let before = self.inputs.listings.bytes;
+        let request = lister.next_request(cx.backend, &mut self.inputs.listings)?;
+        self.read_bytes += self.inputs.listings.bytes - before;
+        if self.read_bytes + lister.bytes() > RESULT_BYTES_MAX {
+            Err(Failure::too_large())
+        } else if let Some(request) = request {
+            cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+            self.phase = Phase::Listing(lister);
+            Ok(Progress::Waits)
+        } else if self.evaluation.view.misses.is_empty() {
+            self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+            self.evaluate(cx)
+        } else {
+            self.read_missed(cx)
+        }
+    }
+
+    /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
+    fn retry_without_guesses(&mut self, failure: Failure) -> Result<Progress, Failure> {
+        match (&mut self.units[..], &failure) {
+            ([unit @ Unit { guessed_failure: None, is_pipeline: false, .. }], Failure::Refused(_))
+                if unit.steps.iter().any(|step| matches!(step, Step::Script(_))) =>
+            {
+                (unit.guessed_failure, unit.is_solo) = (Some(Box::new(failure)), true);
+                self.evaluation.results.clear();
+                Ok(Progress::Done)
+            }
+            _ => Err(failure),
+        }
+    }
+
+    fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         let missed = &mut self.evaluation.view.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
         check_key_count(self.inputs.needs.len() + new_keys().count())?;
@@ -397,7 +468,7 @@ impl Job {
         seen: Vec<Seen>,
         is_atomic: bool,
     ) -> Result<Progress, Failure> {
-        self.inputs.reset(seen);
+        self.inputs.reset(&self.units, seen);
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
         self.evaluate(cx)
@@ -416,10 +487,14 @@ impl Job {
     pub(super) fn add_scripts(&mut self, batch: &mut Batch, unix_ms: u64) -> usize {
         // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
         let unix_ms = *self.unix_ms.get_or_insert(unix_ms);
+        let guessing = match self.passes {
+            _ if self.is_suspect || self.units[0].guessed_failure.is_some() => Guessing::Never,
+            ..PASSES_BEFORE_IMITATION => Guessing::Absence,
+            _ => Guessing::Imitation,
+        };
         let prepared = |(call, seed): (&Call, u64)| {
             let mut call = call.clone();
-            (call.scope.context.unix_ms, call.scope.seed, call.scope.is_strict) =
-                (unix_ms, seed, self.is_suspect);
+            (call.scope.context.unix_ms, call.scope.seed, call.scope.guessing) = (unix_ms, seed, guessing);
             call
         };
         let (view, limit) = (&self.evaluation.view, if self.is_suspect { 1 } else { usize::MAX });

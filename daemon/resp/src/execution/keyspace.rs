@@ -40,26 +40,26 @@ impl KeyRange {
 }
 
 impl Keyspace {
-    fn new(context: Context, databases: impl Iterator<Item = Database>, prefixes: &[Bytes]) -> Self {
+    pub(super) fn new(
+        is_level_4: bool,
+        databases: impl Iterator<Item = Database>,
+        prefixes: &[Bytes],
+    ) -> Self {
         let ranges = |database: Database| {
             prefixes.iter().map(move |it| KeyRange { database, prefix: database.key(it) })
         };
-        Self {
-            ranges: databases.flat_map(ranges).collect(),
-            is_level_4: context.has_collections,
-            is_of_scripts: false,
-        }
+        Self { ranges: databases.flat_map(ranges).collect(), is_level_4, is_of_scripts: false }
     }
 
     /// The keys in the selected database that have one of a user's prefixes.
     pub(crate) fn selected(context: Context, prefixes: &[Bytes]) -> Self {
-        Self::new(context, [context.database].into_iter(), prefixes)
+        Self::new(context.has_collections, [context.database].into_iter(), prefixes)
     }
 
     /// Like [`Self::selected`], for all databases that the client could select.
     pub(crate) fn all(context: Context, prefixes: &[Bytes]) -> Self {
         let count = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };
-        Self::new(context, Database::all().take(count.into()), prefixes)
+        Self::new(context.has_collections, Database::all().take(count.into()), prefixes)
     }
 
     pub(crate) fn scripts() -> Self {

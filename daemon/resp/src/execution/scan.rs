@@ -155,6 +155,14 @@ impl Walk {
         Ok(walk)
     }
 
+    /// Raises the `COUNT` of a scan to at least `min`.
+    pub(super) fn with_count_min(mut self, min: usize) -> Self {
+        if let Goal::Scan(count) = &mut self.goal {
+            *count = min.max(*count);
+        }
+        self
+    }
+
     pub(crate) fn writes(&self) -> bool {
         self.goal == Goal::Delete
     }

@@ -7,7 +7,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
 
-use super::backend::ConnectionId;
+use super::backend::{ConnectionId, Failure};
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::op::{Op, Plan, Read};
@@ -51,6 +51,8 @@ pub(crate) struct Unit {
     pub(crate) must_queue: bool,
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
+    /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
+    pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
     pub(crate) doubted: Vec<Bytes>,
 }
@@ -93,7 +95,10 @@ impl Step {
 
     /// Whether the step can need data that its job has not read. A job may commit the steps before it without it.
     pub(crate) const fn may_miss(&self) -> bool {
-        matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::Copy { .. } | Op::Rename { .. }))
+        matches!(
+            self,
+            Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_) | Op::Copy { .. } | Op::Rename { .. })
+        )
     }
 
     /// The step as a read of a single key.
@@ -125,6 +130,7 @@ impl Unit {
             is_solo: false,
             must_queue: false,
             is_queued: false,
+            guessed_failure: None,
             doubted: Vec::new(),
         }
     }

@@ -9,7 +9,9 @@ mod differential;
 mod library;
 mod ordinary;
 mod raw;
+mod streams_and_bits;
 mod threads;
+mod undeclared;
 
 use std::net::SocketAddr;
 

@@ -139,7 +139,7 @@ fn bitcount(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         return Ok(Reply::Integer(0));
     }
     let [head, bytes, tail] = split_range(&bit_range(&value, start, end, parse_unit(request.words.get(4))?));
-    view.charge_bytes(bytes.len())?;
+    view.spend(0, bytes.len() as u64)?;
     let (words, rest) = value[bytes].as_chunks();
     let whole = words
         .iter()
@@ -165,7 +165,7 @@ fn bitpos(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let (start, unit, end) = (offset(3)?, parse_unit(request.words.get(5))?, offset(4)?);
     let bits = bit_range(&value, start.unwrap_or(0), end.unwrap_or(-1), unit);
     let [head, bytes, _] = split_range(&bits);
-    view.charge_bytes(bytes.len())?;
+    view.spend(0, bytes.len() as u64)?;
     let unwanted = [if wants_set { 0 } else { u8::MAX }; 8];
     let skipped = 64 * value[bytes].as_chunks().0.iter().take_while(|word| **word == unwanted).count();
     let found =
@@ -185,7 +185,7 @@ fn bitop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     };
     let values = sources.iter().map(|key| view.string(key).map(Option::unwrap_or_default));
     let values: Vec<Bytes> = values.collect::<Result<_, _>>()?;
-    view.charge_bytes(values.iter().map(Bytes::len).sum())?;
+    view.spend(0, values.iter().map(|value| value.len() as u64).sum())?;
     let len = values.iter().map(Bytes::len).max().unwrap_or(0);
     let mut result = vec![initial; len];
     for value in &values {

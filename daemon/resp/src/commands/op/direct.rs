@@ -45,7 +45,7 @@ impl Op {
             // A token exists only for a committed write, so it must not share a transaction with that write.
             Self::Read(_, Read::Token(_)) => Plan::Optimistic,
             // A transaction's results do not tell a key's type.
-            Self::Read(_, Read::Type) | Self::Family(_) => Plan::Optimistic,
+            Self::Read(_, Read::Type) | Self::Family(_) | Self::List(_) => Plan::Optimistic,
             Self::Expire { flags, .. } if *flags != ExpireFlags::default() => Plan::Optimistic,
             // These two commands change nothing if the key has no deadline.
             Self::Persist(_)

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Misses, View, Write};
+use super::{Cell, Listing, Misses, View, Write};
 
 /// What one script did to its view.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -26,6 +26,10 @@ impl Effects {
         })
     }
 
+    pub(crate) fn missed_listings(&self) -> impl Iterator<Item = &Listing> {
+        self.misses.listings.iter()
+    }
+
     pub(crate) fn missed_keys(&self) -> impl Iterator<Item = &Bytes> {
         self.misses.needs.keys()
     }
@@ -41,7 +45,7 @@ impl View {
     pub(crate) fn borrow_key(&mut self, lender: &Self, key: &Bytes) -> usize {
         let Some(cell) = lender.cells.get(key).filter(|_| !self.has(key)) else { return 0 };
         self.cells.insert(key.clone(), cell.clone());
-        self.read_bytes += cell.bytes();
+        self.read_bytes += size_of::<Cell>() + key.len() + cell.bytes();
         cell.bytes()
     }
 
@@ -64,6 +68,7 @@ impl View {
     pub(crate) fn replay(&mut self, Effects { writes, misses, lacks_token, is_exhausted }: Effects) {
         self.lacks_token |= lacks_token;
         self.misses.has_interrupted |= misses.has_interrupted;
+        self.misses.listings.extend(misses.listings);
         for (key, need) in misses.needs {
             let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
             // The script may have guessed about a key that this view has but did not lend.

@@ -1,10 +1,12 @@
 //! The keys and rows that a job must read.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::message::rows::Select;
 use serde::{Deserialize, Serialize};
+
+use super::Listing;
 
 /// The parts of one key to read. Its version, expiry and type are always read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -43,6 +45,10 @@ impl Need {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Misses {
     pub(crate) needs: Needs,
+    pub(crate) listings: BTreeSet<Listing>,
+    /// How often anything was missed, including repeats.
+    #[serde(skip)]
+    pub(crate) count: u64,
     /// Whether a command could not finish. Otherwise every missed key and row was guessed to be absent, and the results
     /// stand if that proves true.
     pub(crate) has_interrupted: bool,
@@ -50,7 +56,12 @@ pub(crate) struct Misses {
 
 impl Misses {
     pub(crate) fn is_empty(&self) -> bool {
-        self.needs.is_empty()
+        self.needs.is_empty() && self.listings.is_empty()
+    }
+
+    pub(super) fn list(&mut self, listing: Listing) {
+        self.count += 1;
+        self.listings.insert(listing);
     }
 
     /// Records that a key was guessed to be absent.
@@ -61,6 +72,7 @@ impl Misses {
     }
 
     pub(super) fn of(&mut self, key: &Bytes) -> &mut Need {
+        self.count += 1;
         self.needs.entry(key.clone()).or_default()
     }
 }

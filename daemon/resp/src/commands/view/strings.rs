@@ -1,13 +1,9 @@
-//! Keeps many small operations on one long string cheap, and bounds the time of large ones.
+//! Keeps many small operations on one long string cheap.
 
 use bytes::Bytes;
 use haystack_wire::message::client::VALUE_LIMIT;
 
-use super::{Cell, View, Write, exhausted};
-use crate::protocol::reply::Reply;
-
-/// Examining this many bytes of a string counts as much work as reading one row.
-const BYTES_PER_ROW: usize = 256;
+use super::{Cell, View, Write};
 
 impl Cell {
     /// Applies [`Write::Patch`], and returns the number of bytes that it had to copy or add.
@@ -29,11 +25,5 @@ impl View {
     /// changed in place unless something else still refers to it.
     pub(crate) fn patch(&mut self, key: &Bytes, offset: usize, bytes: Bytes) {
         self.apply(key, Write::Patch(offset, bytes));
-    }
-
-    /// Accounts for the time that a command will take to examine this many bytes.
-    pub(crate) fn charge_bytes(&mut self, bytes: usize) -> Result<(), Reply> {
-        self.work += (bytes / BYTES_PER_ROW) as u64;
-        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
     }
 }

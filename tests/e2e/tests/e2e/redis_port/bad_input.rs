@@ -74,7 +74,7 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
     let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(9 << 20), "x\r\n+OK\r\n");
     let many: Vec<String> = (0..70_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
-    let cases: [(&[&str], &str); 20] = [
+    let cases: [(&[&str], &str); 19] = [
         (&["SET", "k", &huge], "too large"),
         (&["SET", "k", &huge[..2 << 20]], "value_limit"),
         (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
@@ -94,7 +94,6 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
         (&["EVAL", "error(ARGV[1])", "0", injected], "x  +OK"),
         (&["EVAL", "error(ARGV[1])", "0", &mib], "xxx"),
         (&["EVAL", "return {err = ARGV[1]}", "0", injected], "x  +OK"),
-        (&["EVAL", "return redis.call('get', ARGV[1])", "0", injected], "undeclared key 'x  +OK"),
     ];
     survives(
         |_| {},
@@ -247,6 +246,13 @@ fn script_cannot_access_the_host_or_affect_later_scripts() {
         ("local function f() string.gsub('a', 'a', f) end f()", "stack"),
         ("local t = {} t[1] = t return cjson.encode(t)", "nesting"),
         ("return cjson.decode(('['):rep(1e5))", "too many nested"),
+        (r"cmsgpack.unpack(('\145'):rep(1e5))", "too many nested"),
+        (r"cmsgpack.unpack('\221\255\255\255\255')", "Missing bytes"),
+        (r"cmsgpack.unpack(('\160'):rep(1e5))", "too many return values"),
+        ("local t = {('x'):rep(1e5)} t[2], t[3] = t, t cmsgpack.pack(t)", "longer than"),
+        ("struct.unpack(('c'):rep(1e4), ('x'):rep(1e4))", "too many results"),
+        ("cjson.decode_max_depth(1e9) cjson.decode(('['):rep(1e5))", "too many nested"),
+        ("bit.band = nil", "readonly"),
         ("\x1bLuaQ\0\x01\x04\x08\x04\x08\0", "compiling"),
         ("return string.dump(function() end)", "dump"),
         ("return ('').dump(function() end)", "dump"),
@@ -275,6 +281,8 @@ fn script_cannot_access_the_host_or_affect_later_scripts() {
             for name in absent.split(' ') {
                 assert_error(&eval(&format!("return {name}")), "nonexistent global variable");
             }
+            assert_eq!(eval("cjson.encode_number_precision(2) return cjson.encode(1.234)"), "$3 1.2");
+            assert_eq!(eval("return cjson.encode(1.234)"), "$5 1.234");
             eval("KEYS[1] = 1 ARGV = nil");
             assert_eq!(eval("return #KEYS + #ARGV"), ":0");
             let draw = "return {math.random(1e9), math.random(1e9)}";

@@ -35,6 +35,13 @@ fn normalize(command: &Words, frame: &mut Frame) {
         frame.line.truncate(1);
         frame.body = (score + 0.0).to_string();
     }
+    if name == b"xinfo" && frame.items.iter().any(|item| item.body == "length") {
+        // The size of the radix tree is only estimated, and Lua reorders the fields.
+        let mut fields: Vec<_> =
+            frame.items.chunks(2).filter(|field| !field[0].body.starts_with("radix")).collect();
+        fields.sort();
+        frame.items = fields.concat();
+    }
     let is_flat = frame.items.iter().all(|item| !item.line.starts_with('*'));
     let has_pairs = is_flat && command.iter().any(|word| word.starts_with(b"with"));
     let group = match name {
@@ -141,6 +148,7 @@ impl Grammar {
 
     fn run(&mut self, pair: &mut Pair, len: usize) -> Result<(), String> {
         compare(pair, 0, &[words("mset w1 30 w2 -2.5 wa 7")])?;
+        compare(pair, 0, &(1..=len).map(|id| words(&format!("xadd x1 {id} n {id}"))).collect::<Vec<_>>())?;
         for round in 0..40 {
             let at = self.random.pick(&[0, 1]);
             if round % 20 == 0 {
@@ -150,14 +158,21 @@ impl Grammar {
                 0 => compare(pair, at, &self.commands(&BLOCKING))?,
                 1 => compare(pair, at, &transaction(self.commands(&[])))?,
                 _ => {
-                    compare(pair, at, &[words("watch h1 h2 l1 l2 s1 s2 z1 z2 lex")])?;
+                    compare(pair, at, &[words("watch h1 h2 l1 l2 s1 s2 z1 z2 lex b1 b2")])?;
                     // Only in Redis does an LTRIM that removes nothing count as a change.
                     compare(pair, 1 - at, &transaction(vec![self.command(&["ltrim"])]))?;
                     compare(pair, at, &transaction(self.commands(&[])))?;
                 }
             }
         }
-        let contents = ["hgetall h#", "lrange l# 0 -1", "smembers s#", "zrange z# 0 -1 withscores"];
+        let contents = [
+            "hgetall h#",
+            "lrange l# 0 -1",
+            "smembers s#",
+            "zrange z# 0 -1 withscores",
+            "xinfo stream x# full count 0",
+            "get b#",
+        ];
         compare(
             pair,
             0,

@@ -1,0 +1,162 @@
+//! `KEYS`, `SCAN` and `DBSIZE` in scripts and transactions (docs/internals/scripts.md#listings).
+//!
+//! A listing is missed and read like a key. The view then corrects it for its own writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_wire::database::{Database, reserved_prefix};
+use serde::{Deserialize, Serialize};
+
+use super::{Cell, View};
+use crate::commands::glob;
+use crate::protocol::reply::Reply;
+use crate::protocol::words::{lowercase, size_of_words};
+
+/// A command that lists keys, and the keys that its caller may see.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Listing {
+    pub(crate) words: Vec<Bytes>,
+    pub(crate) database: Database,
+    pub(crate) prefixes: Vec<Bytes>,
+}
+
+/// The result of a listing, without any uncommitted writes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Listed {
+    Names(Vec<Bytes>),
+    Page { cursor: Bytes, names: Vec<Bytes> },
+    Count(i64),
+    Error(String),
+}
+
+/// The listings that a job has read.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Listings {
+    results: BTreeMap<Listing, Arc<Listed>>,
+    pub(crate) bytes: usize,
+}
+
+impl Listings {
+    pub(crate) fn insert(&mut self, listing: Listing, listed: Listed) {
+        if let Listed::Names(names) | Listed::Page { names, .. } = &listed {
+            self.bytes += size_of_words(names);
+        }
+        self.bytes +=
+            size_of::<(Listing, Listed)>() + size_of_words(&listing.words) + size_of_words(&listing.prefixes);
+        self.results.insert(listing, Arc::new(listed));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.results.is_empty()
+    }
+
+    /// If a listing continues a scan, the number of pages that were read with the same options.
+    pub(crate) fn pages_like(&self, listing: &Listing) -> usize {
+        let is_page = |it: &Listing| it.words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"scan"));
+        if !is_page(listing) || listing.words.get(1).is_none_or(|cursor| cursor == "0") {
+            return 0;
+        }
+        self.results.keys().filter(|it| is_page(it) && it.words.get(2..) == listing.words.get(2..)).count()
+    }
+}
+
+impl Listing {
+    /// The value of an option of `SCAN`.
+    fn option(&self, name: &[u8]) -> Option<&Bytes> {
+        let (options, _) = self.words.get(2..)?.as_chunks();
+        options.iter().rfind(|[option, _]| option.eq_ignore_ascii_case(name)).map(|[_, value]| value)
+    }
+
+    fn covers(&self, name: &[u8]) -> bool {
+        reserved_prefix(name, true).is_none() && self.prefixes.iter().any(|prefix| name.starts_with(prefix))
+    }
+
+    /// Whether a key exists, and has the type that the listing asks for.
+    fn accepts(&self, cell: &Cell) -> bool {
+        let found = cell.entry.as_ref().map(|entry| entry.kind.map_or("string", |kind| kind.name()));
+        found.is_some_and(|found| {
+            self.option(b"type").is_none_or(|wanted| *lowercase(wanted) == *found.as_bytes())
+        })
+    }
+}
+
+impl View {
+    /// Runs `KEYS`, `SCAN` or `DBSIZE`.
+    pub(crate) fn list(&mut self, listing: &Listing) -> Result<Reply, Reply> {
+        let Some(listed) = self.listings.results.get(listing).cloned() else {
+            self.misses.list(listing.clone());
+            return Err(self.interrupt());
+        };
+        match &*listed {
+            Listed::Error(text) => Err(Reply::error(text.clone())),
+            Listed::Count(count) => {
+                let (created, deleted) = self.changed_names(listing, None)?;
+                Ok(Reply::Integer((count + created.len() as i64 - deleted).max(0)))
+            }
+            Listed::Names(names) => {
+                let (created, _) = self.changed_names(listing, listing.words.get(1))?;
+                self.corrected(listing, names, created)
+            }
+            Listed::Page { cursor, names } => {
+                // A scan need not return the keys that are created after its first page.
+                let created = match &listing.words[1][..] {
+                    b"0" => self.changed_names(listing, listing.option(b"match"))?.0,
+                    _ => BTreeSet::new(),
+                };
+                Ok(Reply::Array(vec![Reply::Bulk(cursor.clone()), self.corrected(listing, names, created)?]))
+            }
+        }
+    }
+
+    /// The names that the view's writes add to a listing, and the number of its keys that they delete.
+    fn changed_names(
+        &mut self,
+        listing: &Listing,
+        pattern: Option<&Bytes>,
+    ) -> Result<(BTreeSet<Bytes>, i64), Reply> {
+        let (pattern, database) = (pattern.map_or(&b"*"[..], |pattern| pattern), listing.database);
+        let start = database.key(&glob::prefix(pattern).into());
+        let cells = || self.cells.range(start.clone()..).take_while(|(key, _)| key.starts_with(&start));
+        let steps: usize = cells().map(|(key, _)| key.len() * pattern.len()).sum();
+        self.spend(0, steps as u64)?;
+        let (mut created, mut deleted) = (BTreeSet::new(), 0);
+        // A stored key may have changed its type. If it has not, the scan returns it twice, which is allowed.
+        let is_by_type = listing.option(b"type").is_some();
+        for (key, cell) in self.cells.range(start.clone()..).take_while(|(key, _)| key.starts_with(&start)) {
+            let name = key.slice(database.prefix().len()..);
+            if cell.is_written && glob::matches(pattern, &name) && listing.covers(&name) {
+                deleted += i64::from(cell.is_stored && cell.entry.is_none());
+                created.extend((listing.accepts(cell) && (!cell.is_stored || is_by_type)).then_some(name));
+            }
+        }
+        Ok((created, deleted))
+    }
+
+    /// The created names, and the listed ones except those that the view knows to be gone.
+    fn corrected(
+        &mut self,
+        listing: &Listing,
+        listed: &[Bytes],
+        created: BTreeSet<Bytes>,
+    ) -> Result<Reply, Reply> {
+        self.spend((listed.len() + created.len()) as u64, size_of_words(listed) as u64)?;
+        let remains = |name: &&Bytes| {
+            let cell = self.cells.get(&listing.database.key(name));
+            !created.contains(*name) && cell.is_none_or(|cell| cell.is_guess || listing.accepts(cell))
+        };
+        Ok(Reply::Array(listed.iter().filter(remains).chain(&created).cloned().map(Reply::Bulk).collect()))
+    }
+
+    /// Copies another view's listings, and the written keys that affect them. Returns the bytes added.
+    pub(crate) fn borrow_listings(&mut self, lender: &Self) -> usize {
+        if lender.listings.is_empty() {
+            return 0;
+        }
+        self.listings = lender.listings.clone();
+        self.read_bytes += lender.listings.bytes;
+        let written = lender.cells.iter().filter(|(_, cell)| cell.is_written);
+        lender.listings.bytes + written.map(|(key, _)| self.borrow_key(lender, key)).sum::<usize>()
+    }
+}
