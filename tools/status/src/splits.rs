@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use haystack_client::{NodeStatus, Status};
+use haystack_wire::database::Database;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanId, Purpose};
@@ -74,12 +75,12 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
 /// A warning for each partition that is too large but cannot be split.
 pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
     Oversized::from_status(&view.base).map(|Oversized { group, slot }| {
-        format!(
-            "{} exceeds partition_size but cannot be split, because slot {} holds most of its data. Spread those keys \
-             over more hash tags, or raise partition_size",
-            group_name(group),
-            slot.0
-        )
+let (holder, remedy) = match Database::all().find(|database| database.slot() == Some(slot)) {
+Some(database) => (format!("slot {} (Redis database {})", slot.0, database.number()), "Move those keys to database 0, which can be split"),
+None => (format!("slot {}", slot.0), "Spread those keys over more hash tags"),
+};
+format!("{} exceeds partition_size but cannot be split, because {holder} holds most of its data. {remedy}, or \
+             raise partition_size", group_name(group))
     })
 }
 
@@ -87,6 +88,13 @@ pub(crate) fn warnings(view: &View) -> impl Iterator<Item = String> {
 mod tests {
     use super::*;
     use crate::fixtures::{status_of, view_of};
+
+    #[test]
+    fn warning_about_an_oversized_slot_names_its_redis_database() {
+        let (mut status, slot) = (status_of(1), Database::new(3).unwrap().slot().unwrap());
+        status.counters.push(Oversized { group: haystack_client::GroupId(1), slot }.to_counter());
+        assert!(warnings(&view_of([status])).any(|warning| warning.contains("(Redis database 3)")));
+    }
 
     #[test]
     fn status_of_an_automatic_cluster_gives_the_split_size_and_explains_empty_nodes() {

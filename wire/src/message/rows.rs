@@ -11,8 +11,6 @@ use super::format::{Amount, Blob, Many, Maybe, Plain, record, tagged};
 
 /// The feature level of collections, databases and pub/sub.
 pub const LEVEL_COLLECTIONS: u32 = 4;
-/// The start of the keys that keep popped elements for redelivery (docs/internals/blocking.md#claims).
-pub const CLAIMS_PREFIX: &str = "{haystack.claims.";
 /// The most bytes in a subkey.
 pub const SUBKEY_BYTES_MAX: usize = 2048;
 /// The most bytes in a row's value: a hash's longest field and value, and their framing.

@@ -4,11 +4,12 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_varint};
+use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::data::Expiry;
-use haystack_wire::message::rows::{CLAIMS_PREFIX, End, Index, Row, Select, Type};
+use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::context::Context;

@@ -300,6 +300,8 @@ impl Connection {
         shared.blocked.bytes -= bytes;
         shared.stats.blocked -= 1;
         self.client.is_blocked.store(false, Relaxed);
+        // As in Redis, the wait does not count as the command's time.
+        self.running.since = shared.now;
         // The time spent blocked does not count against the rest of the pipeline.
         self.arrival.sent_at = shared.now;
     }

@@ -179,7 +179,7 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    fn level_error() -> Reply {
+    pub(super) fn level_error() -> Reply {
         Reply::error(format!("ERR {}", ClientError::FeatureLevel))
     }
 

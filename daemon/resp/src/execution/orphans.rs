@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
+use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Listed, Query, Response};
-use haystack_wire::message::rows::CLAIMS_PREFIX;
 use haystack_wire::slot::SLOTS;
 
 use super::backend::{Backend, Failure, Owner};

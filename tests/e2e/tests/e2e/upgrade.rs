@@ -1,6 +1,7 @@
 //! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
 
 mod durable;
+mod redis_port;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

@@ -244,7 +244,8 @@ pub(crate) struct Upgrade {
 enum UpgradeCommand {
     /// Raise the feature level to the highest that all nodes support. Older releases cannot join afterwards. Level 2
     /// enables `restore`; level 3 enables expiry, counters, transactions, prefixes, watches and locks; level 4 enables
-    /// point-in-time backups, automatic splits, larger transactions and longer times to live
+    /// point-in-time backups, automatic splits, larger transactions, longer times to live, and Redis's databases, data
+    /// types and pub/sub
     Finalize(Plain),
 }
 

@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
-use haystack_client::{AdminTarget, Connection, Maintenance, NodeStatus};
+use bytes::Bytes;
+use haystack_client::{AdminTarget, Connection, Error, Maintenance, NodeStatus, Refusal, SlotRange};
+use haystack_wire::database::LEVEL_4_PREFIXES;
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use serde_json::json;
 
 use super::ask;
 use super::status::{Levels, View, look};
 use crate::clock::Limit;
-use crate::context::Context;
+use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
 
@@ -18,7 +21,8 @@ const RELEASES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Raises the feature level to the highest that all nodes support.
 ///
 /// # Errors
-/// If some nodes still run an older release, or the coordinator does not confirm the change.
+/// If some nodes still run an older release, keys have a prefix that the level reserves, or the
+/// coordinator does not confirm the change.
 pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
     let mut connection = context.open_for_status()?;
     let view = look(&mut connection, context.timeout).map_err(|error| context.failure(&error, false))?;
@@ -29,6 +33,9 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
         return Err(behind(&view, levels));
     }
     connection.set_timeout(context.timeout);
+    if levels.current < LEVEL_COLLECTIONS && level >= LEVEL_COLLECTIONS {
+        check_reserved_prefixes(&mut connection, context)?;
+    }
     let message = ask::maintain(&mut connection, view.admin_target(), Maintenance::RaiseLevel { level })
         .map_err(|denial| denial.failure_of_order(context))?;
     if context.json {
@@ -37,6 +44,61 @@ pub(crate) fn finalize(context: &Context) -> Result<Exit, Failure> {
         output::line(&message)?;
     }
     Ok(Exit::Done)
+}
+
+/// Refuses the upgrade if level 4 would hide a stored key from Redis clients.
+fn check_reserved_prefixes(connection: &mut Connection, context: &Context) -> Result<(), Failure> {
+    let prefixes = LEVEL_4_PREFIXES.join("`, `");
+    let reserved = format!("feature level {LEVEL_COLLECTIONS} reserves the key prefixes `{prefixes}`");
+    match find_reserved_key(connection) {
+        Ok(None) => Ok(()),
+        Ok(Some(key)) => Err(Failure::new(
+            Exit::Refused,
+            format!(
+                "refused: {reserved}, and the key {} has one of them. Rename or delete all such keys, which \
+             `haystackctl dump` shows, and run this command again",
+                output::quoted(&key)
+            ),
+        )),
+        Err(Error::Refused(Refusal::Forbidden)) => {
+            say(&format!(
+                "warning: {reserved}. Without the read right, this command cannot check that they are unused"
+            ));
+            Ok(())
+        }
+        Err(error) => {
+            Err(context.failure(&error, false).prefixed("cannot check for keys with reserved prefixes"))
+        }
+    }
+}
+
+fn find_reserved_key(connection: &mut Connection) -> Result<Option<Bytes>, Error> {
+    for partition in connection.map()?.partitions {
+        for prefix in LEVEL_4_PREFIXES.iter().map(|prefix| prefix.as_bytes()) {
+            if let Some(key) =
+                first_key_from(connection, partition.slots(), prefix)?.filter(|key| key.starts_with(prefix))
+            {
+                return Ok(Some(key));
+            }
+        }
+    }
+    Ok(None)
+}
+
+/// A partition's lowest key that is not below the text `from`. It uses scans, since listings need feature level 3.
+fn first_key_from(
+    connection: &mut Connection,
+    slots: SlotRange,
+    from: &[u8],
+) -> Result<Option<Bytes>, Error> {
+    // A scan excludes its starting key, so it starts just below `from`.
+    let mut after = from.split_last().map(|(last, start)| [start, &[last - 1, u8::MAX]].concat().into());
+    loop {
+        after = connection.scan(slots, after, 1)?.pairs.into_iter().next().map(|pair| pair.key);
+        if after.as_deref().is_none_or(|key| key >= from) {
+            return Ok(after);
+        }
+    }
 }
 
 /// Builds the error that names the nodes that do not support the next feature level. It is built here because a

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Encode as _, decode_whole};
+use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
     Test, Transaction, Verdict, Wanted, parse_number,
 };
-use haystack_wire::message::rows::{CLAIMS_PREFIX, EDITED_ROWS_MAX};
+use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
 use super::edits::{added_by, claim_overhead};

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use haystack_wire::database::Database;
 use haystack_wire::ids::{ClusterId, Epoch, GroupId, HistoryId, ViewId};
+use haystack_wire::message::census::Census;
 use haystack_wire::message::data::{Item, UNCOMMITTED};
 use haystack_wire::message::directory::GroupView;
 
@@ -156,5 +158,58 @@ fn keys_and_dbsize_cover_each_key_once_whenever_a_partition_splits() {
         let mut listed = walk_across_splits(Goal::List, &keys, split_after).keys;
         listed.sort();
         assert_eq!(listed, keys);
+    }
+}
+
+/// Runs a walk of one partition at this feature level, with two keys per page. Returns the number of requests.
+fn walk_at_level(walk: &mut Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) -> usize {
+    let mut requests = 0;
+    while let Some(request) = walk.next_request(&map(), |_| true) {
+        requests += 1;
+        let response = match request {
+            Request::Query(Query::List { prefix, after, .. }) => {
+                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+                let mut rest =
+                    keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
+                let entries = rest
+                    .by_ref()
+                    .take(2)
+                    .map(|key| Listed { key: key.clone(), item: item.clone() })
+                    .collect();
+                Ok(Response::Page { at: UNCOMMITTED.index, entries, more: rest.next().is_some() })
+            }
+            Request::Transaction(deletes) => {
+                keys.retain(|key| deletes.then.iter().all(|op| op.key != key));
+                continue;
+            }
+            _ if is_level_4 => Ok(Response::Census(Census { slots: walk.slots, databases: Vec::new() })),
+            _ => Err(Failure::Refused(Failure::level_error())),
+        };
+        walk.handle_answer(response.map(Answer::Response)).unwrap();
+        walk.cut_short();
+    }
+    requests
+}
+
+/// A thousand keys in databases 1 to 15, and a key of database 0 on either side of them.
+fn keys_of_all_databases() -> BTreeSet<Bytes> {
+    let others = (0..1000).map(|n| Database::new(1 + n % 15).unwrap().key(&n.to_string().into()));
+    others.chain(["a".into(), "~".into()]).collect()
+}
+
+#[test]
+fn scan_of_database_0_passes_the_other_databases_in_one_request_even_when_it_is_late() {
+    let keyspace = Keyspace { is_level_4: true, ..all_keys() };
+    let mut walk = Walk::new(Goal::Scan(10), keyspace, None).unwrap();
+    assert_eq!(walk_at_level(&mut walk, true, &mut keys_of_all_databases()), 2);
+    assert_eq!((walk.next_cursor(), walk.keys), (0, vec!["a".into(), "~".into()]));
+}
+
+#[test]
+fn flush_by_a_gateway_that_assumes_level_3_spares_other_databases_only_if_they_exist() {
+    for (is_level_4, remaining) in [(true, 1000), (false, 0)] {
+        let mut keys = keys_of_all_databases();
+        walk_at_level(&mut Walk::new(Goal::Delete, all_keys(), None).unwrap(), is_level_4, &mut keys);
+        assert_eq!(keys.len(), remaining);
     }
 }

@@ -89,7 +89,7 @@ impl Pair {
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", program.as_deref().unwrap_or("redis-server")])
             .args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()])
-            .args(["--save", "", "--databases", "1"])
+            .args(["--save", ""])
             // The locale decides the order of SORT with ALPHA.
             .env("LC_ALL", "C")
             .stdout(Stdio::null())

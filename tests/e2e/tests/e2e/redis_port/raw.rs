@@ -83,6 +83,12 @@ impl Raw {
         self.call(words).to_string()
     }
 
+    /// Sends inline commands, which `; ` separates, as one pipeline. Returns their replies separated in the same way.
+    pub(crate) fn pipeline(&mut self, commands: &str) -> String {
+        self.send((commands.replace("; ", "\r\n") + "\r\n").as_bytes());
+        commands.split("; ").map(|_| self.next().unwrap().to_string()).collect::<Vec<_>>().join("; ")
+    }
+
     /// Runs a SCAN to completion, and returns its keys sorted and deduplicated. `page` sends one SCAN with the given
     /// cursor.
     pub(crate) fn scan(mut page: impl FnMut(&str) -> Frame) -> Vec<String> {
