@@ -463,6 +463,9 @@ impl Executor {
             return;
         }
         self.next_sweep = now + SWEEP_PERIOD;
+        for job in self.jobs.values_mut() {
+            job.yield_if_stalled(&mut Context { now, backend, contended: &mut self.contended });
+        }
         let overdue = self.jobs.iter().filter(|(_, job)| job.is_overdue(now));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end_job(

@@ -39,6 +39,8 @@ const PASSES_BEFORE_IMITATION: u32 = 4;
 const STRICT_PASSES_MAX: u32 = 32;
 /// Each pass reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
+/// A job gives up its turn if a further read takes this much longer than usual.
+const STALLED_READ_TIME: Duration = Duration::from_millis(30);
 
 /// The state that jobs share.
 pub(super) struct Context<'a> {
@@ -108,6 +110,7 @@ pub(super) struct Job {
     read_bytes: usize,
     evaluation: Evaluation,
     evaluation_start: Instant,
+    supplement_start: Instant,
     /// The number of this attempt's passes that have missed data.
     passes: u32,
     /// The wall clock that this attempt's scripts see in every pass.
@@ -159,6 +162,15 @@ impl Job {
     pub(super) fn end(mut self, cx: &mut Context<'_>) -> (Vec<Unit>, Evaluation) {
         self.release(cx);
         (self.units, self.evaluation)
+    }
+
+    /// Releases the turn if a read of discovered keys is stalled. The read may be waiting for the lock of a transaction
+    /// that waits for this turn.
+    pub(super) fn yield_if_stalled(&mut self, cx: &mut Context<'_>) {
+        let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
+        if matches!(self.phase, Phase::Supplementing(_)) && self.supplement_start + patience <= cx.now {
+            self.release(cx);
+        }
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
@@ -390,6 +402,7 @@ impl Job {
             }
         }
         let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { Mode::Peek };
+        self.supplement_start = cx.now;
         self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
         Ok(Progress::Waits)
     }

@@ -12,8 +12,8 @@ use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::client::{Command, Effect, Outcome, Versioned};
 use haystack_wire::message::data::{
-    Call, Decision, EventKind, Item, KEYS_MAX, OpResult, Query, Response, TRANSACTION_BYTES_MAX, UNCOMMITTED,
-    Verdict, WATCH_WAIT_MAX_MS,
+    Call, Change, Decision, EventKind, Item, KEYS_MAX, OpResult, Query, Response, TRANSACTION_BYTES_MAX,
+    UNCOMMITTED, Verdict, WATCH_WAIT_MAX_MS,
 };
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::queue::Queue as _;
@@ -138,7 +138,10 @@ impl Data {
             | Self::Turn(TurnRequest::Fetch { keys, .. } | TurnRequest::Take { keys, .. })
             | Self::Part(Part { call: Call::Prepare { keys, .. }, .. }) => work_time(keys.len()),
             Self::Part(Part { call: Call::Finish { updates, unchanged, .. }, .. }) => {
-                work_time(updates.len() + unchanged.len())
+                let rows = updates
+                    .iter()
+                    .map(|it| if let Change::Edit(edit) = &it.change { edit.rows.len() } else { 0 });
+                work_time(updates.len() + unchanged.len() + rows.sum::<usize>())
             }
             _ => Duration::ZERO,
         }

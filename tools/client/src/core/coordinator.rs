@@ -20,7 +20,8 @@ use haystack_wire::ids::{SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
-    Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
+    Action, Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict,
+    Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
@@ -102,7 +103,9 @@ impl Coordinator {
     /// See [`Data::work_time`].
     pub(super) fn work_time(&self) -> Duration {
         let Transaction { conditions, then, otherwise } = &self.transaction;
-        work_time(conditions.len() + then.len() + otherwise.len())
+        let rows =
+            then.iter().map(|op| if let Action::Edit(edit) = &op.action { edit.rows.len() } else { 0 });
+        work_time(conditions.len() + then.len() + otherwise.len() + rows.sum::<usize>())
     }
 
     pub(super) const fn is_new(&self) -> bool {
@@ -143,7 +146,7 @@ impl Coordinator {
     }
 
     /// Gives up the transaction's turn, if it has one. Returns a `Release` for each of its partitions.
-    fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<TurnRequest> {
+    pub(super) fn end_turn(&mut self, map: Option<&PartitionMap>) -> Vec<TurnRequest> {
         let (Some(turn), Some(map)) = (self.options.turn.take(), map) else { return Vec::new() };
         let keys: BTreeMap<_, _> =
             self.transaction.keys().map(|(key, _)| (map.group_of(slot_of(key)), key)).collect();
@@ -239,7 +242,8 @@ impl Client {
         self.participating += coordinator.participant_count;
         participants.set_patience(partitions, self.answer_time.bound(), coordinator.slow_tries);
         let is_first_try = coordinator.id.is_none();
-        if may_overlap && is_first_try && partitions > 2 {
+        // A turn may not cover all keys, and waiting for another key while holding the turn could deadlock.
+        if may_overlap && is_first_try && (partitions > 2 || coordinator.options.turn.is_some()) {
             participants.locking = Locking::Parallel;
         }
         coordinator.phase = Phase::Preparing;

@@ -115,8 +115,15 @@ impl Client {
             Err(error @ Error::Refused(Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden)) => {
                 Err(error)
             }
-            Err(_) if may_fall_back => {
+            Err(error) if may_fall_back => {
                 participants.locking = Locking::Interrupted;
+                // The holder of the busy key may be waiting for this transaction's turn in a later partition.
+                if matches!(error, Error::Refused(Refusal::Overloaded))
+                    && let Some(coordinator) = self.ops.get_mut(parent).and_then(Op::coordinator)
+                {
+                    let releases = coordinator.end_turn(self.map.as_ref());
+                    self.send_releases(now, releases);
+                }
                 return self.prepare_next(now, parent);
             }
             Err(Error::Usage(Usage::NoPartition { .. })) => {

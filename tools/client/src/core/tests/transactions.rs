@@ -521,6 +521,17 @@ fn a_transaction_that_starts_over_releases_its_turns() {
 }
 
 #[test]
+fn a_commit_releases_its_turn_in_the_home_before_it_waits_for_a_participant() {
+    let mut sim = ClientSim::ready(2);
+    sim.on_group("prepare", 1, Act::Refuse(Refusal::Overloaded));
+    let op = sim.begin(in_turn(increment(&[0, 7])), 5000);
+    sim.run(20);
+    assert_eq!(sim.released(), [1, 2]);
+    sim.heal();
+    assert_eq!(verdict(sim.end(op)), numbers(1, 2));
+}
+
+#[test]
 fn a_read_only_commit_in_one_partition_releases_its_turn() {
     let mut sim = ClientSim::ready(2);
     sim.request(in_turn(on_each(&[0, 1], &Action::Get)), 1000).unwrap();
