@@ -12,6 +12,7 @@ use haystack_wire::message::data::{
     Action, Call, Change, Expiry, Kind, Op, Pattern, Transaction, TransactionId, Update, Wanted, stamp,
     unstamp,
 };
+use haystack_wire::message::rows::{Base, Edit, Index, RowState, Type};
 use haystack_wire::message::snapshot::Part;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -120,6 +121,7 @@ pub fn operations(data: &[u8]) {
         time += u64::from(kind & 0x70) * 20;
         let entry = stamp(time, &call);
         let outcome = leader.apply(index, &entry);
+        assert_eq!(leader.check_collections(), Ok(()));
         if Kind::of(&call) == Kind::Call && matches!(admitted, Ok(Admitted::Append(_))) {
             assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
         }
@@ -137,16 +139,23 @@ pub fn operations(data: &[u8]) {
         let time = end.max(leader.clock()) + 1_000_000_000;
         leader.apply(leader.applied(), &stamp(time, &encode_whole(&call)));
     }
-    assert_eq!(leader.table_bytes(), 0);
+    assert_eq!((leader.table_bytes(), leader.garbage()), (0, 0));
 }
 
 fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
     let [a, b, c] = [(); 3].map(|()| reader.u8("field").unwrap_or(0));
-    let key = |byte: u8| Bytes::copy_from_slice(&[byte & 7]);
+    // Pairs of keys share a slot, so that collections can move between them.
+    let key = |byte: u8| Bytes::copy_from_slice(&[b'{', byte & 3, b'}', byte & 4]);
     let session = SessionId { group: GROUP, index: LogIndex(0) };
     let id = TransactionId { session, seq: u64::from(a >> 6), home: FIRST };
     let expiry = [Expiry::Keep, Expiry::Never, Expiry::After(u64::from(c) + 1)][usize::from(c % 3)];
     let value = Bytes::from(c.to_string());
+    let edit = |target: u8| {
+        let base = [Base::Own, Base::Empty, Base::Moved(key(target ^ 4)), Base::Moved(key(c))]
+            [usize::from(target >> 3 & 3)]
+        .clone();
+        made_up_edit(base, expiry, c)
+    };
     match kind & 7 {
         0 => Call::Prepare {
             id,
@@ -155,8 +164,13 @@ fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
             keys: vec![Wanted { key: key(a), needs_value: true }],
         },
         1 => {
-            let change = [Change::Put { value, expiry }, Change::Expire(expiry), Change::Delete]
-                [usize::from(b % 3)]
+            let change = [
+                Change::Put { value, expiry },
+                Change::Expire(expiry),
+                Change::Delete,
+                Change::Touch(expiry),
+                Change::Edit(edit(a)),
+            ][usize::from(b % 5)]
             .clone();
             let lock =
                 Version { group: GROUP, index: LogIndex(index.0.saturating_sub(u64::from(b >> 6) + 1)) };
@@ -169,14 +183,36 @@ fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {
         }
         4 => Call::Recover { id },
         _ => {
-            let actions =
-                [Action::Put { value, expiry }, Action::Expire(expiry), Action::Delete, Action::Increment(1)];
-            let then =
-                [a, b].map(|byte| Op { key: key(byte), action: actions[usize::from(byte >> 6)].clone() });
+            let actions = |byte| {
+                if kind & 8 == 0 {
+                    [
+                        Action::Put { value: value.clone(), expiry },
+                        Action::Expire(expiry),
+                        Action::Delete,
+                        Action::Increment(1),
+                    ]
+                } else {
+                    [Action::Edit(edit(byte)), Action::Touch(expiry), Action::Delete, Action::GetNonEmpty]
+                }
+            };
+            let then = [a, b]
+                .map(|byte| Op { key: key(byte), action: actions(byte)[usize::from(byte >> 6)].clone() });
             let transaction = Transaction { then: then.to_vec(), ..Transaction::default() };
             Call::Execute { session, seq: index.0, ack_below: index.0, transaction, remote: Vec::new() }
         }
     }
+}
+
+/// An edit of up to seven rows. The highest seeds make a collection too large to be freed at once.
+fn made_up_edit(base: Base, expiry: Expiry, seed: u8) -> Box<Edit> {
+    let row = |number: u8| RowState {
+        index: Index::ALL[usize::from(number & 1)],
+        subkey: vec![seed & 8; usize::from(number / 2)].into(),
+        value: (seed >> number & 1 == 1)
+            .then(|| vec![seed; if seed >= 254 { 32 << 10 } else { number.into() }].into()),
+    };
+    let (kind, rows) = (Type::ALL[usize::from(seed >> 7)], (0..seed & 7).map(row).collect());
+    Box::new(Edit { kind, base, metadata: vec![seed].into(), expiry, rows })
 }
 
 /// Reads a length byte, and returns up to that many bytes of the input unchanged.

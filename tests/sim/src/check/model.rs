@@ -1,6 +1,7 @@
 //! A deliberately simple model of a partition's state machine, against which the store is checked.
 
 mod calls;
+mod collections;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -126,6 +127,7 @@ pub(crate) struct Model {
     /// The highest entry timestamp, in microseconds.
     clock: u64,
     deadlines: BTreeMap<Bytes, u64>,
+    collections: BTreeMap<Bytes, collections::Collection>,
     /// Each locked key's transaction, and the entry that locked it.
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
     /// The transactions that were evaluated.
@@ -154,6 +156,7 @@ impl Model {
             keys: BTreeMap::new(),
             clock: 0,
             deadlines: BTreeMap::new(),
+            collections: BTreeMap::new(),
             locks: BTreeMap::new(),
             executed: BTreeMap::new(),
             last: Slot(u16::MAX),
@@ -206,6 +209,7 @@ impl Model {
         half.keys.extend(past.map(|(key, past)| (key.clone(), past.clone())));
         half.clock = self.clock;
         half.deadlines = self.deadlines.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        half.collections = self.collections.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.locks = self.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
         self.rare.locks_split += half.locks.len() as u64;
         for (id, session) in &mut self.sessions {
@@ -380,6 +384,7 @@ impl Model {
             Write::Cas { expect, value, .. } => {
                 let fits = match expect {
                     Expect::Absent => found.is_none(),
+                    Expect::Value(_) if self.collections.contains_key(key) => false,
                     Expect::Value(value) => found.as_ref().is_some_and(|found| found.value == *value),
                     Expect::Version(version) => found.as_ref().is_some_and(|found| found.version == *version),
                 };

@@ -223,6 +223,9 @@ impl Seen {
             self.applied = applied;
             if let Some(reference) = references.get(id) {
                 reference.has_state(who, view, applied, group.machine().digest())?;
+                if let Some(store) = group.store() {
+                    reference.model.check_collections(who, store, applied)?;
+                }
             }
         }
         Ok(())

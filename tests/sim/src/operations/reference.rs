@@ -56,10 +56,14 @@ pub(super) fn check_data(
                 Once,
                 "{who} received {verdict:?} at {at}, where it is not logged"
             );
-            let (expected, _) = evaluate(transaction, |key| {
-                let found = model.get(key, at.index.0)?;
-                Some(Item { value: found.value, version: found.version, ttl_ms: None })
-            });
+            let (expected, _) = evaluate(
+                transaction,
+                |_| false,
+                |key| {
+                    let found = model.get(key, at.index.0)?;
+                    Some(Item { value: found.value, version: found.version, ttl_ms: None })
+                },
+            );
             ensure!(
                 without_ttl(verdict.clone()) == expected,
                 Linearizable,

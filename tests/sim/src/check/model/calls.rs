@@ -69,7 +69,9 @@ impl Model {
     pub(super) fn execute(&mut self, index: u64, transaction: &Transaction, remote: &[Remote]) -> Outcome {
         let locked =
             |key: &Bytes| remote.iter().find(|remote| remote.key == key).map(|remote| &remote.locked);
-        let (verdict, changes) = evaluate(transaction, |key| match locked(key) {
+        let is_collection =
+            |key: &Bytes| locked(key).map_or(self.collections.contains_key(key), |it| it.is_collection());
+        let (verdict, changes) = evaluate(transaction, is_collection, |key| match locked(key) {
             Some(locked) => locked.item.clone(),
             None => self.get(key, index + 1).map(|found| Item {
                 value: found.value,
@@ -77,26 +79,29 @@ impl Model {
                 ttl_ms: self.deadlines.get(key).map(|deadline| (deadline - self.clock).div_ceil(1000)),
             }),
         });
-        let mut updates = Vec::new();
+        let (mut updates, mut local) = (Vec::new(), Vec::new());
         for (key, change) in changes {
             self.committed.push((key.clone(), change.clone()));
             match locked(key) {
-                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.lock, change }),
-                None => self.change(index, key, &change),
+                Some(locked) => updates.push(Update { key: key.clone(), lock: locked.taken_at(), change }),
+                None => local.push((key, change)),
             }
         }
+        self.change_all(index, &local);
         self.executed.insert(LogIndex(index), (transaction.clone(), verdict.clone()));
         Outcome::Executed { at: self.version(index), decision: encode_whole(&Decision { updates, verdict }) }
     }
 
     fn finish(&mut self, index: u64, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) {
+        let mut changes = Vec::new();
         for Update { key, lock, change } in updates {
             match self.unlock(id, key) {
-                Some(held) if held == *lock => self.change(index, key, change),
+                Some(held) if held == *lock => changes.push((key, change.clone())),
                 Some(_) => self.rare.duplicate_locks += 1,
                 None => {}
             }
         }
+        self.change_all(index, &changes);
         unchanged.iter().for_each(|key| _ = self.unlock(id, key));
         self.expire(index);
     }
@@ -110,13 +115,18 @@ impl Model {
         let exists = self.get(key, index + 1).is_some();
         let expiry = match change {
             Change::Put { value, expiry } => {
+                self.collections.remove(key);
                 self.record(index, key, EventKind::Put(value.clone()));
                 *expiry
             }
+            Change::Edit(_) | Change::Touch(_) => {
+                self.record(index, key, EventKind::Put(Bytes::new()));
+                change.expiry().unwrap_or(Expiry::Keep)
+            }
             _ if !exists => return,
-            Change::Expire(expiry) | Change::Touch(expiry) => *expiry,
-            Change::Edit(edit) => edit.expiry,
+            Change::Expire(expiry) => *expiry,
             Change::Delete => {
+                self.collections.remove(key);
                 self.record(index, key, EventKind::Deleted);
                 Expiry::Never
             }
@@ -133,6 +143,7 @@ impl Model {
         let is_due =
             |key: &Bytes, deadline: &mut u64| *deadline <= self.clock && !self.locks.contains_key(key);
         for (key, _) in self.deadlines.extract_if(.., is_due).collect::<Vec<_>>() {
+            self.collections.remove(&key);
             self.record(index, &key, EventKind::Expired);
             self.committed.push((key, Change::Delete));
             self.rare.keys_expired += 1;

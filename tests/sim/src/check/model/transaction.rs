@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_wire::message::data::{
     Action, Change, Condition, Expiry, Failure, Item, Op, OpResult, Test, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::rows::Edit;
 
 /// The working copy of one key.
 struct Draft {
@@ -13,6 +14,9 @@ struct Draft {
     /// The last expiry that the transaction set. `Keep` if the stored deadline still applies.
     expiry: Expiry,
     is_changed: bool,
+    /// Whether the key still holds its stored collection.
+    is_collection: bool,
+    edit: Option<Box<Edit>>,
 }
 
 impl Draft {
@@ -35,6 +39,7 @@ impl Draft {
     fn run(&mut self, Op { key, action }: &Op) -> Result<OpResult, Failure> {
         let previous = self.item.as_ref().map(|item| item.version);
         match (action, self.item.clone()) {
+            (Action::GetNonEmpty, Some(item)) if item.value.is_empty() => return Err(Failure::Empty),
             (Action::Get | Action::GetNonEmpty, item) => return Ok(OpResult::Got(item)),
             (Action::Inspect, item) => {
                 return Ok(OpResult::Got(item.map(|item| Item { value: Bytes::new(), ..item })));
@@ -45,18 +50,37 @@ impl Draft {
                 self.put(new.to_string().into(), Expiry::Keep);
                 return Ok(OpResult::Number(new));
             }
-            (Action::Put { value, expiry }, _) => self.put(value.clone(), *expiry),
+            (Action::Put { value, expiry }, _) => {
+                self.is_collection = false;
+                self.put(value.clone(), *expiry);
+            }
+            (Action::Edit(edit), _) => {
+                self.edit = Some(edit.clone());
+                self.put(Bytes::new(), edit.expiry);
+            }
             (Action::Expire(expiry), _) => self.expire(*expiry),
             (Action::Touch(expiry), Some(item)) => self.put(item.value, *expiry),
-            (Action::Delete, Some(_)) => *self = Self { item: None, expiry: Expiry::Never, is_changed: true },
-            (Action::Edit(_), _) | (Action::Touch(_) | Action::Delete, None) => {}
+            (Action::Delete, Some(_)) => {
+                *self = Self {
+                    item: None,
+                    expiry: Expiry::Never,
+                    is_changed: true,
+                    is_collection: false,
+                    edit: None,
+                }
+            }
+            (Action::Touch(_) | Action::Delete, None) => {}
         }
         Ok(OpResult::Done { previous })
     }
 
     fn into_change(self) -> Option<Change> {
+        if let Some(edit) = self.edit {
+            return Some(Change::Edit(edit));
+        }
         self.is_changed.then_some(match self.item {
             None => Change::Delete,
+            Some(Item { version: UNCOMMITTED, .. }) if self.is_collection => Change::Touch(self.expiry),
             Some(Item { value, version: UNCOMMITTED, .. }) => Change::Put { value, expiry: self.expiry },
             Some(_) => Change::Expire(self.expiry),
         })
@@ -72,19 +96,26 @@ fn number(item: Option<Item>) -> Option<i64> {
 /// The transaction's result and its net change to each key, given the stored items.
 pub(crate) fn evaluate(
     transaction: &Transaction,
+    is_collection: impl Fn(&Bytes) -> bool,
     read: impl Fn(&Bytes) -> Option<Item>,
 ) -> (Verdict, Vec<(&Bytes, Change)>) {
     let holds = transaction.conditions.iter().all(|Condition { key, test }| match test {
         Test::Absent => read(key).is_none(),
         Test::Present => read(key).is_some(),
-        Test::Value(value) => read(key).is_some_and(|item| item.value == value),
+        Test::Value(value) => read(key).is_some_and(|item| item.value == value) && !is_collection(key),
         Test::Version(version) => read(key).is_some_and(|item| item.version == *version),
         Test::AtLeast(min) => number(read(key)).is_some_and(|number| number >= *min),
         Test::AtMost(max) => number(read(key)).is_some_and(|number| number <= *max),
     });
     let (mut drafts, mut results) = (BTreeMap::new(), Vec::new());
     for op in if holds { &transaction.then } else { &transaction.otherwise } {
-        let stored = Draft { item: read(&op.key), expiry: Expiry::Keep, is_changed: false };
+        let stored = Draft {
+            item: read(&op.key),
+            expiry: Expiry::Keep,
+            is_changed: false,
+            is_collection: is_collection(&op.key),
+            edit: None,
+        };
         match drafts.entry(&op.key).or_insert(stored).run(op) {
             Ok(result) => results.push(result),
             Err(failure) => return (Verdict::Failed(failure), Vec::new()),
