@@ -7,7 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
-use haystack_wire::message::rows::Selection;
+use haystack_wire::message::rows::{Select, Selection};
 
 use super::blocked::WAIT_MAX;
 use super::reads::Read;
@@ -15,8 +15,11 @@ use crate::store::{FETCH_BYTES_MAX, FetchBudget, Store};
 
 /// The budget is renewed at the end of a loop iteration, but at most this often.
 const PERIOD: Duration = Duration::from_millis(1);
-/// Once a period has read [`FETCH_BYTES_MAX`], it serves only reads up to this size, for as many bytes again.
+/// A period serves large reads until it has read this many bytes, which one full answer exceeds.
+const PERIOD_BYTES: usize = FETCH_BYTES_MAX * 3 / 4;
+/// After that, the period serves only reads up to this size, for as many bytes again.
 const SMALL_BYTES_MAX: usize = 32 << 10;
+const SMALL_ROWS_MAX: u64 = 256;
 /// The most reads that wait for a later period, and the most bytes of their requests.
 const DEFERRED_MAX: usize = 1024;
 const DEFERRED_BYTES_MAX: usize = 8 << 20;
@@ -25,6 +28,8 @@ const DEFERRED_BYTES_MAX: usize = 8 << 20;
 pub(super) struct Fetches {
     /// The bytes of rows read in the current period.
     spent: usize,
+    /// The bytes that small reads have added since `spent` reached its limit.
+    spent_on_small: usize,
     period_end: Instant,
     /// The reads that exceeded the budget, each with the partition's clock when it was first tried.
     deferred: VecDeque<(Read, u64)>,
@@ -42,22 +47,26 @@ impl Fetches {
         selections: &[Selection],
     ) -> Option<Response> {
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
-        let room = match self.spent / FETCH_BYTES_MAX {
-            0 => TRANSACTION_BYTES_MAX,
-            1 => SMALL_BYTES_MAX,
-            _ => 0,
+        let is_busy = self.spent >= PERIOD_BYTES;
+        // Trying a long range would only waste the budget of the small reads.
+        let is_long =
+            |it: &Selection| matches!(it.select, Select::Range { count, .. } if count > SMALL_ROWS_MAX);
+        let room = match is_busy {
+            false => TRANSACTION_BYTES_MAX,
+            true if self.spent_on_small >= PERIOD_BYTES || selections.iter().any(is_long) => 0,
+            true => SMALL_BYTES_MAX,
         };
         let mut budget = FetchBudget::new(room.min(TRANSACTION_BYTES_MAX.saturating_sub(used)));
         let excerpts = store.excerpts(wanted, &keys, selections, &mut budget);
-        self.spent += budget.spent;
+        if is_busy {
+            self.spent_on_small += budget.spent;
+        } else {
+            self.spent += budget.spent;
+        }
         if excerpts.is_empty() {
             return Some(Response::Observed { at, keys });
         }
-        (!budget.is_exceeded || room == TRANSACTION_BYTES_MAX).then_some(Response::Fetched {
-            at,
-            keys,
-            excerpts,
-        })
+        (!is_busy || !budget.is_exceeded).then_some(Response::Fetched { at, keys, excerpts })
     }
 
     /// Queues a read, and returns false if the queue is full.
@@ -76,14 +85,14 @@ impl Fetches {
     pub(super) fn renew(&mut self, now: Instant) -> bool {
         let is_due = self.spent > 0 && self.period_end <= now;
         if is_due {
-            (self.spent, self.period_end) = (0, now + PERIOD);
+            (self.spent, self.spent_on_small, self.period_end) = (0, 0, now + PERIOD);
         }
         is_due
     }
 
     /// The oldest deferred read, if the period can still serve a large one.
     pub(super) fn pop_ready(&mut self) -> Option<(Read, u64)> {
-        if self.spent < FETCH_BYTES_MAX { self.pop() } else { None }
+        if self.spent < PERIOD_BYTES { self.pop() } else { None }
     }
 
     /// The oldest deferred read, if it has waited too long.

@@ -171,9 +171,9 @@ impl Source<'_> {
     fn gauges(&self) -> Vec<PartCounter> {
         let gauge = |part, name, about, count| PartCounter { part, counter: Counter { name, about, count } };
         let (mode, storage) = (self.worker.mode(), self.worker.journal().map(Journal::metrics));
+        let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
-        let watchers = self.worker.groups().map(Group::watchers).sum::<usize>() as u64;
         let mut gauges = vec![
             gauge("store", "expiring_keys", "Keys with a time to live.", stores(Store::expiring)),
             gauge("store", "locked_keys", "Keys locked by transactions in progress.", stores(Store::locks)),
@@ -215,6 +215,19 @@ impl Source<'_> {
                 "replicas_vacant",
                 "Damaged or diverged replicas that wait to be rebuilt.",
                 self.worker.vacancies().count() as u64,
+            ),
+            gauge("store", "collections", "Keys that hold collections.", stores(Store::collections)),
+            gauge(
+                "store",
+                "rows",
+                "Rows of collections, including deleted ones.",
+                stores(Store::collection_rows),
+            ),
+            gauge(
+                "store",
+                "deleted_collections",
+                "Deleted collections whose rows are being freed.",
+                stores(Store::garbage),
             ),
             gauge(
                 "storage",
@@ -269,7 +282,7 @@ impl Source<'_> {
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
         let gauge = |name, about, count| Counter { name, about, count };
         [
-            gauge("records_bytes", "Keys and values.", stores(Store::record_bytes)),
+            gauge("records_bytes", "Keys, values and collections.", stores(Store::record_bytes)),
             gauge("sessions_bytes", "Client sessions and cached replies.", stores(Store::session_bytes)),
             gauge(
                 "tables_bytes",

@@ -159,6 +159,10 @@ impl Store {
             if (counts, bytes) != ([head.names, head.order], head.bytes) {
                 return Err("a head does not match its rows");
             }
+            let rank = |id: CollectionId| self.table(Table::Rows).rank(&id.first_key());
+            if rank(id) + head.names + head.order != rank(CollectionId { number: id.number + 1, ..id }) {
+                return Err("the tree's counts do not match its rows");
+            }
             ids.push(id);
             owned += head.names + head.order;
         }

@@ -10,6 +10,7 @@ mod directory;
 mod maintenance;
 mod membership;
 mod plan;
+mod rows;
 mod splitting;
 mod storage;
 mod turn;

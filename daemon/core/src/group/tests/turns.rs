@@ -12,6 +12,7 @@ use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnReq
 use super::splits::{OLD, Three};
 use super::*;
 
+mod collections;
 mod fairness;
 mod options;
 mod waits;

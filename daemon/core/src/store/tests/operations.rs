@@ -1,5 +1,6 @@
 //! Deadlines, transaction locks and watch history.
 
+mod collections;
 mod limits;
 
 use haystack_wire::codec::{decode_whole, encode_whole};

@@ -83,6 +83,10 @@ fn check(tree: &Tree, model: &Model) {
     let held: Vec<_> = tree.iter(None).map(shown).collect();
     assert_eq!(held, model.clone().into_iter().collect::<Vec<_>>());
     assert_eq!(tree.len(), model.len() as u64);
+    for (rank, key) in (0..).zip(model.keys()) {
+        assert_eq!((tree.rank(key), tree.select(rank).unwrap().key), (rank, &key[..]));
+    }
+    assert_eq!((tree.root.records(), tree.select(tree.len())), (tree.len(), None));
     let bytes: usize = model.iter().map(|(key, (value, _))| key.len() + value.len()).sum();
     assert_eq!(tree.bytes(), bytes as u64);
 }

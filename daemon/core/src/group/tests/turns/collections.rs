@@ -1,0 +1,96 @@
+//! A leader's pacing of large reads, and its admission of requests that meet collections.
+
+use haystack_wire::message::rows::{Base, Edit, End, Index, RowState, Select, Selection, Type};
+
+use super::*;
+
+/// Sets rows of 4 KiB in the list `a`.
+fn push(leader: &Leader, seq: u64, numbers: std::ops::Range<u16>) -> Call {
+    let row = |number: u16| RowState {
+        index: Index::Order,
+        subkey: number.to_be_bytes().to_vec().into(),
+        value: Some(vec![0; 4096].into()),
+    };
+    let rows = numbers.map(row).collect();
+    let edit = Edit { kind: Type::List, base: Base::Own, metadata: Bytes::new(), expiry: Expiry::Keep, rows };
+    leader.transact(seq, Transaction::single("a".into(), Action::Edit(edit.into())))
+}
+
+fn with_large_list() -> Leader {
+    let mut leader = Leader::new();
+    assert!(leader.serves(&push(&leader, 1, 0..300)));
+    leader
+}
+
+fn peek(name: &str, count: u64) -> Bytes {
+    let select = Select::Range { index: Index::Order, from: End::Front, skip: 0, count };
+    encode_whole(&TurnRequest::Fetch {
+        is_peek: true,
+        keys: wanted(name),
+        selections: vec![Selection { key: 0, select, ahead: 0 }],
+    })
+}
+
+#[test]
+fn large_reads_are_spread_over_time_and_do_not_delay_small_ones() {
+    let mut leader = with_large_list();
+    let large: Vec<u64> = (0..200).map(|_| leader.submit(peek("a", 300))).collect();
+    let [small, string] = [peek("a", 1), peek("b", 1)].map(|request| leader.submit(request));
+    leader.settle();
+    let served = |leader: &Leader| large.iter().filter(|id| leader.is_served(**id)).count();
+    assert!(served(&leader) <= 4 && leader.is_served(small));
+    assert_eq!(leader.value(string), None);
+    leader.pass(50);
+    assert!(served(&leader) >= 50);
+    assert!(large[served(&leader)..].iter().all(|id| leader.refusal(*id) == Some(Refusal::Overloaded)));
+}
+
+#[test]
+fn listings_with_values_are_refused_at_a_collection() {
+    let mut leader = with_large_list();
+    let slots = leader.store().slots();
+    for (prefix, values, refusal) in
+        [("", true, Some(Refusal::Forbidden)), ("", false, None), ("b", true, None)]
+    {
+        let id = leader.send(&Query::List { slots, prefix: prefix.into(), after: None, limit: 100, values });
+        assert_eq!(leader.refusal(id), refusal);
+    }
+    assert_eq!(
+        leader.alone.ask(RequestBody::Scan { slots, after: None, limit: 100 }),
+        Outcome::Refused(Refusal::Forbidden)
+    );
+}
+
+#[test]
+fn a_draining_commit_may_use_half_of_the_overdraft() {
+    let draining = CommitOptions { is_draining: true, ..PLAIN };
+    for (options, free, refusal) in
+        [(PLAIN, 0, Some(Refusal::Full)), (draining, -30_000, None), (draining, -50_000, Some(Refusal::Full))]
+    {
+        let mut leader = Leader::new();
+        leader.alone.group.set_headroom(Some(Headroom {
+            total: free,
+            available: free,
+            overdraft: 100_000,
+            is_disk_short: false,
+        }));
+        let prepare =
+            Call::Prepare { id: transaction_id(1), patience_ms: 1000, growth: 4096, keys: wanted("b") };
+        for call in [push(&leader, 1, 0..1), prepare] {
+            assert_eq!(leader.commit(options, &call), refusal);
+        }
+    }
+}
+
+#[test]
+fn a_full_partition_frees_its_garbage_and_lets_writers_retry_meanwhile() {
+    let mut leader = with_large_list();
+    leader.alone.group.set_headroom(Some(Headroom::EXHAUSTED));
+    assert!(leader.serves(&leader.transact(2, Transaction::single("a".into(), Action::Delete))));
+    assert_eq!(leader.commit(PLAIN, &push(&leader, 3, 0..1)), Some(Refusal::Overloaded));
+    while leader.alone.group.reclaim_deadline().is_some() {
+        leader.alone.group.reclaim(leader.alone.now, 32);
+        leader.settle();
+    }
+    assert_eq!(leader.store().record_bytes(), 0);
+}

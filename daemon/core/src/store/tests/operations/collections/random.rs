@@ -1,0 +1,145 @@
+//! Compares collections with plain maps under random edits, expiry, copies and splits.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::message::rows::Row;
+
+use super::*;
+
+const SPLIT_AT: Slot = Slot(8000);
+const NEW_GROUP: GroupId = GroupId(4);
+
+type Model = BTreeMap<Bytes, BTreeMap<(Index, Bytes), Bytes>>;
+
+fn subkey(rng: &mut Rng) -> Bytes {
+    (0..rng.below(6)).map(|_| [0, 1, 2, 255][rng.below(4) as usize]).collect()
+}
+
+fn random_rows(rng: &mut Rng) -> Vec<RowState> {
+    let (count, sets) = (rng.below(120), [0.2, 0.9][rng.below(2) as usize]);
+    let row = |_| RowState {
+        index: Index::ALL[rng.below(2) as usize],
+        subkey: subkey(rng),
+        // A long value makes its collection too large to be freed at once.
+        value: rng.chance(sets).then(|| {
+            vec![rng.below(256) as u8; if rng.chance(0.002) { 140_000 } else { rng.below(60) as usize }]
+                .into()
+        }),
+    };
+    (0..count).map(row).collect()
+}
+
+fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
+    let tag = key(true, rng.below(4) as usize);
+    let mut pair = ["a", "b"].map(|name| Bytes::from(format!("{{{}}}{name}", str::from_utf8(&tag).unwrap())));
+    rng.shuffle(&mut pair);
+    let ([key, other], time) = (pair, log.next * SECOND);
+    match rng.below(14) {
+        0 => _ = (log.plain(put(&key, "")), model.remove(&key)),
+        1 => {
+            log.run(time, &key, Action::Touch(Expiry::After(1)));
+            log.call(time + SECOND, &Call::Tick { free: rng.below(3) as u32 });
+            model.remove(&key);
+        }
+        2..=4 => _ = log.store.prepare_split(SPLIT_AT, NEW_GROUP, rng.below(90) as usize),
+        5 => _ = log.store.abandon_split(rng.below(60) as usize),
+        choice => {
+            let (base, kept) = match choice {
+                6 => (Base::Empty, None),
+                7 => (Base::Moved(other.clone()), model.remove(&other)),
+                _ => (Base::Own, model.remove(&key)),
+            };
+            let (mut expected, rows) = (kept.unwrap_or_default(), random_rows(rng));
+            for RowState { index, subkey, value } in rows.clone() {
+                match value {
+                    Some(value) => expected.insert((index, subkey), value),
+                    None => expected.remove(&(index, subkey)),
+                };
+            }
+            model.insert(key.clone(), expected);
+            let source = matches!(base, Base::Moved(_)).then_some((other, Action::Delete));
+            let edit =
+                Edit { kind: Type::SortedSet, base, metadata: Bytes::new(), expiry: Expiry::Keep, rows };
+            log.transact(
+                time,
+                all(source.into_iter().chain([(key, Action::Edit(edit.into()))])),
+                rng.chance(0.3),
+            );
+        }
+    }
+}
+
+fn compare(store: &Store, model: &Model, rng: &mut Rng) {
+    assert_eq!(store.check_collections(), Ok(()));
+    let own = model.iter().filter(|(key, _)| store.owned_slot(key).is_ok());
+    let listed = store.list(ALL).0.into_iter().map(|entry| entry.key).filter(|key| store.head(key).is_some());
+    assert!(listed.eq(own.clone().map(|(key, _)| key.clone())));
+    for (key, expected) in own {
+        let (index, subkey) = (Index::ALL[rng.below(2) as usize], subkey(rng));
+        let rows = expected.iter().filter(|((of, _), _)| *of == index);
+        let rows: Vec<_> =
+            rows.map(|((_, subkey), value)| Row { subkey: subkey.clone(), value: value.clone() }).collect();
+        assert!(store.rows_of(key, index).eq(rows.iter().cloned()));
+
+        let state = RowState {
+            index,
+            subkey: subkey.clone(),
+            value: expected.get(&(index, subkey.clone())).cloned(),
+        };
+        assert_eq!(fetch(store, key, Select::Row { index, subkey: subkey.clone() }, 0), [Found::Row(state)]);
+        let rank = rows.partition_point(|row| row.subkey < subkey) as u64;
+        assert_eq!(
+            fetch(store, key, Select::Rank { index, subkey: subkey.clone() }, 0),
+            [Found::Rank { index, subkey, rank }]
+        );
+
+        let len = rows.len() as u64;
+        let (skip, count) = (rng.below(len + 1), rng.below(len + 2));
+        let end = len.min(skip + count);
+        for (from, first, end) in [(End::Front, skip, end), (End::Back, len - end, len - skip)] {
+            let found = (first < end).then(|| Found::Rows {
+                index,
+                first,
+                rows: rows[first as usize..end as usize].to_vec(),
+            });
+            assert_eq!(fetch(store, key, Select::Range { index, from, skip, count }, 0), found.as_slice());
+        }
+    }
+}
+
+#[test]
+fn collections_match_plain_maps_through_snapshots_checkpoints_and_splits() {
+    for seed in 0..12 {
+        let store = Store::with_shape(
+            GROUP,
+            FIRST,
+            LAST,
+            Limits::default(),
+            Shape { slots: 6, fanout: 4, packed: 48 },
+        );
+        let (mut log, mut model, rng) = (Log { store, next: 0 }, Model::new(), &mut Rng::from_u64(seed));
+        log.apply(&Command::OpenSession);
+        for _ in 0..3 {
+            let (id, frozen) = (log.store.freeze(LogIndex(log.next)), model.clone());
+            log.store.begin_checkpoint(id.index);
+            for _ in 0..25 {
+                step(&mut log, &mut model, rng);
+                compare(&log.store, &model, rng);
+            }
+            compare(&restore(&log.store, id, &pull(&log.store, id, rng)).unwrap(), &frozen, rng);
+            let copy = read_checkpoint(&mut log, id, |log| {
+                if rng.chance(0.2) {
+                    step(log, &mut model, rng)
+                }
+            });
+            compare(&copy, &frozen, rng);
+            log.store.thaw();
+        }
+        let half = log.store.divide(LogIndex(log.next), SPLIT_AT, NEW_GROUP).unwrap();
+        for mut store in [log.store, half] {
+            compare(&store, &model, rng);
+            let id = store.freeze(LogIndex(log.next + 1));
+            assert_eq!(restore(&store, id, &pull(&store, id, rng)).unwrap().bytes(), store.bytes());
+        }
+    }
+}
