@@ -265,6 +265,8 @@ mutations! {
         ClaimClearedEarly,
         /// A job that has taken a turn commits without checking the versions that it read.
         TurnReplacesValidation,
+        /// A job posts its messages separately, before it knows whether its commit succeeds.
+        PublishBeforeCommit,
     }
 }
 

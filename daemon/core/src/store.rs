@@ -73,6 +73,7 @@ mod digest;
 mod distribution;
 mod edits;
 mod expiry;
+mod feeds;
 mod frozen;
 mod history;
 mod locks;

@@ -1,5 +1,6 @@
 //! Layer 3: runs commands against the cluster (docs/internals/redis.md#executing-commands).
 
+pub(crate) mod audience;
 pub(crate) mod backend;
 pub(crate) mod census;
 pub(crate) mod cursors;
@@ -11,11 +12,13 @@ pub(crate) mod keyspace;
 mod lister;
 pub(crate) mod lookups;
 pub(crate) mod orphans;
+pub(crate) mod pubsub;
 mod queues;
 mod reads;
 pub(crate) mod returns;
 pub(crate) mod scan;
 mod snapshot;
 pub(crate) mod span;
+pub(crate) mod topics;
 pub(crate) mod unit;
 pub(crate) mod waiters;

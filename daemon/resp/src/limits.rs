@@ -52,3 +52,9 @@ pub const SCRIPT_STEPS_MAX: usize = 64;
 pub const READ_ROWS_MAX: u64 = 200_000;
 /// How often a command, transaction or script may run again because it needs data that it has not read yet.
 pub const PASSES_MAX: u32 = 1000;
+/// The most bytes in the name of a channel.
+pub const CHANNEL_BYTES_MAX: usize = 8 << 10;
+/// The bytes that the subscriptions of one daemon may count for. One connection may use half of that.
+pub const SUBSCRIPTION_BYTES_MAX: usize = 128 << 20;
+/// A subscriber is disconnected instead of having more unread bytes than this.
+pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;

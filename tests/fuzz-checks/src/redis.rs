@@ -134,6 +134,13 @@ pub fn gateway(data: &[u8]) {
             assert_eq!(count_replies(&output), Some(1), "{reply:?}");
         }
     }
+    // `CLIENT REPLY` silences replies, and unsubscribing from several channels has one reply for each.
+    let is_irregular = |word: Vec<u8>| word == b"reply" || word.ends_with(b"unsubscribe");
+    let has_irregular =
+        |words: &[bytes::Bytes]| words.iter().take(2).map(|word| word.to_ascii_lowercase()).any(is_irregular);
+    if requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words))) {
+        return drop(converse(data));
+    }
     let (output, expected) = (converse(data), requests.len() + usize::from(error.is_some()));
     assert!(
         count_replies(&output).is_some_and(|count| count == expected || may_quit && count < expected),

@@ -149,6 +149,23 @@ pub struct Decision {
     pub verdict: Verdict,
 }
 
+/// A sequence of short-lived entries that a partition records while the sequence is watched
+/// (docs/internals/pubsub.md#feeds). The numbers are stored, and therefore permanent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Feed {
+    /// Posts with the messages of pub/sub.
+    Messages = 0,
+    /// Posts in which Redis gateways announce their subscribers.
+    Roster = 1,
+    /// The keys that have expired. Only the replicas add to this feed.
+    Expiries = 2,
+}
+
+impl Feed {
+    /// All feeds, in the order of their numbers.
+    pub const ALL: [Self; 3] = [Self::Messages, Self::Roster, Self::Expiries];
+}
+
 /// The keys that a watch covers.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
@@ -156,6 +173,8 @@ pub enum Pattern {
     Key(Bytes),
     /// All keys that start with these bytes.
     Prefix(Bytes),
+    /// The entries of a feed, and no change to any key. A post appears as an [`EventKind::Put`]. Needs feature level 4.
+    Feed(Feed),
 }
 
 impl Pattern {
@@ -167,10 +186,13 @@ impl Pattern {
         (matches!(self, Self::Key(_)) || tag_len.is_some_and(|len| len > 0)).then(|| slot_of(bytes))
     }
 
-    /// The key or the prefix.
+    /// The key or the prefix. A feed can tell of any key, so it has the empty prefix.
     pub const fn bytes(&self) -> &Bytes {
-        let (Self::Key(bytes) | Self::Prefix(bytes)) = self;
-        bytes
+        static EMPTY: Bytes = Bytes::new();
+        match self {
+            Self::Key(bytes) | Self::Prefix(bytes) => bytes,
+            Self::Feed(_) => &EMPTY,
+        }
     }
 
     /// Whether the pattern matches a key.
@@ -178,6 +200,7 @@ impl Pattern {
         match self {
             Self::Key(own) => own == key,
             Self::Prefix(prefix) => key.starts_with(prefix),
+            Self::Feed(_) => false,
         }
     }
 }
@@ -263,10 +286,13 @@ impl Call {
             Self::Execute { transaction, remote, .. } => {
                 transaction.keys().count().max(remote.len()) > LEVEL_3_OPERATIONS_MAX
                     || transaction.ops().any(|op| is_long(op.action.expiry()))
-                    || transaction.ops().any(|op| matches!(op.action, Action::Edit(_) | Action::GetNonEmpty))
+                    || transaction.ops().any(|op| {
+                        matches!(op.action, Action::Edit(_) | Action::GetNonEmpty | Action::Post { .. })
+                    })
                     || remote.iter().any(|remote| remote.locked.is_collection())
             }
             Self::Prepare { keys, .. } => keys.len() > LEVEL_3_OPERATIONS_MAX,
+            Self::Subscribe { pattern, .. } => matches!(pattern, Pattern::Feed(_)),
             Self::Finish { updates, unchanged, .. } => {
                 updates.len().max(unchanged.len()) > LEVEL_3_OPERATIONS_MAX
                     || updates.iter().any(|update| is_long(update.change.expiry()))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{Call, Pattern, unstamp};
+use haystack_wire::message::data::{Action, Call, Pattern, unstamp};
 
 use super::replica::Replica;
 use crate::store::ByPattern;
@@ -27,6 +27,7 @@ pub(super) fn writes_watched_key(replica: &Replica, call: &Bytes, subscribe_end:
         }
         Ok(Call::Execute { transaction, .. }) => transaction
             .ops()
+            .filter(|op| !matches!(op.action, Action::Post { .. }))
             .any(|op| !op.action.is_read() && is_watched(&op.key) && store.owned_slot(&op.key).is_ok()),
         _ => false,
     }

@@ -76,6 +76,13 @@ impl Watchers {
                 taken.push((pattern.clone(), std::mem::take(polls)));
             }
         }
+        for feed in store.changed_feeds(self.seen) {
+            if let Some((pattern, polls)) = self.waiting.of_feed(feed).filter(|(_, polls)| !polls.is_empty())
+            {
+                self.len -= polls.len();
+                taken.push((pattern.clone(), std::mem::take(polls)));
+            }
+        }
         taken
     }
 

@@ -36,7 +36,7 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Query, Response};
+use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
@@ -521,6 +521,10 @@ fn exceeds_level(command: &Bytes, level: u32) -> bool {
     }
     if BackupRequest::matches(command) {
         return level < LEVEL_BACKUP;
+    }
+    if Query::is_watch(command) {
+        return level < LEVEL_LIMITS
+            && matches!(decode_whole(command, "query"), Ok(Query::Watch { pattern: Pattern::Feed(_), .. }));
     }
     if Kind::of(command) == Kind::Query {
         if matches!(decode_whole(command, "query"), Ok(Query::ListTyped { .. } | Query::Census { .. })) {

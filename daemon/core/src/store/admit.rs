@@ -152,6 +152,7 @@ impl Store {
             pins: estimate.pins,
             sets: Some(value.map_or(0, |value| value.len() as u64)),
             opens: false,
+            posts: 0,
         }))
     }
 

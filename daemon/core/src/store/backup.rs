@@ -72,7 +72,9 @@ impl Backup {
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
             Some(Table::Locks) => &mut self.locks,
-            Some(Table::Schedule | Table::History | Table::Heads | Table::Rows | Table::Garbage) => return,
+            Some(
+                Table::Schedule | Table::History | Table::Feeds | Table::Heads | Table::Rows | Table::Garbage,
+            ) => return,
         };
         saved.put(old.key, old.version, Contents::of(old));
     }

@@ -233,6 +233,7 @@ impl Store {
                 Err(failure) => (Verdict::Failed(failure), None),
             };
             return self.decide(
+                transaction,
                 &Decision { updates: Vec::new(), verdict },
                 change.map(|change| (&op.key, change)).as_slice(),
             );
@@ -252,7 +253,7 @@ impl Store {
                 None => local.push((key, change)),
             }
         }
-        self.decide(&Decision { updates, verdict }, &local)
+        self.decide(transaction, &Decision { updates, verdict }, &local)
     }
 
     /// The fast path for a local transaction that only sets keys, as a pipeline of Redis `SET` commands does. Such a
@@ -277,13 +278,21 @@ impl Store {
 
     /// Applies a decision's local changes and returns the encoded decision. An oversized decision changes nothing and
     /// becomes a `TooLarge` failure.
-    fn decide(&mut self, decision: &Decision, changes: &[(&Bytes, Change)]) -> Bytes {
+    fn decide(
+        &mut self,
+        transaction: &Transaction,
+        decision: &Decision,
+        changes: &[(&Bytes, Change)],
+    ) -> Bytes {
         if decision.encoded_len() > TRANSACTION_BYTES_MAX {
             return too_large();
         }
         if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
             changes.iter().for_each(|(key, _)| self.free_if_expired(key));
             self.move_collections(changes.iter().map(|(key, change)| (*key, change)));
+        }
+        if let (Some((key, feed, payload)), Verdict::Then(_)) = (transaction.post(), &decision.verdict) {
+            self.add_to_feed(feed, key, payload);
         }
         let mut deadlines = 0;
         for (key, change) in changes {

@@ -1,6 +1,6 @@
 //! The partition's clock, the keys' deadlines, and freeing what has expired. Times are microseconds on that clock.
 
-use haystack_wire::message::data::{Expiry, KEYS_MAX};
+use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
 
 use super::Store;
 use super::history::Happened;
@@ -38,7 +38,8 @@ impl Store {
         self.clock != 0
             && (!self.subscriptions.is_empty()
                 || Table::TIMED.iter().any(|table| self.table(*table).len() > 0)
-                || self.garbage() > 0)
+                || self.garbage() > 0
+                || self.table(Table::Feeds).len() > 0)
     }
 
     /// The earliest time at which garbage, an expired key or an outdated watch change can be freed, if within a year.
@@ -46,7 +47,13 @@ impl Store {
         if self.can_free_garbage() {
             return Some(self.clock);
         }
-        let due = self.key_deadlines().next().into_iter().chain(self.history_deadlines().next()).min();
+        let due = self
+            .key_deadlines()
+            .next()
+            .into_iter()
+            .chain(self.history_deadlines().next())
+            .chain(self.feed_deadlines().next())
+            .min();
         due.filter(|due| *due <= self.clock + TIMER_HORIZON)
     }
 
@@ -57,7 +64,10 @@ impl Store {
         }
         let is_due = |deadline: &u64| *deadline <= time;
         let keys = self.key_deadlines().take_while(is_due);
-        keys.chain(self.history_deadlines().take_while(is_due)).take(limit).count()
+        keys.chain(self.history_deadlines().take_while(is_due))
+            .chain(self.feed_deadlines().take_while(is_due))
+            .take(limit)
+            .count()
     }
 
     /// How many keys exist at `time`. Too high if more than `UNCOUNTED_MAX` expired keys are waiting to be freed.
@@ -124,6 +134,7 @@ impl Store {
         self.set_expiry(key, Expiry::Never);
         self.set_row(None, key, None);
         self.record(key, Happened::Expired);
+        self.add_to_feed(Feed::Expiries, key, &[]);
         self.stats.keys_expired += 1;
     }
 
@@ -143,6 +154,6 @@ impl Store {
             self.drop_oldest_change();
             left -= 1;
         }
-        left
+        self.drop_due_feed_entries(left)
     }
 }

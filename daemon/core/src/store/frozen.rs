@@ -9,8 +9,8 @@
 //! number of records. The rest is the sorted boundary keys (length and key) that divide the records into parts. Only
 //! the boundary keys may differ between replicas. A partition whose clock has started uses format 3, which inserts the
 //! clock, each table's row count and the subscriptions before the boundary keys.
-//! A partition with collections uses format 4, which then adds the next collection's number and the row counts of three
-//! more tables. Each of its boundary keys follows a byte for the tree that it divides: 0 for the records, and 1 to 3 for
+//! A partition with collections or feeds uses format 4, which adds the next collection's number and the row counts of four
+//! more tables. Each of its boundary keys follows a byte for the tree that it divides: 0 for the records, and 1 to 4 for
 //! those tables.
 //!
 //! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
@@ -45,7 +45,7 @@ use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 pub(super) const FORMAT: u8 = 2;
 /// The format byte of a state with a clock, tables and subscriptions.
 pub(super) const FORMAT_TABLES: u8 = 3;
-/// The format byte of a state that also has collections.
+/// The format byte of a state that also has collections, or entries of feeds.
 pub(super) const FORMAT_COLLECTIONS: u8 = 4;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
@@ -183,14 +183,14 @@ impl Frozen {
     /// The table of contents: the header, followed by the keys that split the records into parts.
     fn contents(&self, live: &Store) -> Vec<u8> {
         let mut out = self.header.clone();
-        let has_collections = self.tables.len() == Table::ALL.len();
-        let tables = Table::COLLECTIONS.iter().filter(|_| has_collections).map(|table| live.table(*table));
+        let is_format_4 = self.tables.len() == Table::ALL.len();
+        let tables = Table::LEVEL_4.iter().filter(|_| is_format_4).map(|table| live.table(*table));
         let trees: Vec<&Records> = [&live.records].into_iter().chain(tables).collect();
         let total: u64 = trees.iter().map(|tree| tree.bytes()).sum();
         for (number, tree) in (0_u8..).zip(trees) {
             let share = PARTS_LIMIT as u64 * tree.bytes() / total.max(1);
             for key in tree.dividers(share as usize, DIVIDER_LIMIT) {
-                out.extend(has_collections.then_some(number));
+                out.extend(is_format_4.then_some(number));
                 put_bytes(&mut out, key);
             }
         }
@@ -396,11 +396,11 @@ impl Store {
             self.subscriptions.encode(&mut header);
             tables.extend(Table::TIMED.map(|_| Tree::new(self.group, Shape::DEFAULT)));
         }
-        if self.has_collections() {
+        if self.has_collections() || self.table(Table::Feeds).len() > 0 {
             header[0] = FORMAT_COLLECTIONS;
             put_varint(&mut header, self.next_collection);
-            Table::COLLECTIONS.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
-            tables.extend(Table::COLLECTIONS.map(|_| Tree::new(self.group, Shape::DEFAULT)));
+            Table::LEVEL_4.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
+            tables.extend(Table::LEVEL_4.map(|_| Tree::new(self.group, Shape::DEFAULT)));
         }
         let id = FrozenId { index, digest: self.digest() };
         Box::new(Frozen {

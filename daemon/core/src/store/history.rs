@@ -4,6 +4,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
 use haystack_wire::slot::SLOTS;
 
+use super::feeds::{feed_event, feed_of};
 use super::tables::{Table, leading_number};
 use super::tree::Record;
 use super::{PAGE_LIMIT, RECORD_OVERHEAD, Store};
@@ -91,20 +92,22 @@ impl Store {
         let (mut events, mut bytes) = (Vec::new(), 0);
         // The entry that is being read, and how many events precede it.
         let (mut entry, mut before) = (from, 0);
-        for (walked, row) in self.table(Table::History).iter_from(&from.0.to_be_bytes()).enumerate() {
+        let feed = if let Pattern::Feed(feed) = pattern { Some(*feed) } else { None };
+        let table = if feed.is_some() { Table::Feeds } else { Table::History };
+        for (walked, row) in self.table(table).iter_from(&from.0.to_be_bytes()).enumerate() {
             if index_of(&row) != entry {
                 (entry, before) = (index_of(&row), events.len());
                 if walked >= WALK_LIMIT {
                     return (events, Some(entry));
                 }
             }
-            if pattern.matches(Table::History.user_key(row.key)) {
+            if pattern.matches(table.user_key(row.key)) || feed.is_some() && feed_of(&row) == feed {
                 bytes += row.size();
                 if bytes > PAGE_LIMIT && before > 0 {
                     events.truncate(before);
                     return (events, Some(entry));
                 }
-                events.push(event(&row));
+                events.push(if feed.is_some() { feed_event(&row) } else { event(&row) });
             }
         }
         (events, None)

@@ -23,6 +23,8 @@ pub struct Admission {
     pub sets: Option<u64>,
     /// Whether the command opens a session.
     pub opens: bool,
+    /// Bytes of the command's post, which are not part of `growth`.
+    pub posts: u32,
 }
 
 /// The [`Admission`]s of the leader's appended but unapplied entries.
@@ -34,6 +36,8 @@ pub struct Pending {
     pub growth: u64,
     /// The number of sessions that the pending entries open.
     pub sessions: u64,
+    /// Bytes of the pending entries' posts.
+    pub posts: u64,
     /// The pending entries' admissions, in log order.
     entries: VecDeque<Admission>,
     /// How many of the first entries are in the index.
@@ -68,6 +72,7 @@ impl Pending {
     /// Notes an entry that was appended.
     pub fn push(&mut self, admission: Admission) {
         self.growth += admission.growth;
+        self.posts += u64::from(admission.posts);
         self.sessions += u64::from(admission.opens);
         self.entries.push_back(admission);
     }
@@ -79,6 +84,7 @@ impl Pending {
     pub fn pop(&mut self) {
         let admission = self.entries.pop_oldest().expect("what is applied was appended");
         self.growth -= admission.growth;
+        self.posts -= u64::from(admission.posts);
         self.sessions -= u64::from(admission.opens);
         if self.indexed > 0 {
             self.indexed -= 1;

@@ -54,7 +54,7 @@ pub struct Restore {
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
-    /// The loader of the records, and then those of [`Table::COLLECTIONS`] if the snapshot has these tables.
+    /// The loader of the records, and then those of [`Table::LEVEL_4`] if the snapshot has these tables.
     loaders: Vec<Loader>,
     received: u64,
     /// The first error, which all later calls return.
@@ -195,11 +195,12 @@ impl Restore {
         }
         if format == FORMAT_COLLECTIONS {
             self.store.next_collection = reader.varint("collections")?;
-            if !(1..=COUNTER_LIMIT / 4).contains(&self.store.next_collection) {
-                return Err(RestoreError::Malformed("invalid number of collections"));
-            }
-            for _ in Table::COLLECTIONS {
+            for _ in Table::LEVEL_4 {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));
+            }
+            let has_rows = self.loaders[1..=Table::COLLECTIONS.len()].iter().any(|loader| loader.missing > 0);
+            if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.next_collection) {
+                return Err(RestoreError::Malformed("invalid number of collections"));
             }
         }
         while reader.remaining() > 0 {
@@ -244,7 +245,7 @@ impl Restore {
         until: Option<&Bytes>,
         left: bool,
     ) -> Result<(), RestoreError> {
-        let mut loaders = [None].into_iter().chain(Table::COLLECTIONS.map(Some)).zip(&mut self.loaders);
+        let mut loaders = [None].into_iter().chain(Table::LEVEL_4.map(Some)).zip(&mut self.loaders);
         let Some((table, loader)) = loaders.find(|(table, _)| table.map(|table| table as u32) == number)
         else {
             return Err(RestoreError::Malformed("part is not in the table of contents"));

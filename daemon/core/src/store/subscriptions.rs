@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_varint};
 use haystack_wire::ids::{LogIndex, Slot};
-use haystack_wire::message::data::{PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
+use haystack_wire::message::data::{Feed, PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
 use haystack_wire::slot::slot_of;
 
 /// A subscription lasts this long after its last renewal, in microseconds.
@@ -23,11 +23,12 @@ pub struct ByPattern<T> {
     keys: BTreeMap<Bytes, T>,
     /// Prefixes grouped by length, so that a key needs one lookup per distinct length.
     prefixes: BTreeMap<usize, BTreeMap<Bytes, T>>,
+    feeds: BTreeMap<Feed, T>,
 }
 
 impl<T> Default for ByPattern<T> {
     fn default() -> Self {
-        Self { keys: BTreeMap::new(), prefixes: BTreeMap::new() }
+        Self { keys: BTreeMap::new(), prefixes: BTreeMap::new(), feeds: BTreeMap::new() }
     }
 }
 
@@ -35,6 +36,7 @@ impl<T> ByPattern<T> {
     fn get(&self, pattern: &Pattern) -> Option<&T> {
         match pattern {
             Pattern::Key(key) => self.keys.get(key),
+            Pattern::Feed(feed) => self.feeds.get(feed),
             Pattern::Prefix(prefix) => self.prefixes.get(&prefix.len())?.get(prefix),
         }
     }
@@ -44,6 +46,7 @@ impl<T> ByPattern<T> {
         // A copy, so that a short pattern does not keep a receive buffer alive.
         let bytes = Bytes::copy_from_slice(pattern.bytes());
         let (map, copy) = match pattern {
+            Pattern::Feed(feed) => return self.feeds.entry(*feed).or_insert_with(|| new(pattern.clone())),
             Pattern::Key(_) => (&mut self.keys, Pattern::Key(bytes.clone())),
             Pattern::Prefix(_) => {
                 (self.prefixes.entry(bytes.len()).or_default(), Pattern::Prefix(bytes.clone()))
@@ -65,8 +68,14 @@ impl<T> ByPattern<T> {
         self.keys.get_mut(key).into_iter().chain(prefixes)
     }
 
+    /// The value for a feed.
+    pub fn of_feed(&mut self, feed: Feed) -> Option<&mut T> {
+        self.feeds.get_mut(&feed)
+    }
+
     /// Keeps the patterns for which `keep` is true.
     pub fn retain(&mut self, mut keep: impl FnMut(Pattern, &mut T) -> bool) {
+        self.feeds.retain(|feed, value| keep(Pattern::Feed(*feed), value));
         self.keys.retain(|key, value| keep(Pattern::Key(key.clone()), value));
         self.prefixes.retain(|_, map| {
             map.retain(|prefix, value| keep(Pattern::Prefix(prefix.clone()), value));
@@ -79,6 +88,7 @@ impl<T> ByPattern<T> {
         let keys = self.keys.iter().map(|(key, value)| (Pattern::Key(key.clone()), value));
         let prefixes = self.prefixes.values().flatten();
         keys.chain(prefixes.map(|(prefix, value)| (Pattern::Prefix(prefix.clone()), value)))
+            .chain(self.feeds.iter().map(|(feed, value)| (Pattern::Feed(*feed), value)))
     }
 }
 
@@ -156,6 +166,10 @@ impl Subscriptions {
         self.map.matching(key)
     }
 
+    pub(super) fn of_feed(&mut self, feed: Feed) -> Option<&mut Subscription> {
+        self.map.of_feed(feed)
+    }
+
     /// Removes ended subscriptions if the clock crossed a sweep boundary between `before` and `now`.
     pub(super) fn expire(&mut self, before: u64, now: u64) {
         if before / SWEEP_PERIOD != now / SWEEP_PERIOD {
@@ -164,7 +178,7 @@ impl Subscriptions {
     }
 
     /// Splits off the subscriptions for the new group, which takes the slots from `at` on. Both groups keep all prefix
-    /// subscriptions.
+    /// and feed subscriptions.
     pub(super) fn split(&mut self, at: Slot) -> Self {
         let mut half = self.clone();
         half.retain(|pattern, _| !matches!(pattern, Pattern::Key(key) if slot_of(key) < at));

@@ -35,21 +35,34 @@ pub(super) enum Table {
     Rows,
     /// The set of the IDs of deleted collections that still have rows.
     Garbage,
+    /// Maps (log index, feed, key) to the time and the payload of a feed's entry.
+    Feeds,
 }
 
 impl Table {
     /// All tables, in the order in which snapshots number them.
-    pub(super) const ALL: [Self; 7] =
-        [Self::Deadlines, Self::Schedule, Self::Locks, Self::History, Self::Heads, Self::Rows, Self::Garbage];
+    pub(super) const ALL: [Self; 8] = [
+        Self::Deadlines,
+        Self::Schedule,
+        Self::Locks,
+        Self::History,
+        Self::Heads,
+        Self::Rows,
+        Self::Garbage,
+        Self::Feeds,
+    ];
     /// The tables of feature level 3.
     pub(super) const TIMED: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
     /// The tables of feature level 4.
+    pub(super) const LEVEL_4: [Self; 4] = [Self::Heads, Self::Rows, Self::Garbage, Self::Feeds];
+    /// The tables that hold collections.
     pub(super) const COLLECTIONS: [Self; 3] = [Self::Heads, Self::Rows, Self::Garbage];
 
     pub(super) const fn slot_rule(self) -> SlotRule {
         match self {
             Self::Deadlines | Self::Locks | Self::Heads => SlotRule::UserKeyAt(0),
             Self::Schedule => SlotRule::UserKeyAt(8),
+            Self::Feeds => SlotRule::UserKeyAt(9),
             Self::History => SlotRule::UserKeyAt(10),
             Self::Rows | Self::Garbage => SlotRule::Leading,
         }
@@ -64,7 +77,7 @@ impl Table {
     /// The most bytes in a row's key, and in its value.
     pub(super) const fn size_limits(self) -> (usize, usize) {
         match self {
-            Self::Heads | Self::Rows | Self::Garbage => (KEY_LIMIT, ROW_BYTES_MAX),
+            Self::Heads | Self::Rows | Self::Garbage | Self::Feeds => (KEY_LIMIT, ROW_BYTES_MAX),
             _ => (KEY_LIMIT + ROW_EXTRA_MAX, VALUE_LIMIT + ROW_EXTRA_MAX),
         }
     }

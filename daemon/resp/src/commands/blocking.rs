@@ -204,6 +204,10 @@ impl Attempt {
 }
 
 impl Internal for Attempt {
+    fn command(&self) -> Option<&Request> {
+        Some(&self.command.request)
+    }
+
     fn run(&self, view: &mut View) -> Result<Reply, Reply> {
         let Progress { is_cancelled, findings } = &mut *self.progress.write();
         *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };

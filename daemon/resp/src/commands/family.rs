@@ -117,6 +117,11 @@ pub(crate) trait Internal: std::fmt::Debug + Send + Sync {
 
     /// Adds rows to those that the step's definition prefetches.
     fn prefetch(&self, _: &mut Need) {}
+
+    /// The client's command that the step runs, if any. Only such a step causes keyspace notifications.
+    fn command(&self) -> Option<&Request> {
+        None
+    }
 }
 
 /// A command with the right number of arguments.
@@ -147,6 +152,11 @@ impl Request {
         step: impl Internal + 'static,
     ) -> Self {
         Self { definition, words: Vec::new(), keys, context, internal: Some(Box::new(step)) }
+    }
+
+    /// The client's command that this request runs, if any.
+    pub(super) fn command(&self) -> Option<&Self> {
+        self.internal.as_ref().map_or(Some(self), |step| step.command())
     }
 
     /// The stored key that the word at this position names.

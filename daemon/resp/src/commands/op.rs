@@ -1,16 +1,19 @@
 //! The commands that read and write keys. [`Op::execute`] alone defines what they do and what they reply.
 
 mod direct;
+mod notifications;
 mod parse;
 
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use haystack_wire::database::Database;
 use haystack_wire::message::data::{Expiry, parse_number};
 
 use super::context::value_too_long;
 use super::family::{Access, Prefetch, Request};
 use super::float::Float;
+use super::pubsub::{Message, Topic};
 use super::view::{Entry, Listing, View};
 use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
 pub(crate) use direct::Plan;
@@ -61,6 +64,12 @@ pub(crate) enum Op {
         from: Bytes,
         to: Bytes,
         replaces: bool,
+    },
+    /// `PUBLISH` or `SPUBLISH`. If it runs as a native transaction, the executor fills in `receivers`.
+    Publish {
+        database: Database,
+        message: Message,
+        receivers: u64,
     },
     /// A command that checks its arguments when it runs.
     Family(Arc<Request>),
@@ -134,7 +143,7 @@ impl Op {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         match self {
             Self::Read(key, read) => visit(key, read.needs_value()),
-            Self::List(_) => {}
+            Self::List(_) | Self::Publish { .. } => {}
             Self::MultiGet(keys) => keys.iter().for_each(|key| visit(key, true)),
             Self::Exists(keys) | Self::Delete(keys) => keys.iter().for_each(|key| visit(key, false)),
             Self::MultiSet { pairs, .. } => pairs.iter().for_each(|(key, _)| visit(key, false)),
@@ -156,6 +165,11 @@ impl Op {
                 request.keys.iter().for_each(|key| visit(key, request.definition.prefetch == Prefetch::Value))
             }
         }
+    }
+
+    /// The channel on which the command publishes.
+    pub(crate) const fn channel(&self) -> Option<&Topic> {
+        if let Self::Publish { message, .. } = self { Some(&message.channel) } else { None }
     }
 
     pub(crate) fn writes(&self) -> bool {
@@ -183,6 +197,14 @@ impl Op {
 
     /// Runs the command on a view that has all its keys.
     pub(crate) fn execute(&self, view: &mut View) -> Reply {
+        if view.outbox.classes.covers_commands() {
+            self.execute_and_notify(view)
+        } else {
+            self.execute_silently(view)
+        }
+    }
+
+    fn execute_silently(&self, view: &mut View) -> Reply {
         let reply = self.try_execute(view).unwrap_or_else(|error| error);
         view.end_command();
         reply
@@ -194,6 +216,7 @@ impl Op {
             Self::Read(key, read) => read.execute(view, key),
             Self::List(listing) => view.list(listing)?,
             Self::Family(request) => request.run(view)?,
+            Self::Publish { database, message, .. } => Reply::count(view.publish(*database, message)?),
             Self::MultiGet(keys) => Reply::Array(
                 keys.iter()
                     .map(|key| view.string(key).ok().flatten().map_or(Reply::Nil, Reply::Bulk))

@@ -19,6 +19,7 @@ use serde::{Deserialize, Serialize};
 use super::access::check_key;
 use super::context::Context;
 use super::op::Op;
+use super::pubsub::{Publication, Topic, TopicKind};
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
 use super::view::{Effects, Listing, View};
@@ -104,9 +105,17 @@ impl Call {
                 self.scope.check_key(database, name).is_ok()
             }
         };
+        let may_publish = |(_, publication): &(Database, Publication)| match publication {
+            Publication::Message(message) => {
+                message.channel.kind != TopicKind::Pattern
+                    && self.scope.check_channel(&message.channel).is_ok()
+            }
+            Publication::Event { key, classes, .. } => may_use(key) && *classes == view.outbox.classes,
+        };
         // The missed rows of a renamed collection are read under its old key, which the view has.
         effects.missed_keys().all(|key| view.has(key) || may_use(key))
             && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
+            && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
             && effects.written_keys().all(|key| self.scope.writes() && may_use(key))
     }
 
@@ -190,6 +199,7 @@ impl Batch {
         mut calls: impl Iterator<Item = Call>,
     ) -> usize {
         let (mut part, mut added) = (View::journaled(), Vec::new());
+        part.outbox = view.outbox.emptied();
         while self.has_room()
             && let Some(call) = calls.next()
         {
@@ -255,6 +265,10 @@ impl Scope {
         check_key(&self.user.0, &self.user.1, Context { database, ..self.context }, name)
     }
 
+    fn check_channel(&self, channel: &Topic) -> Result<(), Reply> {
+        channel.check(&self.user.0, &self.user.1)
+    }
+
     /// Whether the script cannot continue until the gateway has read more data. Its reply will be discarded.
     pub const fn is_interrupted(&self) -> bool {
         self.view.misses.has_interrupted
@@ -278,7 +292,10 @@ impl Scope {
             None => unsupported(name).unwrap_or(Reply::error("ERR Unknown Redis command called from script")),
         })?;
         let op = match command.kind {
-            Kind::Data(_) if self.is_read_only && command.flags().contains(&"write") => {
+            Kind::Data(_)
+                if self.is_read_only
+                    && command.flags().iter().any(|flag| matches!(*flag, "write" | "pubsub")) =>
+            {
                 return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
             }
             Kind::Data(name) => name.parse(command.name, words, self.context)?,
@@ -296,6 +313,7 @@ impl Scope {
             _ => return Err(Reply::error("ERR This Redis command is not allowed from script")),
         };
         command.check_keys(words, |name| self.check_key(self.context.database, name))?;
+        op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
         if op.writes() && !self.may_write || op.reads() && !self.may_read {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",

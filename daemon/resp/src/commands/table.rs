@@ -8,6 +8,7 @@ use super::context::integer;
 use super::families::FAMILIES;
 use super::family::{Access, Definition, Keys};
 use super::op::{Name, Time};
+use super::pubsub::TopicKind::{self, Channel, Pattern, Shard};
 use crate::id_map::IdMap;
 use crate::protocol::reply::{Reply, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -36,6 +37,7 @@ pub(crate) enum Kind {
     Local(Local),
     /// Not allowed within a transaction or a script, unless it [lists keys](Alone::is_listing).
     Alone(Alone),
+    PubSub(PubSub),
     Multi,
     Exec,
     Discard,
@@ -83,6 +85,15 @@ impl Alone {
     pub(crate) const fn is_listing(self) -> bool {
         matches!(self, Self::DbSize | Self::Keys | Self::Scan)
     }
+}
+
+/// The commands of pub/sub that publish nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PubSub {
+    Subscribe(TopicKind),
+    Unsubscribe(TopicKind),
+    /// The command `PUBSUB`.
+    Inspect,
 }
 
 const fn command(name: &'static str, arity: i32, kind: Kind) -> Command {
@@ -164,7 +175,11 @@ static BASIC_COMMANDS: &[Command] = &[
     data("pexpiretime", 2, Name::Ttl(Time::UnixMillis)),
     local("ping", -1, Local::Ping),
     data("psetex", 4, Name::SetEx(Time::Millis)),
+    command("psubscribe", -2, Kind::PubSub(PubSub::Subscribe(Pattern))),
     data("pttl", 2, Name::Ttl(Time::Millis)),
+    data("publish", 3, Name::Publish(Channel)),
+    command("pubsub", -2, Kind::PubSub(PubSub::Inspect)),
+    command("punsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Pattern))),
     command("quit", -1, Kind::Quit),
     alone("randomkey", 1, Alone::RandomKey),
     local("readonly", 1, Local::Hint),
@@ -181,13 +196,18 @@ static BASIC_COMMANDS: &[Command] = &[
     data("setnx", 3, Name::SetNx),
     data("setrange", 4, Name::SetRange),
     local("slowlog", -2, Local::SlowLog),
+    data("spublish", 3, Name::Publish(Shard)),
+    command("ssubscribe", -2, Kind::PubSub(PubSub::Subscribe(Shard))),
     data("strlen", 2, Name::StrLen),
+    command("subscribe", -2, Kind::PubSub(PubSub::Subscribe(Channel))),
     data("substr", 4, Name::GetRange),
+    command("sunsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Shard))),
     local("time", 1, Local::Time),
     data("touch", -2, Name::Exists),
     data("ttl", 2, Name::Ttl(Time::Seconds)),
     data("type", 2, Name::Type),
     data("unlink", -2, Name::Del),
+    command("unsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Channel))),
     local("unwatch", 1, Local::Unwatch),
     local("wait", 3, Local::Wait),
     command("watch", -2, Kind::Watch),
@@ -290,6 +310,9 @@ impl Command {
                 Keys::DestinationAndCounted | Keys::FirstAndOptions { .. } => [1, 1, 1],
                 Keys::Counted(_) | Keys::Found(_) => [0; 3],
             },
+            // Cluster clients route a shard channel like a key.
+            Kind::PubSub(PubSub::Subscribe(Shard) | PubSub::Unsubscribe(Shard)) => [1, -1, 1],
+            Kind::Data(Name::Publish(Channel)) => [0; 3],
             Kind::Data(_) => [1, 1, 1],
             _ => [0; 3],
         }
@@ -305,7 +328,7 @@ impl Command {
                 (&words[first], 1)
             }
             (Kind::Eval { .. }, _) => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
-            (_, [0, ..]) => (&[][..], 1),
+            (_, [0, ..]) | (Kind::Data(Name::Publish(_)) | Kind::PubSub(_), _) => (&[][..], 1),
             (_, [_, -1, step]) => (&words[1..], step as usize),
             (_, [_, last, _]) => (&words[1..=last as usize], 1),
         };
@@ -336,6 +359,7 @@ impl Command {
                 (_, Keys::Between(..)) => &["write"],
                 _ => &["write", "movablekeys"],
             },
+            Kind::Data(Name::Publish(_)) | Kind::PubSub(_) => &["pubsub"],
             Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
             | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => &["readonly"],
             Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],

@@ -4,6 +4,7 @@ mod collection;
 mod journal;
 mod listings;
 mod needs;
+mod outbox;
 mod pending;
 mod sample;
 mod stored;
@@ -23,6 +24,7 @@ pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, row_
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};
 pub(crate) use needs::{Misses, Need, Needs};
+pub(crate) use outbox::Outbox;
 use pending::{Pending, RowChange};
 pub(crate) use stored::Stored;
 
@@ -173,6 +175,7 @@ pub(crate) struct View {
     cells: BTreeMap<Bytes, Cell>,
     pub(crate) listings: Listings,
     pub(crate) misses: Misses,
+    pub(crate) outbox: Outbox,
     /// The writes of the running script. Only an interpreter's view has a journal.
     journal: Option<Vec<(Bytes, Write)>>,
     /// The collections that have been empty at some point of the running command.
@@ -349,6 +352,7 @@ impl View {
         if self.is_exhausted() {
             return;
         }
+        self.note_change(key);
         if let Some(journal) = &mut self.journal {
             self.written_bytes += key.len();
             journal.push((key.clone(), write.clone()));

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::blocked::Blocked;
 use super::loads::Loads;
+use crate::commands::event_classes::EventClasses;
 use crate::execution::backend::Doubt;
 use crate::execution::scan::Walk;
 use crate::execution::unit::Unit;
@@ -42,6 +43,8 @@ pub(super) enum Form {
     Lookup(Request),
     /// `SCRIPT LOAD` outside a transaction.
     Load(Loads),
+    /// Stores a new value of `notify-keyspace-events`.
+    EventClasses(EventClasses),
 }
 
 #[derive(Debug)]
@@ -51,6 +54,8 @@ pub(super) enum Awaited {
     Walk(Box<Walk>),
     Resolve,
     Map(Request),
+    /// The request waits for pub/sub, and is then dispatched again.
+    Gate(Request),
     /// The request needs the cluster's feature level.
     Level(Request),
     /// `INFO`, with these sections, waits for the keys to be counted.

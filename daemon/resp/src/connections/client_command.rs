@@ -10,6 +10,7 @@ use super::clients::{Action, Client, Interrupt};
 use super::connection::Connection;
 use super::shared::Shared;
 use crate::commands::context::integer;
+use crate::commands::pubsub::TopicKind;
 use crate::limits::NAME_BYTES_MAX;
 use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -58,6 +59,8 @@ impl Connection {
         session.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
         profile.library.clone_from(&session.library);
         (profile.database, profile.protocol) = (session.database, self.protocol_number());
+        profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
+            .map(|kind| self.subscriber.count(kind));
         profile.queued = session.multi().map(|multi| multi.queued.len());
     }
 
@@ -91,19 +94,20 @@ impl Connection {
             (b"kill", filters @ [_, ..]) => return self.kill_clients(shared, filters).map(Reply::count),
             (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
             (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
+            (b"reply", [mode]) => return self.set_reply_mode(mode),
             (b"setname", [name]) => session.name = label(name, "Client names")?,
             (b"setinfo", [field, value]) => match &*lowercase(field) {
                 b"lib-name" => session.library[0] = label(value, "lib-name")?,
                 b"lib-ver" => session.library[1] = label(value, "lib-ver")?,
                 _ => return Err(Reply::error(format!("ERR Unrecognized option '{}'", echoed(field)))),
             },
-            (name @ (b"id" | b"getname" | b"info" | b"kill" | b"setname" | b"setinfo"), _) => {
+            (name @ (b"id" | b"getname" | b"info" | b"kill" | b"reply" | b"setname" | b"setinfo"), _) => {
                 return Err(wrong_arity(&format!("client|{}", echoed(name))));
             }
             _ => {
                 return Err(unknown_subcommand(
                     words,
-                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, SETINFO, SETNAME or UNBLOCK",
+                    "GETNAME, ID, INFO, KILL, LIST, NO-EVICT, NO-TOUCH, REPLY, SETINFO, SETNAME or UNBLOCK",
                 ));
             }
         }

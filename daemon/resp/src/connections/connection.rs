@@ -15,6 +15,7 @@ use super::pipeline::Run;
 use super::session::{Exec, Session};
 use super::shared::{Port, Shared};
 use super::stats::Stats;
+use super::subscriber::Subscriber;
 use crate::execution::backend::{ConnectionId, Doubt};
 use crate::limits::{ARGUMENTS_MAX, CONNECTION_BYTES_MAX, REQUEST_BYTES_MAX};
 use crate::protocol::parser::{Parsed, Parser, ProtocolError};
@@ -54,6 +55,7 @@ pub(super) struct Connection {
     /// The local and the remote address.
     pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) session: Session,
+    pub(super) subscriber: Subscriber,
     pub(super) client: Arc<Client>,
     pub(super) command_stats: Arc<CommandStats>,
     pub(super) running: Running,
@@ -108,6 +110,7 @@ impl Connection {
             client: Arc::new(Client::new(id, shared.index, addresses, shared.now)),
             command_stats: Arc::clone(&shared.pool.commands[shared.index]),
             running: Running::default(),
+            subscriber: Subscriber::default(),
             arrival: Arrival::default(),
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::Open,
@@ -208,6 +211,11 @@ impl Connection {
         &self.output[self.sent..]
     }
 
+    /// The output buffer, for appending.
+    pub(super) const fn output_mut(&mut self) -> &mut Vec<u8> {
+        &mut self.output
+    }
+
     pub(super) fn handle_sent(&mut self, bytes: usize) {
         self.sent += bytes;
         self.deliveries.handle_sent(bytes);
@@ -222,7 +230,9 @@ impl Connection {
     pub(super) fn reply(&mut self, reply: &Reply) {
         self.arrival.has_replies = true;
         self.running.note_reply(&self.command_stats, reply);
-        if !self.is_abandoned() {
+        if self.session.muted_replies > 0 {
+            self.session.muted_replies -= 1;
+        } else if !self.is_abandoned() {
             reply.encode(self.session.protocol, &mut self.output);
         }
     }
@@ -269,7 +279,10 @@ impl Connection {
         self.session.user = shared.config.users.as_ref().and_then(|users| users.renew(&old));
         match &self.session.user {
             None => self.close(Some(Reply::error("NOAUTH the token of this connection has been revoked"))),
-            Some(new) if *new != old => self.session.abort_transaction(),
+            Some(new) if *new != old => {
+                self.session.abort_transaction();
+                self.check_subscriptions();
+            }
             Some(_) => {}
         }
     }
@@ -294,6 +307,7 @@ impl Connection {
     const fn freeable_bytes(&self) -> usize {
         self.parser.memory()
             + self.output.capacity()
+            + self.subscriber.deferred.capacity()
             + self.session.bytes()
             + self.run.bytes()
             + self.deliveries.bytes

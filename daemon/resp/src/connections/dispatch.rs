@@ -8,13 +8,14 @@ use super::awaited::{Awaited, Form, Request, Work};
 use super::command_stats::Figure;
 use super::connection::Connection;
 use super::loads::Loads;
+use super::pubsub::sets_event_classes;
 use super::scripts::{self, check_flush_mode};
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use super::users::User;
 use crate::commands::blocking::Blocking;
 use crate::commands::context::{Context, integer};
-use crate::commands::op::Op;
+use crate::commands::op::{Name, Op};
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::commands::view::Listing;
 use crate::execution::backend::Failure;
@@ -30,6 +31,7 @@ use crate::protocol::words::size_of_words;
 type Origin = (u64, bool);
 
 fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
+    op.channel().map_or(Ok(()), |channel| channel.check(&user.name, &user.prefixes))?;
     user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
 }
 
@@ -84,6 +86,11 @@ impl Connection {
             }
         }
         self.check_database(shared, command)?;
+        let involves_pubsub = self.subscriber.is_subscribed()
+            || matches!(command.kind, Kind::PubSub(_) | Kind::Data(Name::Publish(_)) | Kind::Exec);
+        if involves_pubsub && self.waits_for_pubsub(shared, command, &words, origin.0)? {
+            return Ok(());
+        }
         let reply = match command.kind {
             Kind::Data(_) | Kind::Eval { .. } => {
                 let step = self.step(shared, command, &words)?;
@@ -93,6 +100,12 @@ impl Connection {
             Kind::Local(Local::Info) if self.needs_census(shared, &words[1..]) => {
                 shared.key_counter.join(shared.now, &mut shared.backend, self.id);
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
+                return Ok(());
+            }
+            Kind::PubSub(verb) => self.pubsub(shared, command, verb, &words)?,
+            Kind::Local(Local::Config) if sets_event_classes(&words) => {
+                let work = self.set_event_classes(shared, &words[3])?;
+                self.begin(shared, work, origin.0);
                 return Ok(());
             }
             Kind::Local(local) => self.local(shared, local, &words)?,
@@ -113,6 +126,7 @@ impl Connection {
                 OK
             }
             Kind::Reset => {
+                self.unsubscribe_all(shared);
                 let library = std::mem::take(&mut self.session.library);
                 self.session = Session::new(shared.default_user());
                 self.session.library = library;
@@ -156,6 +170,7 @@ impl Connection {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(alone) if alone.is_listing() => drop(self.listing(command, &words)?),
             Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
+            Kind::PubSub(verb) => self.check_pubsub(command, verb, &words)?,
             Kind::Data(name) => {
                 if let Ok(op) = name.parse(command.name, &words, self.context(shared)) {
                     check_op(self.user()?, command, &op)?;
@@ -317,6 +332,7 @@ impl Connection {
             self.running.push(command);
             let step = match command.kind {
                 Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
+                Kind::PubSub(verb) => self.pubsub(shared, command, verb, &words).map(Step::Reply),
                 Kind::Alone(Alone::Script) => self.script_step(shared, &words, &mut loads, steps.len()),
                 Kind::Alone(alone) if alone.is_listing() => {
                     self.listing(command, &words).map(|listing| Step::Op(Op::List(Box::new(listing))))

@@ -1,5 +1,6 @@
 //! The gateway's interface to its I/O driver.
 
+mod fan_out;
 mod wakeups;
 
 use std::collections::{BTreeSet, VecDeque};
@@ -26,6 +27,7 @@ use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::executor::Executor;
+use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
@@ -89,7 +91,8 @@ impl Gateway {
     ) -> Result<Self, Error> {
         // The per-connection limits already bound the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
-        let shared = Shared {
+        let mut shared = Shared {
+            pubsub: PubSub::new(now, config.timeout, index == 0),
             blocked: BlockedClients::new(config.redelivers, index, &mut rng),
             config,
             backend: Backend::new(
@@ -118,6 +121,7 @@ impl Gateway {
             unix_ms: 0,
             stop_at: None,
         };
+        shared.backend.audience.shared = shared.pool.audience.clone();
         Ok(Self {
             shared,
             connections: IdMap::default(),
@@ -153,6 +157,7 @@ impl Gateway {
             users,
             lookups: self.shared.executor.lookups(),
             requeued: self.shared.blocked.returns.requeued,
+            messages_published: self.shared.backend.audience.published,
             ..self.shared.stats
         }
     }
@@ -369,6 +374,7 @@ impl Gateway {
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
             executor.poll_timeout(),
+            self.shared.pubsub.poll_timeout(now, backend),
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.next_map_request(),
@@ -383,6 +389,7 @@ impl Gateway {
         self.enforce_memory_limit();
         let shared = &mut self.shared;
         (shared.now, shared.unix_ms) = (now, unix_ms);
+        shared.backend.audience.renew_budget();
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
             shared.backend.client.handle_timeout(now);
         }
@@ -393,6 +400,7 @@ impl Gateway {
             let Some(id) = self.runnable.pop_front() else { break };
             if let Some(connection) = self.connections.get_mut(&id) {
                 let has_more = connection.advance(&mut self.shared);
+                connection.tend_subscriber(&mut self.shared);
                 connection.is_runnable = has_more;
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
@@ -407,6 +415,7 @@ impl Gateway {
         }
         self.shared.executor.flush(now, &mut self.shared.backend);
         self.deliver(now);
+        self.run_pubsub(now);
         while let Some((at, id)) = self.delayed.pop_front_if(|(at, _)| *at <= now) {
             let is_due = self.connections.get_mut(&id).and_then(|it| it.flush_at.take_if(|due| *due == at));
             self.ready.extend(is_due.map(|_| id));
@@ -418,7 +427,7 @@ impl Gateway {
     /// Delivers the results of requests and units to their owners.
     fn deliver(&mut self, now: Instant) {
         loop {
-            let Shared { backend, executor, key_counter, blocked, .. } = &mut self.shared;
+            let Shared { backend, executor, key_counter, blocked, pubsub, .. } = &mut self.shared;
             if let Some((id, done)) = executor.poll_done() {
                 if Returns::owns(id) {
                     blocked.returns.handle_done(now, id, done);
@@ -438,6 +447,9 @@ impl Gateway {
                     }
                     Some((Owner::Part(Reader::Job(id), part), outcome)) => {
                         executor.handle_job(now, backend, (id, part), outcome)
+                    }
+                    Some((Owner::PubSub(request), outcome)) => {
+                        pubsub.handle_answer(now, backend, request, outcome)
                     }
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
                     Some((Owner::Sweep(slots), outcome)) => {
@@ -462,6 +474,7 @@ impl Gateway {
     fn update(&mut self, id: ConnectionId, change: impl FnOnce(&mut Connection, &mut Shared)) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         change(connection, &mut self.shared);
+        connection.tend_subscriber(&mut self.shared);
         connection.review_blocking(&mut self.shared);
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {

@@ -12,6 +12,7 @@ use super::command_stats::Figure;
 use super::connection::Connection;
 use super::shared::{Port, Shared};
 use super::stats::Stats;
+use crate::commands::pubsub::TopicKind;
 use crate::commands::table::{COMMANDS, Command};
 use crate::protocol::reply::Reply;
 
@@ -86,6 +87,7 @@ fn clients(_: &Connection, shared: &Shared) -> String {
     fields! {
         connected_clients: stats.connections,
         blocked_clients: stats.blocked,
+        pubsub_clients: stats.subscribers,
         maxclients: shared.config.connections,
     }
 }
@@ -125,12 +127,25 @@ fn persistence(connection: &Connection, shared: &Shared) -> String {
     text
 }
 
+fn topics(shared: &Shared) -> String {
+    let topics = &shared.backend.audience.local().read().subscriptions;
+    fields! {
+        pubsub_channels: topics.len_of(TopicKind::Channel),
+        pubsub_patterns: topics.len_of(TopicKind::Pattern),
+        pubsubshard_channels: topics.len_of(TopicKind::Shard),
+    }
+}
+
 fn stats(connection: &Connection, shared: &Shared) -> String {
+    let topics = connection.reads_all().then(|| topics(shared));
     let counters = shared.counters().into_iter().filter(|(_, audience, _)| connection.is_in(*audience));
     let baseline = shared.pool.baseline.read();
     let since_reset =
         |name, count: u64| count.saturating_sub(baseline.counters.get(name).copied().unwrap_or(0));
-    counters.map(|(name, _, count)| format!("{name}:{}\r\n", since_reset(name, count))).collect()
+    counters
+        .map(|(name, _, count)| format!("{name}:{}\r\n", since_reset(name, count)))
+        .chain(topics)
+        .collect()
 }
 
 fn command_stats(_: &Connection, shared: &Shared) -> String {

@@ -9,6 +9,7 @@ use haystack_wire::message::maintenance::LEVEL_DATA;
 
 use super::awaited::{Awaited, Form, Request};
 use super::connection::Connection;
+use super::pubsub::sets_event_classes;
 use super::shared::Shared;
 use crate::commands::context::Context;
 use crate::commands::op::Name;
@@ -38,8 +39,10 @@ impl Connection {
         }
         match command.kind {
             Kind::Local(Local::Select) => words[1] != "0",
+            Kind::Local(Local::Config) => sets_event_classes(words),
             Kind::Data(name) => {
-                matches!(name, Name::Family(_) | Name::Copy) || self.session.database.number() != 0
+                matches!(name, Name::Family(_) | Name::Copy | Name::Publish(_))
+                    || self.session.database.number() != 0
             }
             _ => uses_store(command),
         }

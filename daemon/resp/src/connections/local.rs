@@ -54,6 +54,9 @@ impl Connection {
         words: &[Bytes],
     ) -> Result<Reply, Reply> {
         match local {
+            Local::Ping if self.is_in_subscriber_mode() && words.len() <= 2 => {
+                Ok(Reply::strings(["pong".into(), words.get(1).cloned().unwrap_or_default()]))
+            }
             Local::Echo | Local::Ping | Local::Time => stateless::answer(local, words, shared.unix_ms),
             Local::Select => {
                 self.session.database = self.context(shared).parse_database(&words[1])?;
@@ -130,6 +133,7 @@ impl Connection {
             )));
         }
         self.session.user = user;
+        self.check_subscriptions();
         Ok(OK)
     }
 

@@ -119,7 +119,7 @@ impl Run {
         }
         let mut span = Span::default();
         let stays = |step: &&Step| {
-            step.for_each_key(|key, _| span.add(map, key));
+            step.for_each_place(|key| span.add(map, key));
             span.switches == 0
         };
         self.steps.range(..limit).take_while(stays).count().max(1)
@@ -134,7 +134,7 @@ impl Run {
         let (mut span, mut partitions, mut writes) = (Span::default(), BTreeSet::new(), false);
         for step in self.steps.range(..count) {
             writes |= step.writes();
-            step.for_each_key(|key, _| {
+            step.for_each_place(|key| {
                 span.add(map, key);
                 partitions.extend(span.last.map(|partition| partition.group));
             });

@@ -11,6 +11,7 @@ use super::discovery::Primaries;
 use super::stats::Stats;
 use crate::cache::Cache;
 use crate::commands::script::Hash;
+use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Doubts};
 use crate::execution::cursors::Cursors;
 use crate::locked::Locked;
@@ -23,6 +24,7 @@ pub struct Pool {
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
     pub(super) cursors: Locked<Cursors>,
     pub(super) doubts: Locked<Doubts>,
+    pub(super) audience: SharedAudience,
     pub(super) primaries: Locked<Primaries>,
     pub(super) clients: Locked<BTreeMap<ConnectionId, Arc<Client>>>,
     /// The values that `CONFIG SET` has changed.
@@ -73,6 +75,7 @@ impl Pool {
         let commands = (0..gateways).map(|_| Arc::new(CommandStats::new())).collect();
         Self {
             gateways,
+            audience: SharedAudience::default(),
             scripts,
             cursors,
             doubts,

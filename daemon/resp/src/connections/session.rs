@@ -22,6 +22,8 @@ pub(super) struct Session {
     pub(super) name: String,
     /// The name and version of the client's library.
     pub(super) library: [String; 2],
+    /// How many of the next replies `CLIENT REPLY` has silenced.
+    pub(super) muted_replies: u64,
     multi: Option<Multi>,
     watches: Watches,
 }

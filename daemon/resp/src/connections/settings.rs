@@ -54,7 +54,7 @@ fn unchangeable(name: &[u8]) -> Reply {
     Reply::error(if name.starts_with(b"maxmemory-") || name.starts_with(b"lfu-") {
         "ERR stormy-haystack never evicts keys; give them a time to live, or raise `memory_limit`"
     } else if name == b"notify-keyspace-events" {
-        "ERR stormy-haystack sends no keyspace notifications; use `haystackctl watch`"
+        "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
     } else {
         "ERR CONFIG SET cannot change settings here; edit the daemon's config file"
     })
@@ -73,7 +73,7 @@ impl Connection {
             ("maxclients", config.connections.to_string()),
             ("maxmemory", config.memory_limit.to_string()),
             ("maxmemory-policy", "noeviction".to_owned()),
-            ("notify-keyspace-events", String::new()),
+            ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
             ("proto-max-bulk-len", REQUEST_BYTES_MAX.to_string()),
             ("save", String::new()),
             ("slowlog-log-slower-than", "-1".to_owned()),

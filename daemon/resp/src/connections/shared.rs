@@ -19,6 +19,7 @@ use crate::commands::context::Context;
 use crate::execution::backend::Backend;
 use crate::execution::census::KeyCounter;
 use crate::execution::executor::Executor;
+use crate::execution::pubsub::PubSub;
 use crate::limits::{self, CONNECTIONS_MAX};
 
 /// The settings of a gateway.
@@ -71,6 +72,7 @@ pub(super) struct Shared {
     pub(super) config: Config,
     pub(super) backend: Backend,
     pub(super) executor: Executor,
+    pub(super) pubsub: PubSub,
     pub(super) key_counter: KeyCounter,
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,

@@ -30,6 +30,10 @@ pub struct Stats {
     pub(super) blocked: u64,
     pub(super) requeued: u64,
     pub(super) scripts_aborted: u64,
+    pub(super) subscribers: u64,
+    pub(super) subscribers_interrupted: u64,
+    pub(super) messages_published: u64,
+    pub(super) messages_delivered: u64,
 }
 
 impl Stats {
@@ -56,6 +60,10 @@ impl Stats {
             requeued: self.requeued + other.requeued,
             conflicts: self.conflicts + other.conflicts,
             scripts_aborted: self.scripts_aborted + other.scripts_aborted,
+            subscribers: self.subscribers + other.subscribers,
+            subscribers_interrupted: self.subscribers_interrupted + other.subscribers_interrupted,
+            messages_published: self.messages_published + other.messages_published,
+            messages_delivered: self.messages_delivered + other.messages_delivered,
             users: self.users.max(other.users),
         }
     }
@@ -81,6 +89,17 @@ impl Stats {
             ),
             ("uncertain", "Redis commands answered with UNCERTAIN.", self.uncertain),
             ("requeued_elements", "Popped elements that were put back into their queues.", self.requeued),
+            (
+                "messages_published",
+                "Pub/sub messages and keyspace notifications committed.",
+                self.messages_published,
+            ),
+            ("messages_delivered", "Pub/sub messages sent to subscribers.", self.messages_delivered),
+            (
+                "subscribers_interrupted",
+                "Subscribers disconnected because this daemon may have missed messages.",
+                self.subscribers_interrupted,
+            ),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
             (
                 "scripts_aborted",
@@ -93,7 +112,7 @@ impl Stats {
     }
 
     /// The gauges, for export as metrics.
-    pub const fn gauges(&self) -> [Counter; 4] {
+    pub const fn gauges(&self) -> [Counter; 5] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
             Counter {
@@ -105,6 +124,11 @@ impl Stats {
                 name: "blocked_clients",
                 about: "Redis clients that wait in a blocking command.",
                 count: self.blocked,
+            },
+            Counter {
+                name: "subscribers",
+                about: "Redis connections with subscriptions.",
+                count: self.subscribers,
             },
             Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
         ]

@@ -11,7 +11,9 @@ use super::awaited::{Awaited, Form, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
 use super::shared::{Port, Shared};
+use crate::commands::pubsub::database_of_mailbox;
 use crate::execution::backend::{Doubt, Failure, Owner};
+use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
 use crate::execution::unit::{Done, Step};
 use crate::limits::BUFFERED_BYTES_MAX;
@@ -85,7 +87,11 @@ impl Connection {
         self.doubts.iter().find(|doubt| match work {
             Work::Unit(unit, _) => {
                 let (home, mut is_shared) = (group(&doubt.ticket.key), false);
-                unit.for_each_key(|key, _| is_shared |= group(key) == home);
+                unit.for_each_place(|key| is_shared |= group(key) == home);
+                // No message may overtake an uncertain one, whichever mailbox it uses.
+                let notifies = shared.backend.audience.classes().covers_commands();
+                is_shared |= database_of_mailbox(&doubt.ticket.key).is_some()
+                    && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
                 is_shared || self.settles_before_scripts && unit.steps.iter().any(Step::may_miss)
             }
             Work::Walk(_) => true,
@@ -216,7 +222,12 @@ impl Connection {
                 let reply = self.session.watch(watches).err().unwrap_or(OK);
                 self.reply(&reply);
             }
+            (Form::EventClasses(classes), Ok(_)) => {
+                Setting::handle_stored(&shared.backend.audience, classes);
+                self.reply(&OK);
+            }
             (Form::Exec(loads), Ok(Done::Replies(replies))) => {
+                self.subscriber.is_provisional = false;
                 if let Some(exec) = self.exec.filter(|exec| exec.database != self.session.database) {
                     self.session.database = exec.database;
                     self.publish_profile();

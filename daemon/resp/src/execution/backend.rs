@@ -13,13 +13,14 @@ use haystack_wire::ids::GroupId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
-    Action, Expiry, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
+    Action, Expiry, Feed, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
 };
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
+use super::audience::Audience;
 use super::cursors::Cursors;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
@@ -72,10 +73,21 @@ pub(crate) enum Owner {
     Direct(ConnectionId),
     /// One of a reader's requests, by index.
     Part(Reader, usize),
+    PubSub(PubSubRequest),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
     /// A search of these slots for expired claims.
     Sweep(SlotRange),
+}
+
+/// A request that pub/sub makes in the background.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PubSubRequest {
+    /// A long poll, with its number.
+    Poll(Feed, u64),
+    Announcement,
+    /// A read of the event classes, with the number of local changes that preceded it.
+    Setting(u64),
 }
 
 /// Work that reads several partitions at once.
@@ -133,6 +145,8 @@ struct Flight {
     purpose: Purpose,
     /// Whether version 0.1.0 lacks this kind of request.
     is_new: bool,
+    /// The mailbox and the payload, if the request posts messages.
+    post: Option<Box<(Bytes, Bytes)>>,
     deadline: Instant,
 }
 
@@ -143,6 +157,9 @@ pub(crate) struct Backend {
     pub(crate) client: Client,
     pub(super) rng: Rng,
     pub(crate) mutation: Mutation,
+    pub(crate) audience: Audience,
+    /// How many of the flights belong to pub/sub's background work.
+    background: usize,
     /// When each partition last proved that it has a majority.
     answered: IdMap<GroupId, Instant>,
     old_leaders_until: Instant,
@@ -269,6 +286,8 @@ impl Backend {
             client,
             rng,
             mutation: Mutation::default(),
+            audience: Audience::default(),
+            background: 0,
             answered: IdMap::default(),
             old_leaders_until: Instant::ZERO,
             has_collections: true,
@@ -284,7 +303,7 @@ impl Backend {
     }
 
     pub(crate) fn in_flight(&self) -> usize {
-        self.flights.len()
+        self.flights.len() - self.background
     }
 
     /// Whether the cluster is being upgraded from version 0.1.0, so that turns and merged writes are unavailable.
@@ -333,18 +352,30 @@ impl Backend {
                 (Purpose::Write, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
-            _ if matches!(owner, Owner::Wait(_)) => (Purpose::Peek, attempt),
+            _ if matches!(owner, Owner::Wait(_) | Owner::PubSub(_)) => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
         let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
+        let post = match &request {
+            Request::Transaction(transaction) | Request::Commit(transaction, _) => transaction.post(),
+            _ => None,
+        };
+        let post = post
+            .filter(|(_, feed, _)| *feed == Feed::Messages)
+            .map(|(key, _, payload)| Box::new((key.clone(), payload.clone())));
         let submitted = match take_plain(&mut request) {
             Some(operation) => self.client.submit(now, operation, until),
             None => self.client.submit_data(now, request, until),
         };
         match submitted {
-            Ok(op) => drop(self.flights.insert(op, Flight { owner, purpose, is_new, deadline })),
+            Ok(op) => self.track(op, Flight { owner, purpose, is_new, post, deadline }),
             Err(error) => self.ended.push_back((owner, Err(Failure::definite(error)))),
         }
+    }
+
+    fn track(&mut self, op: OpId, flight: Flight) {
+        self.background += usize::from(matches!(flight.owner, Owner::PubSub(_)));
+        self.flights.insert(op, flight);
     }
 
     /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
@@ -375,14 +406,14 @@ impl Backend {
             None => self.fence(
                 now,
                 doubt.ticket.clone(),
-                Flight { owner, purpose: Purpose::Resolve(doubt), is_new: false, deadline },
+                Flight { owner, purpose: Purpose::Resolve(doubt), is_new: false, post: None, deadline },
             ),
         }
     }
 
     fn fence(&mut self, now: Instant, ticket: Ticket, flight: Flight) {
         match self.client.submit_data(now, Request::Resolve(ticket), flight.deadline) {
-            Ok(op) => drop(self.flights.insert(op, flight)),
+            Ok(op) => self.track(op, flight),
             Err(error) => self.end(now, flight, Err(error)),
         }
     }
@@ -400,6 +431,7 @@ impl Backend {
                     .map(|completion| (completion.op, completion.group, completion.outcome))?,
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
+                self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_)));
                 if outcome.is_ok() && !matches!(flight.purpose, Purpose::Peek) {
                     self.answered.insert(group, now);
                 }
@@ -412,9 +444,14 @@ impl Backend {
     fn end(
         &mut self,
         now: Instant,
-        Flight { owner, purpose, is_new, deadline }: Flight,
+        Flight { owner, purpose, is_new, post, deadline }: Flight,
         outcome: Result<Answer, Error>,
     ) {
+        if let (Some(post), Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) = (&post, &outcome)
+            && let Some(map) = self.client.map()
+        {
+            self.audience.acknowledge(map, post, at.index);
+        }
         let outcome = match (purpose, outcome) {
             (_, Err(Error::Refused(Refusal::Malformed))) if is_new && !self.has_collections => {
                 self.old_leaders_until = now + OLD_LEADER_TIME;
@@ -424,7 +461,7 @@ impl Backend {
                 return self.fence(
                     now,
                     ticket.clone(),
-                    Flight { owner, purpose: Purpose::Settle(ticket), is_new: false, deadline },
+                    Flight { owner, purpose: Purpose::Settle(ticket), is_new: false, post, deadline },
                 );
             }
             (Purpose::Write, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),

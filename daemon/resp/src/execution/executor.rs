@@ -24,6 +24,7 @@ use super::span::Span;
 use super::unit::{Done, Unit};
 use super::waiters::Waiters;
 use crate::cache::Cache;
+use crate::commands::pubsub::add_post;
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
@@ -138,14 +139,16 @@ impl Executor {
         is_found
     }
 
-    fn admit(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    fn admit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        // Keyspace notifications depend on what the keys held, and must be known before the commit.
+        unit.must_read |= backend.audience.classes().covers_commands() && unit.writes();
         if !unit.writes() && !unit.must_queue && !self.is_contended_read(now, backend, &unit) {
             return self.start(now, backend, unit);
         }
         let mut silent = BTreeMap::new();
         if backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
-            unit.for_each_key(|key, _| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
-        } else if unit.is_direct() && !backend.has_old_leaders(now) {
+            unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
+        } else if unit.is_direct() && !backend.has_old_leaders(now) && unit.shared_mailbox().is_none() {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return self.start(now, backend, unit);
         }
@@ -189,14 +192,14 @@ impl Executor {
                 return false;
             }
             if uses == 0 {
-                batch[0].for_each_key(|key, _| {
+                batch[0].for_each_place(|key| {
                     first_keys.insert(key.clone());
                     span.add(map, key);
                     uses += 1;
                 });
             }
             let (mut joint, mut has_new_keys) = (span, false);
-            unit.for_each_key(|key, _| {
+            unit.for_each_place(|key| {
                 has_new_keys |= !first_keys.contains(key);
                 joint.add(map, key);
                 uses += 1;
@@ -207,13 +210,19 @@ impl Executor {
         })
     }
 
-    fn start(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    fn start(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
         if !unit.is_direct() {
             return self.start_job(now, backend, vec![unit]);
         }
         let mut transaction =
             Transaction { then: Vec::with_capacity(unit.steps.len()), ..Transaction::default() };
         unit.ops().for_each(|op| op.add_to(&mut transaction));
+        if unit.ops().any(|op| op.channel().is_some()) {
+            unit.count_receivers(&mut backend.audience);
+            if let Err(error) = add_post(&mut transaction, &unit.publications()) {
+                return self.finish(&unit, Err(Failure::Refused(error)));
+            }
+        }
         if backend.has_collections && unit.writes() {
             // A string command must fail on a collection before anything is written. A job then finds out the type.
             let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
@@ -278,7 +287,9 @@ impl Executor {
         owner: ConnectionId,
         outcome: Result<Answer, Failure>,
     ) {
-        let Some(unit) = self.direct.swap_remove(&owner) else { return };
+        let Some(mut unit) = self.direct.swap_remove(&owner) else { return };
+        // News of a subscriber on another daemon may have arrived during the commit.
+        unit.count_receivers(&mut backend.audience);
         if matches!(&outcome, Ok(Answer::Executed { verdict, .. }) if unit.writes() && verdict.encoded_len() > IDLE_REPLY_BYTES_MAX)
             && let Some(key) = unit.home_key()
         {

@@ -9,7 +9,7 @@ use haystack_wire::message::rows::Select;
 
 use super::snapshot::Seen;
 use super::unit::Unit;
-use crate::commands::view::{Listings, Misses, Needs, View};
+use crate::commands::view::{Listings, Misses, Needs, Outbox, View};
 
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
@@ -20,6 +20,8 @@ pub(super) struct Inputs {
     /// The state of every key in `needs`, once it is read.
     pub(super) seen: BTreeMap<Bytes, Seen>,
     pub(super) listings: Listings,
+    /// The empty outbox with which each pass starts.
+    pub(super) outbox: Outbox,
 }
 
 /// What the read of an evaluation's misses has shown.
@@ -76,6 +78,7 @@ impl Inputs {
     pub(super) fn view(&self) -> View {
         let mut view = View::default();
         view.listings = self.listings.clone();
+        view.outbox = self.outbox.emptied();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {
             view.load_read(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
         }

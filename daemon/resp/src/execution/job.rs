@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
 use haystack_wire::message::rows::{EDITED_ROWS_MAX, Select};
@@ -22,6 +22,7 @@ use super::lister::Lister;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::unit::{Done, Step, Unit, Watch};
 use crate::cache::Cache;
+use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::script::{Batch, Call, Guessing, Outcome};
 use crate::commands::view::Need;
 use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
@@ -91,6 +92,8 @@ enum Phase {
     Listing(Box<Lister>),
     /// The job has nothing to write, and reads its keys again to check that they are unchanged.
     Validating(Round),
+    /// The job checks that the partition of its mailbox is available, before this commit locks keys elsewhere.
+    Probing(Round, Transaction),
     Committing,
 }
 
@@ -242,6 +245,14 @@ impl Job {
             Phase::Listing(mut lister) => {
                 lister.handle_answer(outcome)?;
                 self.list(cx, lister)
+            }
+            Phase::Probing(mut round, transaction) => {
+                round.handle_answer(cx.now, cx.backend, part, outcome)?;
+                if round.is_complete() {
+                    return Ok(self.submit(cx, Phase::Committing, transaction));
+                }
+                self.phase = Phase::Probing(round, transaction);
+                Ok(Progress::Waits)
             }
             Phase::Locking => self.on_locked_read(cx, outcome?),
             Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome?),
@@ -482,6 +493,7 @@ impl Job {
         is_atomic: bool,
     ) -> Result<Progress, Failure> {
         self.inputs.reset(&self.units, seen);
+        self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
         self.evaluate(cx)
@@ -548,11 +560,17 @@ impl Job {
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
+        if self.inputs.outbox.count_receivers(&view.outbox, |channel| cx.backend.audience.receivers(channel))
+        {
+            self.evaluation.repeat(&self.inputs, false);
+            return self.evaluate(cx);
+        }
+        let publishes = !view.outbox.publications.is_empty();
         let then = view.changes(|key| seen[key].item.is_some());
-        if then.is_empty() && self.is_atomic {
+        if then.is_empty() && !publishes && self.is_atomic {
             return Ok(Progress::Done);
         }
-        if then.is_empty() {
+        if then.is_empty() && !publishes {
             let keys: Vec<_> =
                 seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
@@ -569,7 +587,39 @@ impl Job {
         } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
             conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
         }
-        Ok(self.submit(cx, Phase::Committing, Transaction { conditions, then, otherwise: Vec::new() }))
+        let transaction = Transaction { conditions, then, otherwise: Vec::new() };
+        if publishes {
+            self.commit_and_post(cx, transaction)
+        } else {
+            Ok(self.submit(cx, Phase::Committing, transaction))
+        }
+    }
+
+    fn commit_and_post(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut transaction: Transaction,
+    ) -> Result<Progress, Failure> {
+        if self.units.iter().flat_map(|unit| &unit.doubted).any(|key| database_of_mailbox(key).is_some()) {
+            return Err(Failure::Unsettled);
+        }
+        add_post(&mut transaction, &self.evaluation.view.outbox.publications).map_err(Failure::Refused)?;
+        if cx.backend.mutation.is("PublishBeforeCommit")
+            && let Some(Op { key, action }) = transaction.then.pop()
+        {
+            let request = Request::Transaction(Transaction::single(key, action));
+            let _ = cx.backend.client.submit_data(cx.now, request, self.deadline.attempt);
+        }
+        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        if let Some((mailbox, ..)) = transaction.post()
+            && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
+            && self.inputs.needs.keys().any(|key| group(key) != Some(home))
+        {
+            let keys = vec![Wanted { key: mailbox.clone(), needs_value: false }];
+            self.phase = Phase::Probing(self.round(cx, Mode::Confirmed, keys), transaction);
+            return Ok(Progress::Waits);
+        }
+        Ok(self.submit(cx, Phase::Committing, transaction))
     }
 
     fn submit(&mut self, cx: &mut Context<'_>, phase: Phase, transaction: Transaction) -> Progress {

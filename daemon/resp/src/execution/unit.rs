@@ -2,18 +2,24 @@
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::database::Database;
 use haystack_wire::message::data::{Item, LEVEL_3_OPERATIONS_MAX, OpResult, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
 
+use super::audience::Audience;
 use super::backend::{ConnectionId, Failure};
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::op::{Op, Plan, Read};
+use crate::commands::pubsub::{Publication, mailbox};
 use crate::commands::script::Call;
 use crate::commands::view::Need;
 use crate::protocol::reply::Reply;
+
+/// A message of up to this size waits to share a commit with the messages of other connections.
+const SHARED_MESSAGE_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
@@ -73,6 +79,19 @@ impl Step {
             Self::Op(op) => op.for_each_key(visit),
             Self::Script(call) => call.keys.iter().for_each(|key| visit(key, true)),
             Self::Reply(_) => {}
+        }
+    }
+
+    /// The mailbox to which the step is known to post.
+    pub(crate) fn mailbox(&self) -> Option<&'static Bytes> {
+        if let Self::Op(Op::Publish { database, .. }) = self { Some(mailbox(*database)) } else { None }
+    }
+
+    /// Calls `visit` with the step's keys and its mailbox, which together determine its partitions.
+    pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
+        match self.mailbox() {
+            Some(mailbox) => visit(mailbox),
+            None => self.for_each_key(|key, _| visit(key)),
         }
     }
 
@@ -139,25 +158,60 @@ impl Unit {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches.iter().for_each(|watch| visit(&watch.key, false));
         self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
+        if let Some(mailbox) = self.shared_mailbox() {
+            visit(mailbox, false);
+        }
+    }
+
+    /// See [`Step::for_each_place`].
+    pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
+        self.watches.iter().for_each(|watch| visit(&watch.key));
+        self.steps.iter().for_each(|step| step.for_each_place(&mut visit));
+    }
+
+    /// If the unit only publishes one short message, its mailbox. Such units queue for the mailbox as if it were a key, and
+    /// thus share commits. Other publishers never wait for each other.
+    pub(super) fn shared_mailbox(&self) -> Option<&'static Bytes> {
+        let [step @ Step::Op(Op::Publish { message, .. })] = &self.steps[..] else { return None };
+        step.mailbox()
+            .filter(|_| message.payload.len() <= SHARED_MESSAGE_BYTES_MAX && self.watches.is_empty())
+    }
+
+    /// The messages of a unit that runs as a native transaction.
+    pub(super) fn publications(&self) -> Vec<(Database, Publication)> {
+        let publication = |op: &Op| match op {
+            Op::Publish { database, message, .. } => Some((*database, Publication::Message(message.clone()))),
+            _ => None,
+        };
+        self.ops().filter_map(publication).collect()
+    }
+
+    /// Counts the receivers of those messages for which none are known yet.
+    pub(super) fn count_receivers(&mut self, audience: &mut Audience) {
+        for step in &mut self.steps {
+            if let Step::Op(Op::Publish { message, receivers: receivers @ 0, .. }) = step {
+                *receivers = audience.receivers(&message.channel);
+            }
+        }
     }
 
     /// A key of the partition that decides the unit's transaction.
     pub(super) fn home_key(&self) -> Option<&Bytes> {
         let mut home = None;
-        self.for_each_key(|key, _| home = home.max(Some((slot_of(key), key))));
+        self.for_each_place(|key| home = home.max(Some((slot_of(key), key))));
         home.map(|(_, key)| key)
     }
 
     fn key_uses(&self) -> usize {
         let mut uses = 0;
-        self.for_each_key(|_, _| uses += 1);
+        self.for_each_place(|_| uses += 1);
         uses
     }
 
     pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {
         let mut span = Span::default();
         if map.partitions.len() > 1 && self.key_uses() > 1 {
-            self.for_each_key(|key, _| span.add(map, key));
+            self.for_each_place(|key| span.add(map, key));
         }
         span.switches > 0
     }

@@ -10,6 +10,7 @@ mod differential;
 mod library;
 mod monitoring;
 mod ordinary;
+mod pubsub;
 pub(crate) mod raw;
 mod streams_and_bits;
 mod threads;

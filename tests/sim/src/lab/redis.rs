@@ -3,6 +3,7 @@
 pub(crate) mod batching;
 pub(crate) mod blocking;
 pub(crate) mod progress;
+pub(crate) mod pubsub;
 
 use std::time::Duration;
 

@@ -27,6 +27,8 @@ pub(super) struct Socket {
     /// The unanswered commands, each with the number of bytes that follow it in its pipeline.
     pub(super) pending: VecDeque<(Command, usize)>,
     pub(super) replies: Vec<Reply>,
+    /// Once the connection has subscribed, the channels and payloads of the messages that it has received.
+    pub(super) messages: Option<Vec<(Bytes, Bytes)>>,
 }
 
 pub(crate) struct Connection {
@@ -100,7 +102,8 @@ impl Connection {
     /// Sends commands and waits for their replies. Half of the pipelines end with an `ECHO` of a random marker, which
     /// reveals a missing or extra reply.
     pub(crate) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
-        let mark = self.dice.coin().then(|| self.dice.u64().to_string());
+        let may_echo = self.socket.borrow().messages.is_none();
+        let mark = (self.dice.coin() && may_echo).then(|| self.dice.u64().to_string());
         commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
         for command in &commands {
@@ -141,6 +144,17 @@ impl Connection {
     /// Sends a pipeline and returns its last reply.
     pub(crate) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
         Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
+    }
+
+    /// Subscribes to a pattern, and returns the reply.
+    pub(crate) async fn subscribe(&mut self, pattern: &str) -> Result<Reply, Violation> {
+        self.socket.borrow_mut().messages.get_or_insert_default();
+        self.ask(vec![command(&format!("PSUBSCRIBE {pattern}"))]).await
+    }
+
+    /// The channels and payloads of the messages since the last call.
+    pub(crate) fn take_messages(&self) -> Vec<(Bytes, Bytes)> {
+        self.socket.borrow_mut().messages.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Repeats a command while it gets `TRYAGAIN`.

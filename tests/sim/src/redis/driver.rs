@@ -194,7 +194,14 @@ impl Driver {
         }
         let (mut socket, mut rest) = (link.socket.borrow_mut(), &link.received[..]);
         while !rest.is_empty() {
-            let (reply, command) = (decode(&mut rest), socket.pending.pop_front());
+            let reply = decode(&mut rest);
+            if let (Some(messages), Some(Reply::Array(items))) = (&mut socket.messages, &reply)
+                && let [_, _, Reply::Bulk(channel), Reply::Bulk(payload)] = &items[..]
+            {
+                messages.push((channel.clone(), payload.clone()));
+                continue;
+            }
+            let command = socket.pending.pop_front();
             let is_due = command.is_some_and(|(_, following)| socket.unsent.len() <= following);
             ensure!(
                 reply.is_some() && is_due,

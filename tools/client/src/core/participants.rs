@@ -126,6 +126,7 @@ fn growth(data::Op { key, action }: &data::Op) -> usize {
         // Deadlines are not counted, so that a full partition can still renew locks and expire keys.
         Action::Get
         | Action::GetNonEmpty
+        | Action::Post { .. }
         | Action::Inspect
         | Action::Delete
         | Action::Expire(_)

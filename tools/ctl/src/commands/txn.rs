@@ -82,6 +82,7 @@ fn shape(op: &Op, result: &OpResult) -> Value {
         Action::Expire(Expiry::After(_)) | Action::Touch(Expiry::After(_)) => "expire",
         Action::Expire(_) | Action::Touch(_) => "persist",
         Action::GetNonEmpty => "get",
+        Action::Post { .. } => "post",
         Action::Edit(_) => "edit",
     };
     let mut object = fields(op, result);

@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Item, KEYS_MAX,
-    Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response, TTL_MAX_MS,
-    Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
+    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Feed, Item,
+    KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response,
+    TTL_MAX_MS, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
 use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
 use crate::ids::SessionId;
@@ -205,6 +205,7 @@ tagged!(Action {
     7 => Touch(expiry: Plain),
     8 => Edit(edit: Boxed),
     9 => GetNonEmpty,
+    10 => Post { feed: Plain, payload: VALUE },
 });
 
 tagged!(Change {
@@ -220,7 +221,8 @@ tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Pla
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });
 tagged!(Observed { 1 => Present(item: Plain), 2 => Absent { unset_from: Plain } });
-tagged!(Pattern { 1 => Key(key: KEY), 2 => Prefix(prefix: KEY) });
+tagged!(Pattern { 1 => Key(key: KEY), 2 => Prefix(prefix: KEY), 3 => Feed(feed: Plain) });
+tagged!(Feed { 1 => Messages, 2 => Roster, 3 => Expiries });
 tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });
 
 record!(Transaction { conditions: LIST, then: LIST, otherwise: LIST });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Item, KEYS_MAX, UNCOMMITTED};
+use super::{Feed, Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
 use crate::message::rows::{Base, Edit};
 use crate::slot::slot_of;
@@ -86,6 +86,14 @@ pub enum Action {
     /// Like [`Self::Get`], but the transaction fails with [`Failure::Empty`] if the key exists with an empty value, as
     /// every collection does. Needs feature level 4.
     GetNonEmpty,
+    /// Adds an entry to a feed, and stores nothing under the key. It must be the last operation of `then`, and its key must
+    /// lie in the transaction's highest slot and have no other use. Needs feature level 4. Yields [`OpResult::Done`].
+    Post {
+        /// The feed.
+        feed: Feed,
+        /// The entry.
+        payload: Bytes,
+    },
 }
 
 /// When a key expires.
@@ -201,7 +209,12 @@ impl Action {
         match self {
             Self::Put { expiry, .. } | Self::Expire(expiry) | Self::Touch(expiry) => Some(*expiry),
             Self::Edit(edit) => Some(edit.expiry),
-            Self::Get | Self::GetNonEmpty | Self::Inspect | Self::Delete | Self::Increment(_) => None,
+            Self::Get
+            | Self::GetNonEmpty
+            | Self::Inspect
+            | Self::Delete
+            | Self::Increment(_)
+            | Self::Post { .. } => None,
         }
     }
 
@@ -313,6 +326,12 @@ impl Transaction {
         }
     }
 
+    /// The key, the feed and the payload of the transaction's [post](Action::Post), if it has one.
+    pub fn post(&self) -> Option<(&Bytes, Feed, &Bytes)> {
+        let Op { key, action: Action::Post { feed, payload } } = self.then.last()? else { return None };
+        Some((key, *feed, payload))
+    }
+
     /// The operations of both branches.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
         self.then.iter().chain(&self.otherwise)
@@ -410,6 +429,7 @@ impl Op {
             Action::Put { value, expiry } => {
                 (done, Some(Change::Put { value: value.clone(), expiry: *expiry }))
             }
+            Action::Post { .. } => (done, None),
             Action::Delete => (done, item.map(|_| Change::Delete)),
             Action::Expire(expiry) => (done, item.map(|_| Change::Expire(*expiry))),
             Action::Touch(expiry) => {

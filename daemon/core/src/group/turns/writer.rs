@@ -44,6 +44,10 @@ impl Writer {
                 for remote in &remote {
                     keys.remove(&remote.key);
                 }
+                // Posts never conflict, so a waiting transaction must not hold up other publishers.
+                if let Some((key, ..)) = transaction.post() {
+                    keys.remove(key);
+                }
                 Some(Self { id: WriterId::Write(session, seq), keys: keys.into_iter().cloned().collect() })
             }
             _ => None,

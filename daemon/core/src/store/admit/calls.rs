@@ -133,6 +133,7 @@ impl Store {
         // Bytes of the keys and rows that are deleted in other partitions. The reply lists them, but they took more there.
         let mut deleted = 0;
         let mut copied = 0;
+        let mut posts = 0;
         self.prefetch_keys(transaction.then.iter().filter(|op| op.action.returns_value()).map(|op| &op.key));
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
@@ -145,6 +146,10 @@ impl Store {
             copied += stored.min(COPY_BYTES);
             // A `Get` may return what an earlier operation has written.
             pins += match (remotes.get(key), action) {
+                (_, Action::Post { .. }) => {
+                    posts = self.admit_post(transaction, pending.posts)?;
+                    0
+                }
                 (Some(locked), Action::Get | Action::GetNonEmpty | Action::Touch(_)) => {
                     longest.max(locked.item.as_ref().map_or(0, |item| item.value.len() as u64))
                 }
@@ -214,6 +219,7 @@ impl Store {
             pins: charged,
             sets: Some(longest),
             opens: false,
+            posts,
         }))
     }
 
@@ -361,6 +367,7 @@ fn written_value(action: &Action) -> Option<&[u8]> {
         Action::Edit(_)
         | Action::GetNonEmpty
         | Action::Get
+        | Action::Post { .. }
         | Action::Inspect
         | Action::Delete
         | Action::Expire(_)

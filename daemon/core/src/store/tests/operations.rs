@@ -1,6 +1,7 @@
 //! Deadlines, transaction locks and watch history.
 
 mod collections;
+mod feeds;
 mod limits;
 
 use haystack_wire::codec::{decode_whole, encode_whole};

@@ -62,6 +62,7 @@ impl Op {
             | Self::Delete(_)
             | Self::GetExpire(..)
             | Self::Expire { .. }
+            | Self::Publish { .. }
             | Self::Increment(..) => Plan::Unconditional,
         }
     }
@@ -118,6 +119,7 @@ impl Op {
                 results.next();
                 return OK;
             }
+            (Self::Publish { receivers, .. }, _) => return Reply::count(*receivers),
             (Self::Read(_, read), [OpResult::Got(item), ..]) => {
                 results.next();
                 return read.reply(item.clone().map(Entry::from));

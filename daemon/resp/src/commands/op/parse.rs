@@ -9,6 +9,7 @@ use super::{Deadline, ExpireFlags, Op, Read, SetReply, When};
 use crate::commands::context::{Context, integer};
 use crate::commands::family::{self, Definition};
 use crate::commands::float::Float;
+use crate::commands::pubsub::{Message, Topic, TopicKind};
 use crate::protocol::reply::{Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -44,6 +45,7 @@ pub(crate) enum Name {
     MSet,
     MSetNx,
     Persist,
+    Publish(TopicKind),
     Rename,
     RenameNx,
     Set,
@@ -101,6 +103,12 @@ impl Name {
             Self::Family(definition) => {
                 context.check_level()?;
                 Op::Family(Arc::new(family::Request::new(definition, words, context)))
+            }
+            Self::Publish(kind) => {
+                context.check_level()?;
+                let message =
+                    Message { channel: Topic { kind, name: words[1].clone() }, payload: request.value(2)? };
+                Op::Publish { database: context.database, message, receivers: 0 }
             }
             Self::Get => Op::Read(key(), Read::Value),
             Self::StrLen => Op::Read(key(), Read::Length),

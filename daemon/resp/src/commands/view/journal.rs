@@ -1,22 +1,26 @@
 //! Lends part of a view to a script interpreter, and takes the script's effects back.
 
 use bytes::Bytes;
+use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
 use super::{Cell, Listing, Misses, View, Write};
+use crate::commands::pubsub::Publication;
 
 /// What one script did to its view.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Effects {
     writes: Vec<(Bytes, Write)>,
     misses: Misses,
+    pub(crate) publications: Vec<(Database, Publication)>,
     lacks_token: bool,
     is_exhausted: bool,
 }
 
 impl Effects {
     pub(crate) fn bytes(&self) -> usize {
-        self.writes.iter().map(|(key, write)| key.len() + write.bytes()).sum()
+        let publications = self.publications.iter().map(|(_, publication)| publication.bytes());
+        self.writes.iter().map(|(key, write)| key.len() + write.bytes()).chain(publications).sum()
     }
 
     /// The keys that the script changed, including duplicates.
@@ -59,13 +63,17 @@ impl View {
         Effects {
             writes: self.journal.replace(Vec::new()).unwrap_or_default(),
             misses: std::mem::take(&mut self.misses),
+            publications: std::mem::take(&mut self.outbox.publications),
             lacks_token: self.lacks_token,
             is_exhausted: self.is_exhausted(),
         }
     }
 
     /// Repeats a script's effects in the view that it borrowed from.
-    pub(crate) fn replay(&mut self, Effects { writes, misses, lacks_token, is_exhausted }: Effects) {
+    pub(crate) fn replay(
+        &mut self,
+        Effects { writes, misses, publications, lacks_token, is_exhausted }: Effects,
+    ) {
         self.lacks_token |= lacks_token;
         self.misses.has_interrupted |= misses.has_interrupted;
         self.misses.listings.extend(misses.listings);
@@ -76,6 +84,9 @@ impl View {
             self.misses.of(&key).merge(need);
         }
         writes.into_iter().for_each(|(key, write)| self.apply(&key, write));
+        publications
+            .into_iter()
+            .for_each(|(database, publication)| self.add_publication(database, publication));
         self.end_command();
         if is_exhausted {
             self.work += super::WORK_MAX + 1;

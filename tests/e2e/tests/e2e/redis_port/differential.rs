@@ -5,6 +5,7 @@
 //! a single commit creates and deletes a key.
 
 mod collections;
+mod pubsub;
 
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};

@@ -14,7 +14,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const FAR_FUTURE: u64 = 253_402_300_799;
 
 /// Starts a cluster of one daemon, and returns it with a function that connects to its Redis port.
-fn start(partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
+pub(super) fn start(partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
     let flags = ["--partitions", &partitions.to_string(), "--replicas=1", flag];
     let (mut cluster, port) = (Cluster::unstarted(1, &flags), reserve_address());
     cluster.add_flags("n1", &[&["--resp", &port.to_string()], PATIENT].concat());
@@ -23,20 +23,20 @@ fn start(partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
 }
 
 /// Sends commands that are separated by semicolons as one pipeline, and returns the last reply.
-fn run(redis: &mut Raw, commands: &str) -> Frame {
+pub(super) fn run(redis: &mut Raw, commands: &str) -> Frame {
     let encoded = |command: &str| encode(&command.split_whitespace().collect::<Vec<_>>());
     redis.send(&commands.split(';').map(encoded).collect::<Vec<_>>().concat());
     commands.split(';').fold(None, |_, _| redis.next()).unwrap()
 }
 
 #[track_caller]
-fn check(redis: &mut Raw, commands: &str, expected: &str) {
+pub(super) fn check(redis: &mut Raw, commands: &str, expected: &str) {
     let reply = run(redis, commands).to_string();
     assert!(reply == expected, "{commands:.80}: expected {expected:.80}, got {reply:.300}");
 }
 
 /// Repeats a template, with each `#` replaced by the repetition's number.
-fn each(count: usize, template: &str) -> String {
+pub(super) fn each(count: usize, template: &str) -> String {
     (0..count).map(|n| template.replace('#', &n.to_string()) + " ").collect()
 }
 
@@ -45,7 +45,7 @@ fn array(count: usize, item: &str) -> String {
 }
 
 /// Adds keys until not even a tiny one fits.
-fn fill(redis: &mut Raw, round: usize) {
+pub(super) fn fill(redis: &mut Raw, round: usize) {
     for size in [500_000, 50_000, 5000, 500, 1] {
         let set = |n| redis.ask(&["SET", &format!("fill{round}.{size}.{n}"), &"x".repeat(size)]);
         let refusal = (0..1000).map(set).find(|reply| reply != "+OK").expect("the store never filled up");

@@ -66,7 +66,7 @@ impl Raw {
                 self.0.read_exact(&mut bytes).unwrap();
                 body = escaped(bytes.strip_suffix(b"\r\n").unwrap());
             }
-            ("*" | "~", Ok(len)) => items = (0..len).map(|_| self.next().unwrap()).collect(),
+            ("*" | "~" | ">", Ok(len)) => items = (0..len).map(|_| self.next().unwrap()).collect(),
             ("%", Ok(len)) => items = (0..2 * len).map(|_| self.next().unwrap()).collect(),
             _ => {}
         }

@@ -58,6 +58,7 @@ impl Draft {
                 self.edit = Some(edit.clone());
                 self.put(Bytes::new(), edit.expiry);
             }
+            (Action::Post { .. }, _) => {}
             (Action::Expire(expiry), _) => self.expire(*expiry),
             (Action::Touch(expiry), Some(item)) => self.put(item.value, *expiry),
             (Action::Delete, Some(_)) => {

@@ -236,6 +236,12 @@ fn timestamped_entries_and_snapshot_table_parts_match_golden_bytes() {
 }
 
 #[test]
+fn posts_and_feeds_match_golden_bytes() {
+    check(&[(Action::Post { feed: Feed::Messages, payload: text("m") }, "0a 01 01 'm'")]);
+    check(&[(Pattern::Feed(Feed::Roster), "03 02"), (Pattern::Feed(Feed::Expiries), "03 03")]);
+}
+
+#[test]
 fn a_time_to_live_outside_its_range_is_invalid() {
     for ms in [0, TTL_MAX_MS + 1, u64::MAX] {
         assert!(read::<Expiry>(&encode_whole(&Expiry::After(ms))).is_err());

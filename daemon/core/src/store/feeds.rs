@@ -1,0 +1,115 @@
+//! The recent entries of the feeds: posts, and the names of expired keys (docs/internals/pubsub.md#feeds).
+//!
+//! Feeds have their own table and limits, so they take room neither from records nor from the history of watched keys.
+
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::client::{KEY_LIMIT, Refusal};
+use haystack_wire::message::data::{Action, Event, EventKind, Feed, Pattern, Transaction};
+use haystack_wire::slot::slot_of;
+
+use super::tables::{Table, leading_number};
+use super::tree::Record;
+use super::{RECORD_OVERHEAD, Store};
+
+/// How long an entry is kept, in microseconds: while the table is small, and in any case.
+const AGE_MAX: u64 = 30_000_000;
+const AGE_MIN: u64 = 2_000_000;
+/// The times at which entries are dropped are rounded up to a multiple of their age divided by this, to save ticks.
+const AGE_STEPS: u64 = 8;
+/// The size up to which the table counts as small.
+const SMALL_TABLE_BYTES: u64 = 4 << 20;
+/// From this size on, posts wait for old entries to be dropped. Short posts get more room, so that long ones cannot
+/// starve them.
+const LONG_POSTS_BYTES_MAX: u64 = 32 << 20;
+const SHORT_POSTS_BYTES_MAX: u64 = 48 << 20;
+const SHORT_POST_BYTES: usize = 8 << 10;
+/// Beyond this size, entries are dropped whatever their age. Only expiring keys can get there, since they cannot wait.
+const TABLE_BYTES_MAX: u64 = 64 << 20;
+/// The old entries that a new one drops, so that dropping keeps up without ticks.
+const DROPS_PER_ENTRY: usize = 4;
+/// The bytes of the log index that begins a row's key, and of the time that begins its value.
+const NUMBER_BYTES: usize = 8;
+/// The longest key that fits into a row's key, after the log index and the feed.
+const KEY_BYTES_MAX: usize = KEY_LIMIT - NUMBER_BYTES - 1;
+
+pub(super) fn feed_of(row: &Record<'_>) -> Option<Feed> {
+    Feed::ALL.get(usize::from(*row.key.get(NUMBER_BYTES)?)).copied()
+}
+
+pub(super) fn feed_event(row: &Record<'_>) -> Event {
+    let kind = match feed_of(row) {
+        Some(Feed::Expiries) => EventKind::Expired,
+        _ => EventKind::Put(row.share().slice(NUMBER_BYTES.min(row.value.len())..)),
+    };
+    Event { key: Table::Feeds.user_key(row.key).to_vec().into(), version: row.version, kind }
+}
+
+impl Store {
+    /// Bytes of the feeds' entries. The memory limit does not count them.
+    pub fn feed_bytes(&self) -> u64 {
+        self.bytes_of_tables([Table::Feeds])
+    }
+
+    /// The feed of each entry from `from` on.
+    pub fn changed_feeds(&self, from: LogIndex) -> impl Iterator<Item = Feed> {
+        self.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(&row))
+    }
+
+    /// Checks a transaction that has a post, given the bytes of the posts that are appended but not applied.
+    /// Returns the bytes of its own post.
+    pub(super) fn admit_post(&self, transaction: &Transaction, pending: u64) -> Result<u32, Refusal> {
+        let posts = transaction.ops().filter(|op| matches!(op.action, Action::Post { .. })).count();
+        let (key, feed, payload) = transaction.post().ok_or(Refusal::Malformed)?;
+        let is_at_home = transaction.home().is_some_and(|(_, home)| home == slot_of(key));
+        let uses = transaction.keys().filter(|(other, _)| *other == key).count();
+        if posts > 1 || uses > 1 || !is_at_home || feed == Feed::Expiries || key.len() > KEY_BYTES_MAX {
+            return Err(Refusal::Malformed);
+        }
+        let limit =
+            if payload.len() <= SHORT_POST_BYTES { SHORT_POSTS_BYTES_MAX } else { LONG_POSTS_BYTES_MAX };
+        // A post's key has no place in the queue of writers, so the client must retry if someone has locked that key.
+        if self.feed_bytes() + pending >= limit || self.is_locked(key) {
+            return Err(Refusal::Overloaded);
+        }
+        Ok((key.len() + payload.len()) as u32 + RECORD_OVERHEAD as u32)
+    }
+
+    /// Adds an entry to a feed, if the feed is watched. One log entry adds at most one per feed and key.
+    pub(super) fn add_to_feed(&mut self, feed: Feed, key: &[u8], payload: &[u8]) {
+        if self.subscriptions.get(&Pattern::Feed(feed)).is_none() || key.len() > KEY_BYTES_MAX {
+            return;
+        }
+        let row_key = [&self.current_version().index.0.to_be_bytes()[..], &[feed as u8], key].concat();
+        self.set_row(Some(Table::Feeds), &row_key, Some(&[&self.clock.to_be_bytes(), payload].concat()));
+        self.drop_due_feed_entries(DROPS_PER_ENTRY);
+        while self.feed_bytes() > TABLE_BYTES_MAX {
+            self.drop_oldest_feed_entry();
+        }
+    }
+
+    /// The time at which each entry may be dropped, oldest first.
+    pub(super) fn feed_deadlines(&self) -> impl Iterator<Item = u64> {
+        let age = if self.feed_bytes() > SMALL_TABLE_BYTES { AGE_MIN } else { AGE_MAX };
+        let (step, rows) = (age / AGE_STEPS, self.table(Table::Feeds));
+        let rows = (rows.len() > 0).then(|| rows.iter(None)).into_iter().flatten();
+        rows.map(move |row| (leading_number(row.value) / step + 1).saturating_mul(step).saturating_add(age))
+    }
+
+    /// Returns the unused part of the limit.
+    pub(super) fn drop_due_feed_entries(&mut self, mut limit: usize) -> usize {
+        while limit > 0 && self.feed_deadlines().next().is_some_and(|deadline| deadline <= self.clock) {
+            self.drop_oldest_feed_entry();
+            limit -= 1;
+        }
+        limit
+    }
+
+    fn drop_oldest_feed_entry(&mut self) {
+        let Some(row) = self.table(Table::Feeds).iter(None).next() else { return };
+        let (feed, row_key) = (feed_of(&row), row.key.to_vec());
+        self.set_row(Some(Table::Feeds), &row_key, None);
+        if let Some(subscription) = feed.and_then(|feed| self.subscriptions.of_feed(feed)) {
+            subscription.since = subscription.since.max(LogIndex(leading_number(&row_key)) + 1);
+        }
+    }
+}

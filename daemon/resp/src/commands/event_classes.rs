@@ -1,0 +1,68 @@
+//! The value of the setting `notify-keyspace-events`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::protocol::reply::Reply;
+
+/// The letter of each bit, in the order in which Redis prints them. Posts contain these bits, so the order is permanent.
+const LETTERS: &[u8] = b"g$lshzxetdnKE";
+/// The classes that `A` stands for.
+const ALL: u16 = bits(b"g$lshzxetd");
+const OF_COMMANDS: u16 = bits(b"g$lshztn");
+const CHANNELS: u16 = bits(b"KE");
+
+const fn bits(mut letters: &[u8]) -> u16 {
+    let mut bits = 0;
+    while let [letter, rest @ ..] = letters {
+        let mut at = 0;
+        while at < LETTERS.len() {
+            bits |= ((LETTERS[at] == *letter) as u16) << at;
+            at += 1;
+        }
+        letters = rest;
+    }
+    bits
+}
+
+/// The enabled classes of keyspace notifications.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct EventClasses(pub(crate) u16);
+
+impl EventClasses {
+    pub(crate) fn parse(letters: &[u8]) -> Result<Self, Reply> {
+        let add = |all, letter: &u8| match bits(&[*letter]) {
+            0 if *letter == b'A' => Ok(all | ALL),
+            0 => Err(Reply::error(format!(
+                "ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - the event class '{}' is \
+                 not supported. Use 'Ag$lshzxetdnKE'.",
+                letter.escape_ascii()
+            ))),
+            bit => Ok(all | bit),
+        };
+        letters.iter().try_fold(0, add).map(Self)
+    }
+
+    pub(crate) const fn has(self, letter: u8) -> bool {
+        self.0 & bits(&[letter]) != 0
+    }
+
+    /// Whether any command can cause a notification.
+    pub(crate) const fn covers_commands(self) -> bool {
+        self.0 & CHANNELS != 0 && self.0 & OF_COMMANDS != 0
+    }
+
+    pub(crate) const fn covers_expiry(self) -> bool {
+        self.0 & CHANNELS != 0 && self.has(b'x')
+    }
+}
+
+impl fmt::Display for EventClasses {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (start, rest) = if self.0 & ALL == ALL { ("A", Self(self.0 & !ALL)) } else { ("", *self) };
+        let letters: String =
+            LETTERS.iter().copied().filter(|letter| rest.has(*letter)).map(char::from).collect();
+        write!(formatter, "{start}{letters}")
+    }
+}

@@ -1,0 +1,244 @@
+//! Channels, patterns, and the messages that travel through the store (docs/internals/pubsub.md).
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Reader, put_bytes, put_varint};
+use haystack_wire::database::{Database, reserved_prefix};
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::{Action, Feed, Op, Transaction};
+use haystack_wire::slot::slot_of;
+use serde::{Deserialize, Serialize};
+
+use super::event_classes::EventClasses;
+use super::glob;
+use crate::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX};
+use crate::protocol::reply::{Reply, echoed};
+
+/// The mailbox of database 0. It lies in the highest slot, so its partition decides every transaction that uses it.
+const MAIN_MAILBOX: &[u8] = b"{haystack.pubsub.bbei}";
+/// The tag of an encoded [`Publication::Event`]. A message begins with the tag of its [`TopicKind`].
+const EVENT_TAG: u8 = 3;
+
+/// The key to which a database's messages are posted. It only selects a partition, and never holds a value.
+pub(crate) fn mailbox(database: Database) -> &'static Bytes {
+    static KEYS: LazyLock<Vec<Bytes>> =
+        LazyLock::new(|| Database::all().map(|database| database.key(&MAIN_MAILBOX.into())).collect());
+    &KEYS[usize::from(database.number())]
+}
+
+/// The database that has this key as its mailbox.
+pub(crate) fn database_of_mailbox(key: &[u8]) -> Option<Database> {
+    let (database, name) = Database::split(key);
+    (name == MAIN_MAILBOX).then_some(database)
+}
+
+/// Whether a stored key has keyspace notifications. The gateway's own keys have none.
+pub(crate) fn is_notified(key: &[u8]) -> bool {
+    reserved_prefix(Database::split(key).1, true).is_none()
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum TopicKind {
+    Channel = 0,
+    /// A channel of `SPUBLISH`. No pattern matches it.
+    Shard = 1,
+    Pattern = 2,
+}
+
+/// Something that a connection can subscribe to.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Topic {
+    pub(crate) kind: TopicKind,
+    pub(crate) name: Bytes,
+}
+
+impl Topic {
+    /// Copies the name, so that the topic keeps no larger buffer alive.
+    pub(crate) fn new(kind: TopicKind, name: &[u8]) -> Self {
+        Self { kind, name: Bytes::copy_from_slice(name) }
+    }
+
+    /// Checks the name's length, and that all channels which the topic covers lie within a user's prefixes.
+    pub(crate) fn check(&self, user: &str, prefixes: &[Bytes]) -> Result<(), Reply> {
+        let is_pattern = self.kind == TopicKind::Pattern;
+        let (noun, limit) =
+            if is_pattern { ("pattern", PATTERN_BYTES_MAX) } else { ("channel", CHANNEL_BYTES_MAX) };
+        if self.name.len() > limit {
+            return Err(Reply::error(format!(
+                "ERR the {noun} has {} bytes; the maximum is {limit}",
+                self.name.len()
+            )));
+        }
+        let start = if is_pattern { &glob::prefix(&self.name)[..] } else { &self.name[..] };
+        if prefixes.iter().any(|prefix| start.starts_with(prefix)) {
+            return Ok(());
+        }
+        Err(Reply::error(format!(
+            "NOPERM User {user} has no permissions to access the '{}' channel",
+            echoed(&self.name)
+        )))
+    }
+
+    /// What a subscription counts towards the limits. A pattern counts for more than its memory, since it also costs time.
+    pub(crate) const fn weight(&self) -> usize {
+        if matches!(self.kind, TopicKind::Pattern) { 8192 } else { 512 + self.name.len() }
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        out.push(self.kind as u8);
+        put_bytes(out, &self.name);
+    }
+
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let kinds = [TopicKind::Channel, TopicKind::Shard, TopicKind::Pattern];
+        let kind = *kinds.get(usize::from(reader.u8("kind").ok()?))?;
+        Some(Self { kind, name: reader.bytes(CHANNEL_BYTES_MAX, "topic").ok()? })
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Message {
+    pub(crate) channel: Topic,
+    pub(crate) payload: Bytes,
+}
+
+/// One item of a commit's post.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Publication {
+    Message(Message),
+    /// A keyspace notification about a stored key. The classes select its channels.
+    Event {
+        key: Bytes,
+        name: Bytes,
+        classes: EventClasses,
+    },
+}
+
+impl Publication {
+    pub(crate) const fn bytes(&self) -> usize {
+        size_of::<Self>()
+            + match self {
+                Self::Message(message) => message.channel.name.len() + message.payload.len(),
+                Self::Event { key, name, .. } => key.len() + name.len(),
+            }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Message(Message { channel, payload }) => {
+                channel.encode(out);
+                put_bytes(out, payload);
+            }
+            Self::Event { key, name, classes } => {
+                out.push(EVENT_TAG);
+                put_bytes(out, key);
+                put_bytes(out, name);
+                put_varint(out, classes.0.into());
+            }
+        }
+    }
+
+    fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let bytes = |reader: &mut Reader<'_>| reader.bytes(VALUE_LIMIT, "publication").ok();
+        if *reader.rest().first()? != EVENT_TAG {
+            let channel = Topic::decode(reader).filter(|topic| topic.kind != TopicKind::Pattern)?;
+            return Some(Self::Message(Message { channel, payload: bytes(reader)? }));
+        }
+        reader.u8("tag").ok()?;
+        let (key, name) = (bytes(reader)?, bytes(reader)?);
+        Some(Self::Event {
+            key,
+            name,
+            classes: EventClasses(reader.varint("classes").ok()?.try_into().ok()?),
+        })
+    }
+
+    /// The messages that subscribers get.
+    pub(crate) fn into_messages(self) -> impl Iterator<Item = Message> {
+        let messages = match self {
+            Self::Message(message) => [Some(message), None],
+            Self::Event { key, name, classes } => {
+                let (database, rest) = Database::split(&key);
+                let key = key.slice_ref(rest);
+                [(b'K', "keyspace", &key, &name), (b'E', "keyevent", &name, &key)].map(
+                    |(class, space, end, payload)| {
+                        let name = [format!("__{space}@{}__:", database.number()).as_bytes(), end].concat();
+                        (classes.has(class) && name.len() <= CHANNEL_BYTES_MAX).then(|| Message {
+                            channel: Topic { kind: TopicKind::Channel, name: name.into() },
+                            payload: payload.clone(),
+                        })
+                    },
+                )
+            }
+        };
+        messages.into_iter().flatten()
+    }
+}
+
+/// The messages of a post, up to the first that cannot be decoded.
+pub(crate) fn messages_of(post: &Bytes) -> impl Iterator<Item = Message> {
+    let mut reader = Reader::shared(post);
+    std::iter::from_fn(move || Publication::decode(&mut reader)).flat_map(Publication::into_messages)
+}
+
+/// Makes a transaction post these publications if its conditions hold. Each comes with its publisher's database.
+pub(crate) fn add_post(
+    transaction: &mut Transaction,
+    publications: &[(Database, Publication)],
+) -> Result<(), Reply> {
+    let Some(&(database, _)) = publications.first() else { return Ok(()) };
+    let mut payload = Vec::new();
+    publications.iter().for_each(|(_, publication)| publication.encode(&mut payload));
+    if payload.len() > VALUE_LIMIT {
+        return Err(Reply::error(format!(
+            "ERR the messages and keyspace notifications of one command, transaction or script have {} bytes, and the \
+             maximum is {VALUE_LIMIT}; split it",
+            payload.len()
+        )));
+    }
+    // The mailbox must lie in the partition that decides the transaction, which is the one with the highest slot.
+    let slot = slot_of(mailbox(database));
+    let stays_in_database = database == Database::default()
+        || publications.iter().all(|(other, _)| *other == database)
+            && transaction.keys().all(|(key, _)| slot_of(key) == slot);
+    transaction.then.push(Op {
+        key: mailbox(if stays_in_database { database } else { Database::default() }).clone(),
+        action: Action::Post { feed: Feed::Messages, payload: payload.into() },
+    });
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::slot::SLOTS;
+
+    use super::*;
+
+    #[test]
+    fn a_post_always_lies_in_the_home_partition_of_its_transaction() {
+        assert_eq!(slot_of(MAIN_MAILBOX).0, SLOTS - 1);
+        let message = Message { channel: Topic::new(TopicKind::Shard, b"c"), payload: "text".into() };
+        for (publisher, writer) in
+            Database::all().flat_map(|one| Database::all().map(move |other| (one, other)))
+        {
+            let mut transaction = Transaction::single(writer.key(&"k".into()), Action::Delete);
+            add_post(&mut transaction, &[(publisher, Publication::Message(message.clone()))]).unwrap();
+            let (key, _, post) = transaction.post().unwrap();
+            assert_eq!(transaction.home().unwrap().0, key);
+            assert_eq!(
+                database_of_mailbox(key),
+                Some(if publisher == writer { writer } else { Database::default() })
+            );
+            assert!(messages_of(post).eq([message.clone()]));
+            assert_eq!(messages_of(&post.slice(..post.len() - 1)).count(), 0);
+        }
+    }
+
+    #[test]
+    fn a_pattern_is_allowed_only_if_all_its_matches_are() {
+        let is_allowed =
+            |name: &str| Topic::new(TopicKind::Pattern, name.as_bytes()).check("u", &["a*".into()]).is_ok();
+        assert_eq!(["a\\**", "a*", "*", "[a]\\*"].map(is_allowed), [true, false, false, false]);
+    }
+}

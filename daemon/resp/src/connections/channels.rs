@@ -1,0 +1,66 @@
+//! The `PUBSUB` command, which lists and counts subscriptions.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::connection::Connection;
+use super::shared::{Port, Shared};
+use crate::commands::glob;
+use crate::commands::pubsub::{Topic, TopicKind};
+use crate::execution::topics::match_cost;
+use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+impl Connection {
+    /// Cluster clients ask every primary and add up the answers, so on their port a daemon reports only its own subscribers.
+    pub(super) fn inspect_pubsub(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+        let (user, audience) = (self.user()?, &mut shared.backend.audience);
+        let local = audience.local().clone();
+        let local = local.read();
+        let sources =
+            &[&local.subscriptions, &audience.remote][..if self.port == Port::Cluster { 1 } else { 2 }];
+        let is_visible = |name: &[u8]| user.prefixes.iter().any(|prefix| name.starts_with(prefix));
+        let subcommand = lowercase(&words[1]);
+        let kind = if subcommand.starts_with(b"shard") { TopicKind::Shard } else { TopicKind::Channel };
+        let mut list = |kind, pattern: &[u8]| {
+            let (prefix, mut names, mut bytes) = (glob::prefix(pattern), BTreeSet::new(), 0);
+            for name in sources.iter().flat_map(|source| source.names(kind, &prefix)) {
+                audience.budget = audience.budget.saturating_sub(match_cost(pattern, name));
+                if audience.budget == 0 || bytes > RESULT_BYTES_MAX {
+                    return Err(Reply::error(
+                        "ERR too many channels to list; use a pattern that begins with more literal text",
+                    ));
+                }
+                if is_visible(name) && glob::matches(pattern, name) && names.insert(name.clone()) {
+                    bytes += name.len();
+                }
+            }
+            Ok(names)
+        };
+        match (&*subcommand, &words[2..]) {
+            (b"channels" | b"shardchannels", [pattern]) if pattern.len() > PATTERN_BYTES_MAX => {
+                Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")))
+            }
+            (b"channels" | b"shardchannels", pattern @ ([] | [_])) => {
+                let names = list(kind, pattern.first().map_or(b"*", |pattern| pattern))?;
+                Ok(Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
+            }
+            (b"numpat", []) => Ok(Reply::count(list(TopicKind::Pattern, b"*")?.len())),
+            (b"numsub" | b"shardnumsub", names) => {
+                let mut pairs = Vec::new();
+                for topic in names.iter().map(|name| Topic { kind, name: name.clone() }) {
+                    topic.check(&user.name, &user.prefixes)?;
+                    let count: u64 = sources.iter().map(|source| source.count(&topic)).sum();
+                    pairs.extend([Reply::Bulk(topic.name), Reply::count(count)]);
+                }
+                Ok(Reply::Array(pairs))
+            }
+            (name @ (b"channels" | b"shardchannels" | b"numpat"), _) => {
+                Err(wrong_arity(&format!("pubsub|{}", echoed(name))))
+            }
+            _ => Err(unknown_subcommand(words, "CHANNELS, NUMPAT, NUMSUB, SHARDCHANNELS or SHARDNUMSUB")),
+        }
+    }
+}

@@ -1,0 +1,70 @@
+//! Hands messages to a gateway's subscribers, and disconnects those that cannot get them all.
+
+use haystack_wire::Instant;
+
+use super::Gateway;
+use crate::connections::connection::Connection;
+use crate::execution::pubsub::Push;
+use crate::limits::BUFFERED_BYTES_MAX;
+
+/// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
+const DELIVERY_BUDGET: usize = 1 << 20;
+/// Messages may fill the connections' buffers up to here. The rest is kept for the other clients.
+const SUBSCRIBERS_BYTES_MAX: u64 = BUFFERED_BYTES_MAX as u64 / 4 * 3;
+
+impl Gateway {
+    pub(super) fn run_pubsub(&mut self, now: Instant) {
+        if self.shared.pubsub.is_active() {
+            if std::mem::take(&mut self.shared.pubsub.has_gap) {
+                self.disconnect_subscribers();
+            }
+            self.evict_slow_subscribers();
+            self.fan_out();
+            for (id, may_run) in self.shared.pubsub.take_released(now) {
+                self.update(id, |connection, shared| connection.handle_gate(shared, may_run));
+            }
+        }
+        self.shared.pubsub.run(now, &mut self.shared.backend);
+    }
+
+    fn disconnect_subscribers(&mut self) {
+        self.for_each(|connection, shared| {
+            if connection.subscriber.is_subscribed() {
+                shared.stats.subscribers_interrupted += 1;
+                connection.close(None);
+            }
+        });
+    }
+
+    fn evict_slow_subscribers(&mut self) {
+        while self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes > SUBSCRIBERS_BYTES_MAX
+            && self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > SUBSCRIBERS_BYTES_MAX
+        {
+            let subscribers = self
+                .connections
+                .values()
+                .filter(|it| it.subscriber.is_subscribed() && it.evictable_bytes() > 0);
+            let Some(slowest) = subscribers.max_by_key(|it| it.evictable_bytes()) else { return };
+            self.update(slowest.id, Connection::evict);
+        }
+    }
+
+    fn fan_out(&mut self) {
+        let mut budget = DELIVERY_BUDGET;
+        while let Some((id, Push { topic, frame })) = self.shared.pubsub.next_push(&mut budget) {
+            // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
+            let Some(connection) =
+                self.connections.get_mut(&id).filter(|it| it.subscriber.topics().contains(topic))
+            else {
+                continue;
+            };
+            self.ready.extend(connection.output().is_empty().then_some(id));
+            if connection.push(frame) {
+                self.shared.stats.messages_delivered += 1;
+                connection.charge(&mut self.shared.stats);
+            } else {
+                self.update(id, Connection::evict);
+            }
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! What a gateway's publishers know about subscribers, and what they tell them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::ids::{ClusterId, HistoryId, LogIndex};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::slot::slot_of;
+
+use super::topics::Topics;
+use crate::commands::event_classes::EventClasses;
+use crate::commands::pubsub::{Topic, TopicKind, database_of_mailbox, messages_of};
+use crate::locked::Locked;
+
+/// The work on patterns that the replies of `PUBLISH` and `PUBSUB` may cause in one loop iteration.
+const MATCH_BUDGET: usize = 32 << 20;
+/// Acknowledged messages are tracked for this many groups of channels. The group with this number has all channels.
+const BUCKETS: u16 = 1024;
+
+/// A place in a partition's log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Position {
+    /// Indexes are comparable only if this is equal.
+    pub(crate) lineage: (ClusterId, HistoryId),
+    pub(crate) index: LogIndex,
+}
+
+/// The state of pub/sub that the gateways of one daemon share.
+#[derive(Debug, Default)]
+pub(crate) struct Local {
+    /// The random number by which the daemon's gateways recognize each other's announcements.
+    pub(crate) daemon: Option<u64>,
+    pub(crate) subscriptions: Topics<u64>,
+    /// The total [weight](Topic::weight) of the subscriptions.
+    pub(crate) weight: usize,
+    /// How often `CONFIG SET` has changed the event classes through this daemon.
+    pub(crate) setting_changes: u64,
+    /// The latest post that was acknowledged, for each bucket of channels and each mailbox.
+    acknowledged: BTreeMap<(u16, Database), Position>,
+}
+
+/// Clones refer to the same state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SharedAudience {
+    local: Locked<Local>,
+    /// The event classes are outside the lock, because every write reads them.
+    classes: Arc<AtomicU16>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Audience {
+    pub(crate) shared: SharedAudience,
+    /// The subscriptions on other daemons, as far as this gateway has learned of them.
+    pub(crate) remote: Topics<u64>,
+    /// Whether a command has needed `remote` in this loop iteration.
+    pub(crate) is_remote_used: bool,
+    /// What is left of [`MATCH_BUDGET`].
+    pub(crate) budget: usize,
+    /// The number of messages whose commit was acknowledged.
+    pub(crate) published: u64,
+}
+
+fn bucket_of(topic: Option<&Topic>) -> u16 {
+    topic
+        .filter(|topic| topic.kind != TopicKind::Pattern)
+        .map_or(BUCKETS, |topic| slot_of(&topic.name).0 % BUCKETS)
+}
+
+impl Audience {
+    pub(crate) const fn local(&self) -> &Locked<Local> {
+        &self.shared.local
+    }
+
+    pub(crate) fn classes(&self) -> EventClasses {
+        EventClasses(self.shared.classes.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn set_classes(&self, classes: EventClasses) {
+        self.shared.classes.store(classes.0, Ordering::Release);
+    }
+
+    pub(crate) const fn renew_budget(&mut self) {
+        self.budget = MATCH_BUDGET;
+    }
+
+    /// The reply to a `PUBLISH` on this channel.
+    pub(super) fn receivers(&mut self, channel: &Topic) -> u64 {
+        self.is_remote_used = true;
+        let local = self.shared.local.read().subscriptions.receivers(channel, &mut self.budget);
+        local + self.remote.receivers(channel, &mut self.budget)
+    }
+
+    /// Records that a post was committed at `index`, before its publishers are answered.
+    pub(super) fn acknowledge(
+        &mut self,
+        map: &PartitionMap,
+        (mailbox, post): &(Bytes, Bytes),
+        index: LogIndex,
+    ) {
+        let Some((database, partition)) =
+            database_of_mailbox(mailbox).zip(map.partition_of(slot_of(mailbox)))
+        else {
+            return;
+        };
+        let (new, mut local) =
+            (Position { lineage: (map.cluster, partition.history), index }, self.shared.local.write());
+        let buckets = messages_of(post).map(|message| bucket_of(Some(&message.channel)));
+        for bucket in buckets.inspect(|_| self.published += 1).chain([BUCKETS]) {
+            let latest = local.acknowledged.entry((bucket, database)).or_insert(new);
+            if latest.lineage != new.lineage || latest.index < index {
+                *latest = new;
+            }
+        }
+    }
+}
+
+impl Local {
+    /// For each mailbox, a position at or after the last acknowledged message on a topic, or on any topic.
+    pub(crate) fn acknowledged(&self, topic: Option<&Topic>) -> impl Iterator<Item = (Database, Position)> {
+        let (bucket, first) = (bucket_of(topic), Database::default());
+        self.acknowledged
+            .range((bucket, first)..(bucket + 1, first))
+            .map(|((_, database), at)| (*database, *at))
+    }
+}

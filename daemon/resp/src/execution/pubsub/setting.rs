@@ -1,0 +1,68 @@
+//! Keeps the daemon's copy of `notify-keyspace-events` equal to the cluster's, which is an ordinary key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::Instant;
+use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
+use haystack_wire::message::turn::TurnRequest;
+
+use crate::commands::event_classes::EventClasses;
+use crate::commands::op::{Deadline, Op, SetReply};
+use crate::execution::audience::Audience;
+use crate::execution::backend::{Backend, Failure, Owner, PubSubRequest};
+
+/// The key exists only while the setting is not empty.
+const KEY: Bytes = Bytes::from_static(b"{haystack.pubsub.bbei}.notify-keyspace-events");
+const READ_PERIOD: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug)]
+pub(crate) struct Setting {
+    /// When to read the key. `None` during a read, and on all gateways of a daemon but the first.
+    pub(super) due: Option<Instant>,
+}
+
+impl Setting {
+    /// The command that stores a new value.
+    pub(crate) fn store(classes: EventClasses) -> Op {
+        let value = Bytes::from(classes.to_string());
+        let deadline = if value.is_empty() { Deadline::Passed } else { Deadline::Set(Expiry::Never) };
+        Op::Set { key: KEY, value, deadline, condition: None, reply: SetReply::OkOrNil }
+    }
+
+    /// Applies a value that this daemon has just stored.
+    pub(crate) fn handle_stored(audience: &Audience, classes: EventClasses) {
+        let mut local = audience.local().write();
+        local.setting_changes += 1;
+        audience.set_classes(classes);
+    }
+
+    pub(super) fn run(&mut self, now: Instant, backend: &mut Backend) {
+        if backend.has_collections && self.due.take_if(|due| *due <= now).is_some() {
+            // A peek involves only the leader, so it does not keep an idle partition's replicas busy.
+            let keys = vec![Wanted { key: KEY, needs_value: true }];
+            let request = Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections: Vec::new() });
+            let changes = backend.audience.local().read().setting_changes;
+            backend.submit(now, Owner::PubSub(PubSubRequest::Setting(changes)), request, now + READ_TIMEOUT);
+        }
+    }
+
+    pub(super) fn handle_answer(
+        &mut self,
+        now: Instant,
+        audience: &Audience,
+        changes: u64,
+        outcome: Result<Answer, Failure>,
+    ) {
+        self.due = Some(now + READ_PERIOD);
+        let Ok(Answer::Response(Response::Observed { keys, .. })) = outcome else { return };
+        let letters = if let [Observed::Present(item)] = &keys[..] { &item.value[..] } else { &[] };
+        let local = audience.local().read();
+        // The read may have overlapped a `CONFIG SET`, and must not undo it.
+        if local.setting_changes == changes {
+            audience.set_classes(EventClasses::parse(letters).unwrap_or_default());
+        }
+    }
+}

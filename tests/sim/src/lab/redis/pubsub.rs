@@ -1,0 +1,121 @@
+//! Subscribers must get exactly the committed messages, whatever happens to the partitions that carry them.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use haystack_core::mutation::Mutations;
+use haystack_resp::Reply;
+
+use super::{GATEWAYS, connect, scenario};
+use crate::check::{Check, ensure};
+use crate::cluster::Cluster;
+use crate::lab::{self, keep_links, split};
+use crate::phases::restore_power;
+use crate::phases::workloads::await_gateways;
+use crate::redis::connection::{command, script};
+use crate::redis::replies::number;
+use crate::scenario::{MILLIS, SECONDS};
+
+/// After the split, the mailboxes of these databases lie in different partitions.
+const DATABASES: [u8; 2] = [0, 2];
+const PUBLISH_COUNT: &str = "return redis.call('publish', KEYS[1], redis.call('incr', KEYS[1]))";
+
+/// For each channel, the numbers that may arrive, in order, each with whether it must.
+type Expected = Rc<RefCell<BTreeMap<Bytes, Vec<(i64, bool)>>>>;
+
+pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutations) -> Check {
+    let mut scenario = scenario(seed | 1, 1, mutations);
+    scenario.redis.iter_mut().for_each(|gateways| gateways.think = 40 * MILLIS);
+    let sim = &mut lab::start(seed, scenario, mutations)?;
+    let (subscribers, expected) = (Rc::new(RefCell::new(Vec::new())), Expected::default());
+    for gateway in 0..GATEWAYS {
+        let subscribers = Rc::clone(&subscribers);
+        connect(sim, gateway, |mut io| async move {
+            let reply = io.subscribe("*").await?;
+            ensure!(matches!(reply, Reply::Array(_)), Progress, "PSUBSCRIBE failed: {reply:?}");
+            subscribers.borrow_mut().push(io);
+            Ok(())
+        });
+    }
+    await_gateways(sim, "subscriptions")?;
+    (0..GATEWAYS).for_each(|gateway| start_publishers(sim, gateway, &expected));
+
+    sim.pass(500 * MILLIS)?;
+    sim.cut_power(&[sim.world.leading_host()]);
+    sim.pass(2 * SECONDS)?;
+    restore_power(sim)?;
+    let leader = sim.world.leading_host();
+    keep_links(sim, |from, to| from != leader && to != leader);
+    sim.pass(3 * SECONDS)?;
+    sim.heal(|_| true);
+    split(sim)?;
+    sim.pass(500 * MILLIS)?;
+    sim.black_out();
+    sim.pass(3 * SECONDS)?;
+    sim.heal(|_| false);
+    sim.world.stop_clients();
+    await_gateways(sim, "publishers")?;
+
+    for database in DATABASES {
+        let expected = Rc::clone(&expected);
+        connect(sim, 0, move |mut io| async move {
+            let key = format!("count{database}");
+            let count = number(
+                &io.ask(vec![command(&format!("SELECT {database}")), command(&format!("GET {key}"))]).await?,
+            )?;
+            ensure!(count > 100, Live, "only {count} scripts ran");
+            expected.borrow_mut().insert(key.into(), (1..=count).map(|number| (number, true)).collect());
+            Ok(())
+        });
+    }
+    await_gateways(sim, "reads")?;
+    sim.pass(5 * SECONDS)?;
+    subscribers.take().iter().try_for_each(|io| check_messages(&io.take_messages(), &expected))
+}
+
+/// Starts one publisher with a channel of its own, and for each database a script that contends for a counter.
+fn start_publishers(sim: &mut Cluster, gateway: usize, expected: &Expected) {
+    let (expected, channel) = (Rc::clone(expected), format!("own{gateway}"));
+    connect(sim, gateway, |mut io| async move {
+        let mut sent = 0;
+        while io.think().await {
+            sent += 1;
+            let is_required = match io.ask(vec![command(&format!("PUBLISH {channel} {sent}"))]).await? {
+                Reply::Error(text) if text.starts_with("TRYAGAIN") => continue,
+                Reply::Error(text) if text.starts_with("UNCERTAIN") => false,
+                reply => number(&reply).map(|_| true)?,
+            };
+            expected.borrow_mut().entry(channel.clone().into()).or_default().push((sent, is_required));
+        }
+        Ok(())
+    });
+    for database in DATABASES {
+        connect(sim, gateway, move |mut io| async move {
+            io.ask(vec![command(&format!("SELECT {database}"))]).await?;
+            while io.think().await {
+                io.ask(vec![script("EVAL", PUBLISH_COUNT, &format!("1 count{database}"))]).await?;
+            }
+            Ok(())
+        });
+    }
+}
+
+fn check_messages(messages: &[(Bytes, Bytes)], expected: &Expected) -> Check {
+    for (channel, numbers) in &*expected.borrow() {
+        let mut received =
+            messages.iter().filter(|(name, _)| name == channel).map(|(_, payload)| payload).peekable();
+        for (number, is_required) in numbers {
+            let has_arrived = received.next_if(|payload| **payload == number.to_string()).is_some();
+            ensure!(
+                has_arrived || !is_required,
+                Watch,
+                "{channel:?} has {:?} instead of {number}",
+                received.peek()
+            );
+        }
+        ensure!(received.peek().is_none(), Watch, "{channel:?} has the extra message {:?}", received.peek());
+    }
+    Ok(())
+}
