@@ -143,7 +143,8 @@ impl Default for Roster {
 impl Roster {
     pub(super) fn start(&mut self, now: Instant, backend: &mut Backend) {
         if self.own.gateway == 0 {
-            self.own.gateway = backend.rng.u64() | 1;
+            // The header holds variable-length integers, which have at most 62 bits.
+            self.own.gateway = backend.rng.below(1 << 62) | 1;
             self.own.daemon = *backend.audience.local().write().daemon.get_or_insert(self.own.gateway);
         }
         self.is_urgent |= !self.follower.is_running();
