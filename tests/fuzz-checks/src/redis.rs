@@ -126,7 +126,8 @@ pub fn gateway(data: &[u8]) {
     let (mut scope, mut may_quit) = (scope(), false);
     for request in &requests {
         let Parsed::Request(words) = request else { continue };
-        may_quit |= words[0].eq_ignore_ascii_case(b"quit");
+        may_quit |= words[0].eq_ignore_ascii_case(b"quit")
+            || words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"kill"));
         let reply = scope.call(words);
         for protocol in [Protocol::V2, Protocol::V3] {
             let mut output = Vec::new();

@@ -342,6 +342,10 @@ impl Connection {
             };
             let step = step.unwrap_or_else(Step::Reply);
             reply_bytes += if let Step::Reply(reply) = &step { reply.size() } else { 0 };
+            if command.kind == Kind::Local(Local::Client) {
+                // CLIENT may examine every connection for a short reply, so this bounds its time too.
+                reply_bytes += shared.pool.open_connections() * size_of::<usize>();
+            }
             if reply_bytes > RESULT_BYTES_MAX {
                 return Err(Failure::too_large().reply());
             }
