@@ -6,5 +6,6 @@
 pub mod hash;
 pub mod list;
 pub mod names;
+pub mod part;
 pub mod sorted_set;
 pub mod stream;

@@ -13,6 +13,7 @@ pub mod frame;
 pub mod group_map;
 pub mod history;
 pub mod ids;
+pub mod internal;
 pub mod keys;
 pub mod layout;
 pub mod link;

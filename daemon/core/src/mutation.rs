@@ -242,6 +242,8 @@ mutations! {
         CollectionIdReused,
         /// A split assigns rows by the hash of their keys instead of by their collection's slot.
         SplitIgnoresRowSlot,
+        /// A backup reads the current rows of a collection instead of the frozen ones.
+        BackupRowsUnfrozen,
     }
     /// Mutations of the Redis gateway, which only the simulator can enable.
     GATEWAY {

@@ -58,4 +58,5 @@ pub use haystack_wire::message::admin::{
 pub use haystack_wire::message::client::{Effect, Expect, Pair, Refusal, Versioned, Write};
 pub use haystack_wire::message::directory::PartitionMap;
 pub use haystack_wire::message::maintenance::Maintenance;
+pub use haystack_wire::message::rows::Type as CollectionType;
 pub use haystack_wire::message::splitting::SplitSetting;

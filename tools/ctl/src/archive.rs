@@ -1,11 +1,14 @@
 //! The format of backup files: see `docs/reference/backup-format.md`.
 
+pub(crate) mod record;
+
+use std::collections::HashMap;
 use std::io::{self, Read, Write};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use haystack_client::{ClusterId, SlotRange};
 use haystack_wire::ids::{HistoryId, Slot};
-use haystack_wire::message::data::TTL_MAX_MS;
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
@@ -27,9 +30,6 @@ const HEADER: u8 = 1;
 const RECORDS: u8 = 2;
 const TRAILER: u8 = 3;
 
-/// The flag of a record that has a time to live.
-const EXPIRES: u8 = 1;
-
 /// Where and when a backup was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -41,7 +41,7 @@ pub(crate) struct Header {
     pub(crate) created_ms: u64,
 }
 
-/// The number of records, and the bytes of their keys and values.
+/// The number of keys, and the bytes of the keys, values and rows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) records: u64,
@@ -49,9 +49,9 @@ pub(crate) struct Totals {
 }
 
 impl Totals {
-    pub(crate) const fn add(&mut self, key: &[u8], value: &[u8]) {
-        self.records += 1;
-        self.bytes += (key.len() + value.len()) as u64;
+    pub(crate) fn add(&mut self, record: &Record) {
+        self.records += u64::from(record.is_last());
+        self.bytes += record.bytes() as u64;
     }
 }
 
@@ -135,17 +135,10 @@ impl<W: Write> Writer<W> {
         Ok(writer)
     }
 
-    /// Adds a record. Its key and value must be within the store's size limits.
-    pub(crate) fn add(&mut self, Record { key, value, ttl_ms }: &Record) -> io::Result<()> {
-        self.pending.put_u8(if ttl_ms.is_some() { EXPIRES } else { 0 });
-        self.pending.put_u32_le(key.len() as u32);
-        self.pending.put_u32_le(value.len() as u32);
-        self.pending.put_slice(key);
-        self.pending.put_slice(value);
-        if let Some(ms) = ttl_ms {
-            self.pending.put_u64_le(*ms);
-        }
-        self.totals.add(key, value);
+    /// Adds a record within the store's size limits. A part of a collection must be a result of `Part::split`.
+    pub(crate) fn add(&mut self, record: &Record) -> io::Result<()> {
+        record::encode(record, &mut self.pending);
+        self.totals.add(record);
         if self.pending.len() >= BLOCK_BYTES { self.write_block(RECORDS) } else { Ok(()) }
     }
 
@@ -202,6 +195,8 @@ pub(crate) struct Reader<R> {
     pub(crate) header: Header,
     totals: Totals,
     is_consistent: bool,
+    /// The type and the next offset of each collection that lacks its last part.
+    open: HashMap<Vec<u8>, (Type, u64)>,
 }
 
 impl<R: Read> Reader<R> {
@@ -214,7 +209,7 @@ impl<R: Read> Reader<R> {
             _ => None,
         };
         let header = header.ok_or(Defect::Damaged(start, "the header is invalid"))?;
-        Ok(Self { blocks, header, totals: Totals::default(), is_consistent: false })
+        Ok(Self { blocks, header, totals: Totals::default(), is_consistent: false, open: HashMap::new() })
     }
 
     /// Whether the first block marks a point-in-time backup. The rest of the file is not verified.
@@ -226,17 +221,12 @@ impl<R: Read> Reader<R> {
     pub(crate) fn next(&mut self) -> Result<Item, Defect> {
         let start = self.blocks.offset;
         match self.blocks.next()? {
-            (RECORDS, mut payload) => {
+            (RECORDS, payload) => {
                 self.is_consistent |= payload.is_empty() && self.totals.records == 0;
-                let mut records = Vec::new();
-                while let Ok(flags) = payload.try_get_u8() {
-                    if flags & !EXPIRES != 0 {
-                        return Err(Defect::Newer("record flags", flags.into()));
-                    }
-                    let record = decode_record(flags, &mut payload)
-                        .ok_or(Defect::Damaged(start, "a record is invalid"))?;
-                    self.totals.add(&record.key, &record.value);
-                    records.push(record);
+                let records = record::decode(payload, start)?;
+                for record in &records {
+                    self.totals.add(record);
+                    self.check_order(record, start)?;
                 }
                 Ok(Item::Records(records))
             }
@@ -246,7 +236,20 @@ impl<R: Read> Reader<R> {
         }
     }
 
+    /// Checks that a part of a collection follows the previous one.
+    fn check_order(&mut self, Record { key, part, .. }: &Record, start: u64) -> Result<(), Defect> {
+        let Some(part) = part else { return Ok(()) };
+        if self.open.remove(&key[..]).unwrap_or((part.kind, 0)) != (part.kind, part.offset) {
+            return Err(Defect::Damaged(start, "a part of a collection is missing"));
+        }
+        self.open.extend((!part.is_last).then(|| (key.to_vec(), (part.kind, part.end()))));
+        Ok(())
+    }
+
     fn end(&mut self, start: u64, trailer: Bytes) -> Result<Summary, Defect> {
+        if !self.open.is_empty() {
+            return Err(Defect::Damaged(start, "the last part of a collection is missing"));
+        }
         let (totals, scanned) =
             decode_trailer(trailer).ok_or(Defect::Damaged(start, "the trailer is invalid"))?;
         if totals != self.totals {
@@ -348,18 +351,6 @@ fn decode_header(mut payload: Bytes) -> Option<Header> {
     // Reject a history number that is too high to be sent to a cluster.
     let is_valid = payload.is_empty() && history.0 <= haystack_wire::codec::VARINT_MAX;
     is_valid.then_some(Header { cluster, history, created_ms })
-}
-
-fn decode_record(flags: u8, payload: &mut Bytes) -> Option<Record> {
-    let key_len = payload.try_get_u32_le().ok()?;
-    let value_len = payload.try_get_u32_le().ok()?;
-    let mut take = |len: u32| (len as usize <= payload.len()).then(|| payload.split_to(len as usize));
-    let (key, value) = (take(key_len)?, take(value_len)?);
-    let ttl_ms = match flags & EXPIRES {
-        0 => None,
-        _ => Some(payload.try_get_u64_le().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms))?),
-    };
-    Some(Record { key, value, ttl_ms })
 }
 
 fn decode_trailer(mut payload: Bytes) -> Option<(Totals, Vec<SlotRange>)> {

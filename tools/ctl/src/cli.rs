@@ -3,6 +3,7 @@
 mod admin;
 mod backup;
 mod data;
+mod import;
 mod init;
 mod key;
 mod load;
@@ -24,6 +25,7 @@ use haystack_input::completions;
 use haystack_input::near::did_you_mean;
 use haystack_input::units;
 use haystack_wire::address::Address;
+use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind, Shell};
@@ -34,7 +36,8 @@ pub(crate) use admin::{
     Set, SetCommand, Split, TransferLeader, Upgrade,
 };
 pub(crate) use backup::Backup;
-pub(crate) use data::{Cas, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
+pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
+pub(crate) use import::Import;
 pub(crate) use init::Init;
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use load::{Format, Load};
@@ -76,7 +79,7 @@ pub(crate) struct Options {
     /// Cluster name [default: haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Timeout, such as 500ms or 2min; per operation for `load`, `dump`, `list`, `delete --prefix`, `backup`, `restore` and
+    /// Timeout, such as 500ms or 2min; per operation for `load`, `import`, `dump`, `list`, `delete --prefix`, `backup`, `restore` and
     /// `verify` [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
@@ -93,7 +96,7 @@ pub(crate) struct Addresses(pub(crate) Vec<String>);
 // structopt uses this doc comment, not the one on `Cli`, as the description of the program.
 #[derive(Debug, StructOpt)]
 pub(crate) enum Command {
-    /// Print the value of a key; exit 1 if it does not exist
+    /// Print the value or the elements of a key; exit 1 if it does not exist
     Get(Get),
     /// Set a key and print its new version
     Put(Put),
@@ -135,6 +138,8 @@ pub(crate) enum Command {
     Verify(Verify),
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
+    /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
+    Import(Import),
     /// Export all keys and values in a format that `load` reads
     Dump(Dump),
     /// Write a point-in-time copy of all keys to a checksummed file, or verify such a file
@@ -212,6 +217,8 @@ pub(crate) struct Where {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     options: Options,
 }
@@ -385,7 +392,7 @@ fn subcommands(message: &str) -> &'static [&'static str] {
 }
 
 /// The flags that can be suggested for a mistyped one.
-const FLAGS: [&str; 40] = [
+const FLAGS: [&str; 43] = [
     "--connect",
     "--key-file",
     "--cluster",
@@ -426,10 +433,13 @@ const FLAGS: [&str; 40] = [
     "--duration",
     "--rate",
     "--history",
+    "--db",
+    "--overwrite",
+    "--password-file",
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 42] = [
+const COMMANDS: [&str; 43] = [
     "get",
     "put",
     "delete",
@@ -451,6 +461,7 @@ const COMMANDS: [&str; 42] = [
     "wait",
     "verify",
     "load",
+    "import",
     "dump",
     "backup",
     "restore",
@@ -483,6 +494,19 @@ impl Command {
         )
     }
 
+    /// The value of `--db` for a command that can create keys, and otherwise database 0.
+    pub(crate) fn written_database(&self) -> Database {
+        match self {
+            Self::Put(Put { db, .. })
+            | Self::Cas(Cas { db, .. })
+            | Self::Incr(Incr { db, .. })
+            | Self::Txn(Txn { db, .. })
+            | Self::Load(Load { db, .. })
+            | Self::Restore(Restore { db, prefix: Some(_), .. }) => db.get(),
+            _ => Database::default(),
+        }
+    }
+
     /// The options given after the subcommand's name. clap does not propagate them to the parent command, so `parse`
     /// merges the two sets.
     fn options(&self) -> Options {
@@ -502,12 +526,13 @@ impl Command {
             | Self::Ttl(OneKey { options, .. })
             | Self::Expire(Expire { options, .. })
             | Self::Persist(OneKey { options, .. })
-            | Self::Txn(Txn { options })
+            | Self::Txn(Txn { options, .. })
             | Self::List(List { options, .. })
             | Self::Watch(Watch { options, .. })
             | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
             | Self::Verify(Verify { options, .. })
+            | Self::Import(Import { options, .. })
             | Self::Load(Load { options, .. })
             | Self::Backup(Backup { options, .. })
             | Self::Restore(Restore { options, .. })

@@ -10,6 +10,7 @@ mod events;
 mod expiring;
 mod found;
 mod get;
+mod import;
 mod init;
 mod key;
 mod load;
@@ -37,6 +38,7 @@ mod write;
 use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
+use crate::collections::check_database;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -47,6 +49,7 @@ pub(crate) use lock::run_if_helper;
 /// # Errors
 /// The command's failure, with its exit status.
 pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure> {
+    check_database(command.written_database(), context)?;
     match command {
         Command::Get(asked) => get::get(asked, context),
         Command::Put(asked) => write::put(asked, context),
@@ -54,9 +57,9 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Cas(asked) => write::cas(asked, context),
         Command::Incr(asked) => txn::incr(asked, context),
         Command::Ttl(asked) => txn::ttl(asked, context),
-        Command::Expire(asked) => txn::expire(&asked.key, Expiry::After(asked.ttl), context),
-        Command::Persist(asked) => txn::expire(&asked.key, Expiry::Never, context),
-        Command::Txn(_) => txn::txn(context),
+        Command::Expire(asked) => txn::expire(&asked.key, asked.db, Expiry::After(asked.ttl), context),
+        Command::Persist(asked) => txn::expire(&asked.key, asked.db, Expiry::Never, context),
+        Command::Txn(asked) => txn::txn(asked.db, context),
         Command::List(asked) => prefix::list(asked, context),
         Command::Watch(asked) => watch::watch(asked, context),
         Command::Lock(asked) => lock::lock(asked, context),
@@ -69,6 +72,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Wait(_) => status::wait_ready(context),
         Command::Verify(asked) => verify::verify(asked, context),
         Command::Load(asked) => load::load(asked, context),
+        Command::Import(asked) => import::import(asked, context),
         Command::Dump(asked) => dump::dump(asked, context),
         Command::Backup(asked) => backup::backup(asked, context),
         Command::Restore(asked) => restore::restore(asked, context),

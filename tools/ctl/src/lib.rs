@@ -6,6 +6,7 @@
 mod archive;
 mod cli;
 mod clock;
+mod collections;
 mod commands;
 mod context;
 mod failure;

@@ -4,6 +4,7 @@
 //! - `key<TAB>value`: both are raw bytes without escaping, and the first TAB ends the key;
 //! - `key`: the value is empty;
 //! - a JSON object with `key` or `key_b64`, `value` or `value_b64`, and perhaps `ttl_ms`. `version` is ignored.
+//!   The fields of [`Typed`] add a database, or replace the value with the elements of a collection.
 //!
 //! A line counts as JSON if it starts with `{`, followed by optional blanks and then `"`, `}` or the end of the line.
 //! Keys with a hash tag, such as `{user7}.name`, are therefore plain lines. Invalid JSON is an error. So is a plain
@@ -14,13 +15,13 @@ use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read};
 
 use base64::Engine as _;
-use base64::alphabet;
-use base64::engine::DecodePaddingMode;
-use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD};
 use bytes::Bytes;
 use haystack_client::Version;
+use haystack_elements::{BASE64, Typed};
+use haystack_wire::database::Database;
+use haystack_wire::layout::part::Part;
 use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
-use haystack_wire::message::data::TTL_MAX_MS;
+use haystack_wire::message::data::{Listed, TTL_MAX_MS};
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
@@ -31,28 +32,64 @@ pub(crate) const LINE_LIMIT: usize = 6 * (KEY_LIMIT + VALUE_LIMIT) + 1024;
 /// Some editors start a file with this mark, which is not part of the first key.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Base64 with or without padding.
-const LENIENT: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
-
-/// A key and its value.
+/// A key and its value, or a part of its collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
+    /// The stored key, which begins with its database's prefix.
     pub(crate) key: Bytes,
+    /// The value of a string. Empty for a collection.
     pub(crate) value: Bytes,
     /// The remaining time to live, if the key expires.
     pub(crate) ttl_ms: Option<u64>,
+    pub(crate) part: Option<Box<Part>>,
 }
 
 impl Record {
+    /// A string without a time to live.
+    pub(crate) const fn string(key: Bytes, value: Bytes) -> Self {
+        Self { key, value, ttl_ms: None, part: None }
+    }
+
+    /// Builds a record from a stored key, clamping its time to live to the range that `load` accepts.
+    pub(crate) fn stored(Listed { key, item }: Listed, part: Option<Part>) -> Self {
+        let ttl_ms = item.ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS));
+        Self { key, value: item.value, ttl_ms, part: part.map(Box::new) }
+    }
+
+    /// Builds a record from the fields of a JSON object. `value` is `None` if the object has no such field.
+    pub(crate) fn typed(name: &Bytes, value: Option<Bytes>, typed: Typed) -> Result<Self, BadLine> {
+        let (database, part) = typed.parse().map_err(BadLine::Other)?;
+        match (value, part.map(Box::new)) {
+            (None, None) => Err(BadLine::Fields("value", "value_b64")),
+            (Some(_), Some(_)) => {
+                Err(BadLine::Other("a collection has `elements` instead of a value".to_owned()))
+            }
+            (value, part) => Ok(Self { part, ..Self::new(database.key(name), value.unwrap_or_default())? }),
+        }
+    }
+
+    /// Whether the record completes its key.
+    pub(crate) fn is_last(&self) -> bool {
+        self.part.as_ref().is_none_or(|part| part.is_last)
+    }
+
+    /// The bytes of the key, and of the value or the rows.
+    pub(crate) fn bytes(&self) -> usize {
+        self.key.len() + self.part.as_ref().map_or(self.value.len(), |part| part.bytes())
+    }
+
+    /// The approximate memory that the record takes in this process.
+    pub(crate) fn memory(&self) -> usize {
+        let rows = self.part.as_ref().map_or(0, |part| size_of::<Part>() + size_of_val(&part.rows[..]));
+        size_of::<Self>() + rows + self.bytes()
+    }
+
     /// Creates a record without a time to live. Fails if the key or value exceeds its size limit.
     pub(crate) fn new(key: Bytes, value: Bytes) -> Result<Self, BadLine> {
         match (key.len(), value.len()) {
             (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
             (_, bytes) if bytes > VALUE_LIMIT => Err(BadLine::Value(bytes)),
-            _ => Ok(Self { key, value, ttl_ms: None }),
+            _ => Ok(Self::string(key, value)),
         }
     }
 
@@ -132,6 +169,8 @@ struct Fields<'a> {
     /// Written by `dump --json`, and ignored when loading.
     #[serde(rename = "version")]
     _version: Option<IgnoredAny>,
+    #[serde(flatten)]
+    typed: Typed,
 }
 
 #[derive(Serialize)]
@@ -140,6 +179,8 @@ struct Written<'a> {
     key: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_b64: Option<String>,
+    #[serde(flatten)]
+    typed: Typed,
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -181,16 +222,21 @@ pub(crate) fn parse_json(line: &[u8]) -> Result<Record, BadLine> {
         // Remove the line number from serde's message. It is always 1, because each line is parsed separately.
         BadLine::Json(error.to_string().replace(" at line 1 column ", " at column "))
     })?;
-    Record::new(
-        field(read.key, read.key_b64, "key", "key_b64")?,
-        field(read.value, read.value_b64, "value", "value_b64")?,
-    )?
-    .with_ttl(read.ttl_ms)
+    let name = field(read.key, read.key_b64, "key", "key_b64")?;
+    Record::typed(&name, value_field(read.value, read.value_b64)?, read.typed)?.with_ttl(read.ttl_ms)
+}
+
+/// The bytes of `value` or `value_b64`, if one of them is given.
+pub(crate) fn value_field(
+    plain: Option<Cow<'_, str>>,
+    base64: Option<Cow<'_, str>>,
+) -> Result<Option<Bytes>, BadLine> {
+    (plain.is_some() || base64.is_some()).then(|| field(plain, base64, "value", "value_b64")).transpose()
 }
 
 /// Decodes the field called `name`.
 pub(crate) fn decode_base64(text: &str, name: &'static str) -> Result<Bytes, BadLine> {
-    LENIENT.decode(text).map(Bytes::from).map_err(|_| BadLine::Base64(name))
+    BASE64.decode(text).map(Bytes::from).map_err(|_| BadLine::Base64(name))
 }
 
 /// The bytes of a field that is given either as text or in base64.
@@ -214,11 +260,12 @@ pub(crate) fn looks_like_json(line: &[u8]) -> bool {
 }
 
 /// Appends a record's line, with its line feed. Uses the plain form if that parses back to the same record. Otherwise
-/// writes JSON, with base64 for each field that a plain line cannot hold. A record with a time to live is always
-/// written as JSON.
+/// writes JSON, with base64 for each field that a plain line cannot hold. A collection, a key with a time to live
+/// and a key outside database 0 are always written as JSON.
 pub(crate) fn write(record: &Record, out: &mut Vec<u8>) {
-    let (key, value, start) = (&record.key[..], &record.value[..], out.len());
-    let has_plain_fields = fits_plain(key) && fits_plain(value) && record.ttl_ms.is_none();
+    let ((database, key), value, start) = (Database::split(&record.key), &record.value[..], out.len());
+    let is_simple = database.number() == 0 && record.part.is_none() && record.ttl_ms.is_none();
+    let has_plain_fields = fits_plain(key) && fits_plain(value) && is_simple;
     if has_plain_fields && !key.is_empty() && !key.starts_with(BYTE_ORDER_MARK) {
         out.extend_from_slice(key);
         if !value.is_empty() {
@@ -247,7 +294,7 @@ pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
             Ok(text) if !text.contains(|c: char| c.is_control() && c > ' ') => {
                 serde_json::json!({ "key": text })
             }
-            _ => serde_json::json!({ "key_b64": STANDARD.encode(key) }),
+            _ => serde_json::json!({ "key_b64": BASE64.encode(key) }),
         };
         out.extend_from_slice(object.to_string().as_bytes());
     }
@@ -285,11 +332,11 @@ impl DumpWriter {
 
 /// Appends a record's line as JSON, using base64 only for fields that are not valid UTF-8.
 pub(crate) fn write_json(record: &Record, version: Version, out: &mut Vec<u8>) {
-    write_fields(record, Some(&record.key), Some(&record.value), Some(version), out);
+    write_fields(record, Some(Database::split(&record.key).1), Some(&record.value), Some(version), out);
 }
 
 fn write_fields(
-    Record { key, value, ttl_ms }: &Record,
+    Record { key, value, ttl_ms, part }: &Record,
     plain_key: Option<&[u8]>,
     plain_value: Option<&[u8]>,
     version: Option<Version>,
@@ -298,11 +345,13 @@ fn write_fields(
     let text =
         |plain: Option<&'_ [u8]>| plain.and_then(|bytes| str::from_utf8(bytes).ok().map(str::to_owned));
     let (key_text, value_text) = (text(plain_key), text(plain_value));
+    let (database, key) = Database::split(key);
     let written = Written {
+        typed: Typed::new(database, part.as_deref()),
         key: key_text.as_deref(),
-        key_b64: key_text.is_none().then(|| STANDARD.encode(key)),
-        value: value_text.as_deref(),
-        value_b64: value_text.is_none().then(|| STANDARD.encode(value)),
+        key_b64: key_text.is_none().then(|| BASE64.encode(key)),
+        value: value_text.as_deref().filter(|_| part.is_none()),
+        value_b64: value_text.is_none().then(|| BASE64.encode(value)),
         version: version.map(|version| version.to_string()),
         ttl_ms: *ttl_ms,
     };
@@ -313,7 +362,7 @@ fn write_fields(
 }
 
 /// Whether a field can appear in a plain line: it has no separators and no terminal control characters.
-fn fits_plain(field: &[u8]) -> bool {
+pub(crate) fn fits_plain(field: &[u8]) -> bool {
     str::from_utf8(field).is_ok_and(|text| !text.contains(char::is_control))
 }
 

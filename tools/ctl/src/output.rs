@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use haystack_client::Versioned;
+use haystack_wire::database::Database;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 use serde_json::{Map, Value};
@@ -105,6 +106,16 @@ pub(crate) fn quoted(bytes: &[u8]) -> String {
     match str::from_utf8(bytes) {
         Ok(plain) if bytes.len() <= MOST && !plain.contains(char::is_control) => format!("`{plain}`"),
         _ => format!("`{text}`{more}"),
+    }
+}
+
+/// Quotes a stored key for a message, and names its database unless that is database 0.
+pub(crate) fn quoted_key(key: &[u8]) -> String {
+    match Database::split(key) {
+        (database, name) if database.number() > 0 => {
+            format!("{} in database {}", quoted(name), database.number())
+        }
+        _ => quoted(key),
     }
 }
 

@@ -18,6 +18,11 @@ pub struct Pushes {
 }
 
 impl Pushes {
+    /// The metadata of a list that was built by `count` pushes at its back.
+    pub const fn at_back(count: u64) -> Self {
+        Self { front: 0, back: count }
+    }
+
     /// Decodes a list's metadata.
     pub fn decode(metadata: &[u8]) -> Self {
         let both = metadata.first_chunk().map_or(0, |both| u128::from_be_bytes(*both));

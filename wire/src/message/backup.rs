@@ -12,6 +12,7 @@ use super::admin::SlotRange;
 use super::client::KEY_LIMIT;
 use super::data::{Item, Listed, TransactionId, Update};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
+use super::rows::{METADATA_BYTES_MAX, Row, SUBKEY_BYTES_MAX, Type};
 use crate::ids::{LogIndex, NodeId, Version};
 
 /// How long a leader may delay deciding log entries after a [`Step::Hold`].
@@ -20,10 +21,11 @@ pub const HOLD_MAX: Duration = Duration::from_millis(150);
 pub const IDLE_MAX: Duration = Duration::from_secs(30);
 
 const KEY: Blob = Blob(KEY_LIMIT);
+const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
 /// The list format of a page, limited only by the message size.
 const PAGE: Many<Plain> = Many::of(MESSAGE_LIMIT / 3, 3, Plain);
 
-/// One step of a backup in one partition. It needs the rights to read and to administer, and may be repeated.
+/// One step of a backup in one partition. It needs the right to read, and may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupRequest {
     /// The backup step to perform.
@@ -40,7 +42,13 @@ pub struct BackupRequest {
 impl BackupRequest {
     /// Whether the bytes of a command are an encoded backup request, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
-        matches!(command, [40..=46, ..])
+        matches!(command, [40..=46 | 52 | 53, ..])
+    }
+
+    /// Whether the bytes of a command are a [`Step::Probe`] or a [`Step::Hold`]. These begin a backup that delays writes,
+    /// so they need the right to administer. Later steps only work with that backup's random number.
+    pub const fn needs_admin(command: &[u8]) -> bool {
+        matches!(command, [40 | 41, ..])
     }
 }
 
@@ -72,11 +80,25 @@ pub enum Step {
     },
     /// Keeps the frozen state for another [`IDLE_MAX`].
     Renew {
-        /// Whether the client has read all keys, and now needs only the transaction decisions.
+        /// Whether the client has read all keys, and now needs only transaction decisions and the rows of locked keys.
         is_read: bool,
     },
     /// Resumes deciding log entries and drops the frozen state.
     End,
+    /// Reads frozen rows of a key that is not yet acknowledged, or was locked. Answered by [`BackupReply::Rows`].
+    Rows {
+        /// The key.
+        key: Bytes,
+        /// Read the rows after this subkey.
+        after: Option<Bytes>,
+        /// About how many bytes to return.
+        limit: u32,
+    },
+    /// Like [`Self::Hold`], but freezes only one key, ignores its lock, and delays no write.
+    Freeze {
+        /// The key.
+        key: Bytes,
+    },
 }
 
 /// The node and log position at which a partition's state is frozen.
@@ -104,15 +126,39 @@ pub struct LockedKey {
     pub transaction: TransactionId,
     /// The transaction's lock on the key.
     pub lock: KeyLock,
-    /// The locked key's stored value, if it has one.
+    /// The locked key's stored value, if it has one. An empty value may stand for a collection.
     pub item: Option<Item>,
 }
 
-/// Consecutive keys of a frozen state. Times to live are those at the moment of freezing.
+/// Consecutive rows of the [main index](Type::main_index) of a frozen collection.
 #[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowPage {
+    /// The collection's type.
+    pub kind: Type,
+    /// The collection's metadata.
+    pub metadata: Bytes,
+    /// The rows, in ascending order.
+    pub rows: Vec<Row>,
+    /// The subkey to continue after, unless this page is the last. Any page may be empty.
+    pub next: Option<Bytes>,
+}
+
+/// A collection in a [`FrozenPage`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FrozenCollection {
+    /// The key, with its version and time to live.
+    pub listed: Listed,
+    /// The first rows. If more follow, this key ends the page.
+    pub rows: RowPage,
+}
+
+/// Consecutive keys of a frozen state. Times to live are those at the moment of freezing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FrozenPage {
-    /// The keys that were not locked.
+    /// The strings that were not locked.
     pub entries: Vec<Listed>,
+    /// The collections that were not locked.
+    pub collections: Vec<FrozenCollection>,
     /// The keys that transactions had locked.
     pub locked: Vec<LockedKey>,
     /// The key to continue after, unless this page is the last. Any page may be empty.
@@ -133,6 +179,8 @@ pub enum BackupReply {
     Updates(Vec<Update>),
     /// The backup attempt cannot continue in this partition.
     Lost(Loss),
+    /// A page of rows, or `None` if the key held no collection.
+    Rows(Option<RowPage>),
 }
 
 /// Why a backup attempt cannot continue.
@@ -155,6 +203,8 @@ tagged!(Step {
     44 => Resolve { transaction: Plain, locks: PAGE },
     45 => Renew { is_read: Flag },
     46 => End,
+    52 => Rows { key: KEY, after: Maybe(SUBKEY), limit: Amount },
+    53 => Freeze { key: KEY },
 });
 
 tagged!(BackupReply {
@@ -163,6 +213,7 @@ tagged!(BackupReply {
     3 => Page(page: Plain),
     4 => Updates(updates: PAGE),
     5 => Lost(loss: Plain),
+    6 => Rows(page: Maybe(Plain)),
 });
 
 tagged!(Loss { 1 => Source, 2 => HoldExpired, 3 => Overrun });
@@ -171,4 +222,11 @@ record!(BackupRequest { step: Plain, backup: Fixed, slots: Plain, source: Maybe(
 record!(Source { node: Plain, index: Plain });
 record!(KeyLock { key: KEY, version: Plain });
 record!(LockedKey { transaction: Plain, lock: Plain, item: Maybe(Plain) });
-record!(FrozenPage { entries: PAGE, locked: PAGE, next: Maybe(KEY) });
+record!(RowPage {
+    kind: Plain,
+    metadata: Blob(METADATA_BYTES_MAX),
+    rows: Many::of(MESSAGE_LIMIT / 2, 2, Plain),
+    next: Maybe(SUBKEY)
+});
+record!(FrozenCollection { listed: Plain, rows: Plain });
+record!(FrozenPage { entries: PAGE, collections: PAGE, locked: PAGE, next: Maybe(KEY) });

@@ -83,9 +83,8 @@ impl Backups {
         })
     }
 
-    fn is_full(&self) -> bool {
+    fn running(&self) -> usize {
         self.attempts.iter().filter(|attempt| !matches!(attempt.state, State::Ended(_))).count()
-            == ATTEMPTS_MAX
     }
 
     fn find(&mut self, id: u64) -> Option<&mut Attempt> {
@@ -120,13 +119,14 @@ impl Backups {
             _ if !cx.replica.leads() => Action::Forward(cx.replica.leader_elsewhere()),
             (Some(source), _) if cx.replica.responds(source.node) => Action::Forward(Some(source.node)),
             (Some(source), Step::Read { .. }) if mutated!(cx.replica, OnePartitionRetried) => {
-                self.hold(cx, request.backup, request.slots);
+                self.hold(cx, request.backup, request.slots, None);
                 let index = self.find(request.backup).map_or(source.index, |attempt| attempt.index);
                 self.serve_frozen(cx, transfer, request, index)
             }
             (Some(_), _) => SOURCE_LOST,
             (None, Step::Probe) => self.probe(cx, request.slots),
-            (None, Step::Hold) => self.hold(cx, request.backup, request.slots),
+            (None, Step::Hold) => self.hold(cx, request.backup, request.slots, None),
+            (None, Step::Freeze { key }) => self.hold(cx, request.backup, request.slots, Some(key)),
             (None, Step::End) => {
                 self.end(cx.replica, transfer, request.backup, Loss::Source);
                 Action::Reply(BackupReply::Done)
@@ -136,8 +136,9 @@ impl Backups {
     }
 
     fn probe(&self, cx: &mut Context<'_>, slots: SlotRange) -> Action {
-        let is_busy =
-            self.is_full() || self.held_since.is_some() || self.cooldown_end > cx.now + COOLDOWN_LEFT_MAX;
+        let is_busy = self.running() == ATTEMPTS_MAX
+            || self.held_since.is_some()
+            || self.cooldown_end > cx.now + COOLDOWN_LEFT_MAX;
         match check_current(cx.replica, slots) {
             Err(refusal) => Action::Refuse(refusal),
             Ok(()) if is_busy => Action::Refuse(Refusal::Overloaded),
@@ -145,7 +146,8 @@ impl Backups {
         }
     }
 
-    fn hold(&mut self, cx: &mut Context<'_>, id: u64, slots: SlotRange) -> Action {
+    /// Freezes the partition, or the key `only`.
+    fn hold(&mut self, cx: &mut Context<'_>, id: u64, slots: SlotRange, only: Option<&[u8]>) -> Action {
         if let Err(refusal) = check_current(cx.replica, slots) {
             return Action::Refuse(refusal);
         }
@@ -155,7 +157,8 @@ impl Backups {
         if let Some(attempt) = self.find(id) {
             return Action::Reply(BackupReply::Held(Source { node, index: attempt.index }));
         }
-        if self.is_full() {
+        // Any reader may freeze a key, so half of the attempts are reserved for backups.
+        if self.running() >= only.map_or(ATTEMPTS_MAX, |_| ATTEMPTS_MAX / 2) {
             return Action::Refuse(Refusal::Overloaded);
         }
         if self.attempts.len() == ATTEMPTS_MAX {
@@ -163,8 +166,11 @@ impl Backups {
             self.attempts.remove(0);
         }
         store.begin_backup(id, index, time);
-        // A cluster's only partition needs no hold, since there is no other partition to be consistent with.
-        let is_alone = slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
+        if let Some(key) = only {
+            store.restrict_backup(id, key);
+        }
+        // One key, or a cluster's only partition, needs no hold: it has no other partition to be consistent with.
+        let is_alone = only.is_some() || slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
         let state =
             if is_alone || mutated!(cx.replica, ReleasedEarly) { State::Released } else { State::Holding };
         self.attempts.push(Attempt { id, index, state, used: cx.now });
@@ -214,6 +220,9 @@ impl Backups {
             }
             (Step::Read { after, limit }, _) => {
                 store.backup_page(id, after.as_deref(), *limit as usize).map(BackupReply::Page)
+            }
+            (Step::Rows { key, after, limit }, _) => {
+                store.backup_rows(id, key, after.as_deref(), *limit as usize).map(BackupReply::Rows)
             }
             (Step::Resolve { transaction, locks }, _) => {
                 store.backup_updates(id, *transaction, locks).map(BackupReply::Updates)

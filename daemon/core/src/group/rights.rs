@@ -17,7 +17,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             Kind::Query if TurnRequest::matches(bytes) => {
                 rights.read && rights.write || permits_turn_request(rights, bytes)
             }
-            Kind::Query => rights.read && (rights.admin || !BackupRequest::matches(bytes)),
+            Kind::Query => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
         },
         RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
     }

@@ -4,14 +4,17 @@
 //! to receive. From the sessions, it keeps only the transaction decisions that other partitions may not have applied
 //! yet.
 
-use std::collections::BTreeMap;
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
-use haystack_wire::message::backup::{FrozenPage, KeyLock, LockedKey};
+use haystack_wire::message::backup::{FrozenCollection, FrozenPage, KeyLock, LockedKey};
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
 
 use super::calls::{decisions_of, updates_of};
+use super::collections::{Collection, CollectionId};
 use super::frozen::{drop_saved, next_frozen};
 use super::locks::holder;
 use super::read::{BYTES_PER_SKIP, PAIR_OVERHEAD, remaining_ms};
@@ -44,6 +47,34 @@ impl Received {
     }
 }
 
+/// The size and the memory of a page that is being filled. Its keys and small values share one allocation.
+struct PageBuffer {
+    packed: BytesMut,
+    spent: usize,
+    limit: usize,
+}
+
+impl PageBuffer {
+    fn new(limit: usize) -> Self {
+        // The message must have room for the largest row beyond the limit.
+        let limit = limit.min(PAGE_LIMIT / 4);
+        Self { packed: BytesMut::with_capacity(limit), spent: 0, limit }
+    }
+
+    const fn is_full(&self) -> bool {
+        self.spent >= self.limit
+    }
+
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        self.packed.extend_from_slice(bytes);
+        self.packed.split().freeze()
+    }
+
+    fn value(&mut self, record: &Record<'_>) -> Bytes {
+        if record.packed_size() == 0 { record.share() } else { self.copy(record.value) }
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Backup {
     id: u64,
@@ -58,45 +89,61 @@ pub(super) struct Backup {
     records: Tree,
     deadlines: Tree,
     locks: Tree,
+    heads: Tree,
+    rows: Tree,
+    /// Acknowledged collections that have changed since the freeze. Their rows are no longer saved.
+    finished: BTreeSet<CollectionId>,
+    /// The collections of locked keys. The client reads their rows only after it has resolved their transaction.
+    pinned: BTreeMap<Box<[u8]>, Collection>,
+    pinned_ids: BTreeSet<CollectionId>,
+    /// Set for a backup of one key. Holds that key if it exists.
+    only: Option<Vec<Listed>>,
     decisions: BTreeMap<TransactionId, Bytes>,
-    decision_bytes: u64,
+    /// The memory of the decisions and of the pinned heads.
+    extra_bytes: u64,
 }
 
 impl Backup {
     #[cold]
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
-        if !self.includes(old) || self.received.covers(old.key) {
+        if !self.includes(old) {
             return;
         }
         let saved = match table {
+            Some(Table::Rows) if self.needs_row(old.key) => &mut self.rows,
+            _ if self.received == Received::All => return,
+            Some(Table::Heads) if self.received.covers(old.key) => {
+                return self.finished.extend(rows::id_of(old));
+            }
+            _ if self.received.covers(old.key) => return,
+            Some(Table::Heads) => &mut self.heads,
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
             Some(Table::Locks) => &mut self.locks,
-            Some(
-                Table::Schedule | Table::History | Table::Feeds | Table::Heads | Table::Rows | Table::Garbage,
-            ) => return,
+            Some(Table::Schedule | Table::History | Table::Feeds | Table::Rows | Table::Garbage) => return,
         };
         saved.put(old.key, old.version, Contents::of(old));
     }
 
     #[cold]
     pub(super) fn save_session(&mut self, id: SessionId, session: &Session) {
-        if session.touched < self.index {
+        if session.touched < self.index && self.only.is_none() {
             for (transaction, _, decision) in decisions_of(id, session) {
-                self.decision_bytes += REPLY_OVERHEAD + decision.len() as u64;
+                self.extra_bytes += REPLY_OVERHEAD + decision.len() as u64;
                 self.decisions.insert(transaction, decision.clone());
             }
         }
     }
 
-    pub(super) fn into_trees(self) -> [Tree; 3] {
-        [self.records, self.deadlines, self.locks]
+    pub(super) fn into_trees(self) -> [Tree; 5] {
+        [self.records, self.deadlines, self.locks, self.heads, self.rows]
     }
 
     fn bytes(&self) -> u64 {
-        let trees = [&self.records, &self.deadlines, &self.locks];
+        let trees = [&self.records, &self.deadlines, &self.locks, &self.heads, &self.rows];
         trees.iter().map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>()
-            + self.decision_bytes
+            + self.finished.len() as u64 * RECORD_OVERHEAD
+            + self.extra_bytes
     }
 
     /// Whether a row was written before the freeze. A row with another group's version was inherited in an earlier
@@ -107,7 +154,9 @@ impl Backup {
 
     /// Drops the saved values that the client has acknowledged, usually one page.
     fn acknowledge(&mut self, received: Received) {
-        for saved in [&mut self.records, &mut self.deadlines, &mut self.locks] {
+        let heads = self.heads.iter(None).take_while(|head| received.covers(head.key));
+        self.finished.extend(heads.filter_map(|head| rows::id_of(&head)));
+        for saved in [&mut self.records, &mut self.deadlines, &mut self.locks, &mut self.heads] {
             drop_saved(saved, |key| received.covers(key));
         }
         self.received = received;
@@ -118,17 +167,27 @@ impl Backup {
         self.deadlines.get(key).or_else(live).map(|row| leading_number(row.value))
     }
 
+    /// Adds an unlocked key to a page, with its first rows if it is a collection.
+    fn add(&self, store: &Store, listed: Listed, page: &mut FrozenPage, buffer: &mut PageBuffer) {
+        match listed.item.value.is_empty().then(|| self.collection(store, &listed.key)).flatten() {
+            Some(collection) => {
+                let rows = self.row_page(store, collection, None, buffer);
+                page.collections.push(FrozenCollection { listed, rows });
+            }
+            None => page.entries.push(listed),
+        }
+    }
+
     fn page(&self, store: &Store, after: Option<&[u8]>, limit: usize) -> FrozenPage {
+        let (mut page, mut buffer) = (FrozenPage::default(), PageBuffer::new(limit));
+        if let Some(only) = &self.only {
+            for listed in only.iter().filter(|_| after.is_none()) {
+                self.add(store, listed.clone(), &mut page, &mut buffer);
+            }
+            return page;
+        }
         let mut records = rows(&self.records, &store.records, after).peekable();
         let mut locks = rows(&self.locks, store.table(Table::Locks), after).peekable();
-        let mut page = FrozenPage { entries: Vec::new(), locked: Vec::new(), next: None };
-        // Keys and values share one allocation.
-        let mut packed = BytesMut::with_capacity(limit);
-        let mut own = |bytes: &[u8]| {
-            packed.extend_from_slice(bytes);
-            packed.split().freeze()
-        };
-        let mut spent = 0;
         // Merge the keys of records and locks, because a locked key may have no record yet.
         while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| row.key).min() {
             let record = records.next_if(|row| row.key == key).filter(|row| self.includes(row));
@@ -136,23 +195,26 @@ impl Backup {
             let deadline = self.deadline(store, key);
             let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);
             let item = record.filter(|_| is_alive).map(|record| Item {
-                value: if record.packed_size() == 0 { record.share() } else { own(record.value) },
+                value: buffer.value(&record),
                 version: record.version,
                 ttl_ms: deadline.map(|deadline| remaining_ms(deadline, self.time)),
             });
-            spent +=
+            buffer.spent +=
                 key.len() + item.as_ref().map_or(BYTES_PER_SKIP, |item| PAIR_OVERHEAD + item.value.len());
             match lock.and_then(|row| Some((holder(&row)?, row.version))) {
                 Some((transaction, version)) => {
                     page.locked.push(LockedKey {
                         transaction,
-                        lock: KeyLock { key: own(key), version },
+                        lock: KeyLock { key: buffer.copy(key), version },
                         item,
                     });
                 }
-                None => page.entries.extend(item.map(|item| Listed { key: own(key), item })),
+                None if let Some(item) = item => {
+                    self.add(store, Listed { key: buffer.copy(key), item }, &mut page, &mut buffer)
+                }
+                None => {}
             }
-            if spent >= limit {
+            if buffer.is_full() {
                 page.next = Some(Bytes::copy_from_slice(key));
                 break;
             }
@@ -181,8 +243,14 @@ impl Store {
             records: tree(),
             deadlines: tree(),
             locks: tree(),
+            heads: tree(),
+            rows: tree(),
+            finished: BTreeSet::new(),
+            pinned: BTreeMap::new(),
+            pinned_ids: BTreeSet::new(),
+            only: None,
             decisions: BTreeMap::new(),
-            decision_bytes: 0,
+            extra_bytes: 0,
         });
     }
 
@@ -199,20 +267,25 @@ impl Store {
     /// About `limit` bytes of the frozen keys after `after`. Returns `None` if they are no longer kept.
     pub fn backup_page(&mut self, id: u64, after: Option<&[u8]>, limit: usize) -> Option<FrozenPage> {
         let (at, received) = (self.find_backup(id)?, Received::up_to(after));
+        if self.overlays.backups[at].only.is_some() {
+            return Some(self.overlays.backups[at].page(self, after, limit));
+        }
         let drops_early = mutated!(self.limits, OverlayDroppedEarly);
         if received < self.overlays.backups[at].received && !drops_early {
             return None;
         }
         // The client may request this page again, so drop only the saved values before it.
         self.overlays.backups[at].acknowledge(received);
-        let page = self.overlays.backups[at].page(self, after, limit.min(PAGE_LIMIT));
+        let page = self.overlays.backups[at].page(self, after, limit);
+        page.locked.iter().for_each(|locked| self.pin(at, &locked.lock.key));
         if drops_early {
             self.overlays.backups[at].acknowledge(Received::up_to(page.next.as_deref()));
         }
         Some(page)
     }
 
-    /// Records that the client has received all keys. Only transaction decisions are kept from now on.
+    /// Records that the client has received all keys. Only transaction decisions and the collections of locked
+    /// keys are kept from now on.
     pub fn acknowledge_backup(&mut self, id: u64) {
         if let Some(at) = self.find_backup(id) {
             self.overlays.backups[at].acknowledge(Received::All);

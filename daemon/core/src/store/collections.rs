@@ -66,7 +66,7 @@ impl CollectionId {
 }
 
 /// A row of [`Table::Heads`]. Its value is the number of the ID as a varint, and then the encoded head.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Collection {
     pub(super) id: CollectionId,
     pub(super) head: Head,

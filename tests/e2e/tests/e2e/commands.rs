@@ -1,7 +1,9 @@
-//! The `haystackctl` commands of feature level 3 against real daemons.
+//! The `haystackctl` commands of feature levels 3 and 4 against real daemons.
 
+mod collections;
 mod data;
 mod files;
+mod import;
 mod lock;
 mod restore;
 mod tokens;

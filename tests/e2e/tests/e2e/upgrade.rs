@@ -145,6 +145,38 @@ fn the_old_haystackctl_works_with_new_daemons() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
+fn old_programs_refuse_collections_instead_of_omitting_them() {
+    const LIST: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
+    let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup").display().to_string();
+    let [first, second, new] =
+        [FIRST.binary("haystackctl"), SECOND.binary("haystackctl"), binary("haystackctl")]
+            .map(|program| Ctl::new(program, &cluster));
+    new.run("load -", &format!("a\tstring\n{LIST}"), 0);
+    for old in [&first, &second] {
+        old.run("dump", "", 3);
+        old.run("load -", LIST, 2);
+        old.run("load -", r#"{"key":"k","db":1,"value":"v"}"#, 2);
+    }
+    second.run("dump --prefix l", "", 3);
+    second.run(&format!("backup {file}"), "", 3);
+    assert!(!Path::new(&file).exists());
+    new.ok(&format!("backup {file}"));
+    second.run(&format!("backup --verify {file}"), "", 2);
+
+    let older = Cluster::bootstrap_keyed(SECOND.binary("haystackd"), 1, FLAGS);
+    Ctl::new(SECOND.binary("haystackctl"), &older).run(&format!("restore {file}"), "", 2);
+    let new = Ctl::new(binary("haystackctl"), &older);
+    for line in [format!("restore {file}"), format!("restore --prefix l {file}"), "load -".to_owned()] {
+        assert!(new.run(&format!("{line} --json"), LIST, 3).contains("feature level 4"), "{line}");
+    }
+    new.run("put k v --db 1", "", 3);
+    new.run("load -", "empty", 0);
+    assert_eq!([new.ok("get empty"), new.ok("dump")], ["", "empty\n"]);
+}
+
+#[test]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;

@@ -125,6 +125,15 @@ pub(crate) async fn take(
                 }
                 io.sleep(if io.is_active() { pause } else { 0 }).await;
             }
+            Some(BackupOutput::Parts(parts)) => {
+                for (Listed { key, item }, _) in parts.into_iter().filter(|(_, part)| part.is_last) {
+                    ensure!(
+                        file.items.insert(key.clone(), item).is_none(),
+                        Cut,
+                        "a backup has {key:?} twice"
+                    );
+                }
+            }
             Some(BackupOutput::Complete(_)) => {
                 io.count("backups");
                 io.observed().count("backups_restarted", (file.attempts > 1).into());

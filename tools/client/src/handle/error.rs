@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Failure, TRANSACTION_BYTES_MAX};
+use haystack_wire::message::rows::Type;
 use thiserror::Error;
 
 use crate::core::data::{Invalid, TaskError};
@@ -105,6 +106,19 @@ pub enum ClientError {
          cluster was only slow, use a longer time to live"
     )]
     LockLost,
+    /// A listing with values reached a collection of the Redis port, which has no value to return.
+    #[error(
+        "the key `{}` holds a {}, which has no single value: list with `ListOptions::with_collections` or \
+         `keys_only`, and read it through the Redis port",
+        .key.escape_ascii(), .kind.name()
+    )]
+    #[non_exhaustive]
+    Collection {
+        /// The collection's key. All earlier keys have been returned.
+        key: Bytes,
+        /// The collection's type.
+        kind: Type,
+    },
 }
 
 impl ClientError {

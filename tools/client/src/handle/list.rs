@@ -10,7 +10,9 @@ use bytes::Bytes;
 use event_listener::EventListener;
 use futures_core::Stream;
 use haystack_wire::ids::Version;
-use haystack_wire::message::data::Listed;
+use haystack_wire::internal::is_listed;
+use haystack_wire::message::data::{Listed, TypedEntry};
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
 use super::shared::Owned;
@@ -31,12 +33,13 @@ pub struct ListOptions {
     prefix: Bytes,
     after: Option<Bytes>,
     values: bool,
+    collections: bool,
 }
 
 impl ListOptions {
     /// Lists the keys that start with `prefix`, with their values.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
-        Self { prefix: own(prefix), after: None, values: true }
+        Self { prefix: own(prefix), after: None, values: true, collections: false }
     }
 
     /// Lists only keys after this one, for example to continue a listing that failed.
@@ -48,6 +51,13 @@ impl ListOptions {
     /// Leaves the values empty, which saves transferring them.
     pub const fn keys_only(mut self) -> Self {
         self.values = false;
+        self.with_collections()
+    }
+
+    /// Returns each collection of the Redis port with an empty value and its [type](Entry::collection), instead of
+    /// ending with [`ClientError::Collection`].
+    pub const fn with_collections(mut self) -> Self {
+        self.collections = true;
         self
     }
 }
@@ -64,6 +74,8 @@ pub struct Entry {
     pub version: Version,
     /// The remaining time to live when the page was read, or `None` if the key does not expire.
     pub ttl: Option<Duration>,
+    /// The type of the collection that the key holds, or `None` for a string.
+    pub collection: Option<Type>,
 }
 
 /// A stream of entries in key order, from [`Client::list`]. It ends after the last entry or the first error.
@@ -71,6 +83,7 @@ pub struct Entry {
 #[must_use = "a listing has no effect unless it is read"]
 pub struct List {
     task: Owned<Lister>,
+    options: ListOptions,
     listener: Option<EventListener>,
     has_ended: bool,
 }
@@ -93,11 +106,19 @@ impl Stream for List {
         let mut needs_page = false;
         let polled = this.task.poll_until(&mut this.listener, cx, |state| {
             let was_waiting = state.machine.is_waiting();
-            let found = state.machine.poll_entry();
+            let found = loop {
+                match state.machine.poll_typed_entry() {
+                    Ok(Some(entry)) if !is_listed(&this.options.prefix, &entry.listed.key) => {}
+                    found => break found,
+                }
+            };
             needs_page |= !was_waiting && state.machine.is_waiting();
             match found {
                 Err(error) => Some(Err(error.into())),
                 Ok(None) if !state.machine.is_finished() => Some(Err(state.map_error.clone()?.into())),
+                Ok(Some(TypedEntry { listed, kind: Some(kind) })) if !this.options.collections => {
+                    Some(Err(ClientError::Collection { key: listed.key, kind }))
+                }
                 Ok(found) => Some(Ok(found)),
             }
         });
@@ -106,7 +127,8 @@ impl Stream for List {
         }
         let next = ready!(polled).transpose();
         this.has_ended = !matches!(next, Some(Ok(_)));
-        let entry = |Listed { key, item }| Entry {
+        let entry = |TypedEntry { listed: Listed { key, item }, kind }| Entry {
+            collection: kind,
             key,
             value: item.value,
             version: item.version,
@@ -121,15 +143,18 @@ impl Client {
     ///
     /// A listing is not a snapshot. It includes every key that exists for its whole duration, and no key twice. The
     /// timeout applies to each page.
+    ///
+    /// It ends with [`ClientError::Collection`] at a hash, list or other collection. The keys of Redis databases 1 to 15
+    /// and other internal keys are left out, unless `prefix` begins with `{haystack.`.
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> List {
         self.list_with(ListOptions::prefix(prefix))
     }
 
     /// Like [`list`](Self::list), with options.
     pub fn list_with(&self, options: ListOptions) -> List {
-        let lister = Lister::new(options.prefix, options.after, options.values);
+        let lister = Lister::typed(options.prefix.clone(), options.after.clone(), options.values);
         let task = Owned::start(&self.shared, lister, self.timeout, None);
-        List { task, listener: None, has_ended: false }
+        List { task, options, listener: None, has_ended: false }
     }
 
     /// Deletes the keys that start with `prefix`, and returns their number. It needs the rights to read and to write.

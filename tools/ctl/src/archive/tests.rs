@@ -1,3 +1,4 @@
+use haystack_wire::message::data::TTL_MAX_MS;
 use haystack_wire::slot::even_partitions;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
@@ -14,7 +15,7 @@ const RECORDS_AT: usize = 73;
 const TRAILER_AT: usize = 131;
 
 fn record(key: &[u8], value: &[u8]) -> Record {
-    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ttl_ms: None }
+    Record::string(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
 }
 
 fn golden_records() -> Vec<Record> {
@@ -58,6 +59,30 @@ fn the_golden_file_with_expiry_round_trips_and_an_out_of_range_ttl_is_rejected()
     for ttl_ms in [0, TTL_MAX_MS + 1] {
         let (file, _) = write(&with(ttl_ms), ranges(1)).unwrap();
         assert!(matches!(read(&file), Err(Defect::Damaged(_, "a record is invalid"))));
+    }
+}
+
+/// A list in two parts, with a string between them, and then one collection of each other type.
+fn collections() -> Vec<Record> {
+    let lines = include_str!("../../../../tests/fuzz/seeds/lines/collections").lines();
+    lines.map(|line| crate::lines::parse_json(line.as_bytes()).unwrap()).collect()
+}
+
+#[test]
+fn the_golden_file_with_collections_round_trips() {
+    let golden = include_bytes!("../../../../tests/fuzz/seeds/backup/format-1-collections");
+    let (file, summary) = write(&collections(), ranges(1)).unwrap();
+    assert_eq!((&file[..], summary.totals.records), (&golden[..], 6));
+    assert_eq!(read(golden).unwrap(), (collections(), summary));
+}
+
+#[test]
+fn a_collection_without_its_first_or_last_part_is_detected() {
+    for missing in [0, 2] {
+        let mut records = collections();
+        records.remove(missing);
+        let defect = read(&write(&records, ranges(1)).unwrap().0).unwrap_err().to_string();
+        assert!(defect.contains("part of a collection is missing"), "{defect}");
     }
 }
 
@@ -111,7 +136,7 @@ fn missing_repeated_and_trailing_blocks_are_detected() {
 fn newer_archive_error_names_the_unknown_version_block_type_or_flags() {
     assert!(defect_with(MAGIC.len(), 2).contains("newer release (format version 2)"));
     assert!(defect_with(RECORDS_AT, 9).contains("newer release (block type 9)"));
-    assert!(defect_with(RECORDS_AT + 5, 2).contains("newer release (record flags 2)"));
+    assert!(defect_with(RECORDS_AT + 5, 4).contains("newer release (record flags 4)"));
 }
 
 #[test]

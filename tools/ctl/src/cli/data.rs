@@ -2,16 +2,54 @@
 
 use std::ffi::{OsStr, OsString};
 
+use bytes::Bytes;
 use haystack_client::Version;
 use haystack_input::units;
+use haystack_wire::database::Database;
 use haystack_wire::message::data::TTL_MAX_MS;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup};
 
 use super::{Options, version};
 
+/// The option that selects a database.
+#[derive(Clone, Copy, Debug, StructOpt)]
+pub(crate) struct Db {
+    /// Redis database, from 0 to 15
+    #[structopt(long = "db", value_name = "N", parse(try_from_str = database), allow_hyphen_values = true)]
+    pub(crate) given: Option<Database>,
+}
+
+impl Db {
+    pub(crate) fn get(self) -> Database {
+        self.given.unwrap_or_default()
+    }
+
+    /// The stored form of a key or prefix.
+    pub(crate) fn key(self, name: &OsStr) -> Bytes {
+        [self.get().prefix(), name.as_encoded_bytes()].concat().into()
+    }
+
+    /// Reverses [`Self::key`].
+    pub(crate) fn name(self, key: &Bytes) -> Bytes {
+        key.slice(self.get().prefix().len()..)
+    }
+}
+
+pub(super) fn database(text: &str) -> Result<Database, String> {
+    text.parse::<u8>()
+        .ok()
+        .and_then(Database::new)
+        .ok_or_else(|| format!("invalid database `{text}`: use a number from 0 to 15"))
+}
+
+const GET_HELP: &str = "COLLECTIONS:
+    A hash, list, set, sorted set or stream is printed as it was at one instant, with one element per line and tabs
+    within an element. An element that is binary, has control characters or would be ambiguous is printed as JSON";
+
 /// Arguments of `get`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = GET_HELP)]
 pub(crate) struct Get {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
@@ -19,6 +57,8 @@ pub(crate) struct Get {
     /// Read from any replica, even a stale one; print the staleness to standard error
     #[structopt(long)]
     pub(crate) stale: bool,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -37,6 +77,8 @@ pub(crate) struct Put {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
+    pub(crate) db: Db,
+    #[structopt(flatten)]
     pub(super) options: Options,
 }
 
@@ -53,9 +95,11 @@ pub(crate) struct Delete {
     /// Delete all keys that start with PREFIX, and print their number. Not atomic
     #[structopt(long, value_name = "PREFIX", parse(from_os_str), group = "keys")]
     pub(crate) prefix: Option<OsString>,
-    /// Do not ask for confirmation of an empty prefix, which deletes every key
+    /// Do not ask for confirmation of an empty prefix, which deletes every key of the database
     #[structopt(long)]
     pub(crate) yes: bool,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -93,6 +137,8 @@ pub(crate) struct Cas {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
     #[structopt(flatten)]
+    pub(crate) db: Db,
+    #[structopt(flatten)]
     pub(super) options: Options,
 }
 
@@ -102,6 +148,8 @@ pub(crate) struct OneKey {
     /// Key; if it starts with `-`, put `--` before it
     #[structopt(value_name = "KEY", parse(from_os_str))]
     pub(crate) key: OsString,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -115,6 +163,8 @@ pub(crate) struct Expire {
     /// Time to live from now, such as 30s or 12h. The time pauses while all replicas are down
     #[structopt(value_name = "DURATION", parse(try_from_str = ttl_ms))]
     pub(crate) ttl: u64,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -133,6 +183,8 @@ pub(crate) struct Incr {
     /// expiry. The time pauses while all replicas are down
     #[structopt(long, value_name = "DURATION", parse(try_from_str = ttl_ms), allow_hyphen_values = true)]
     pub(crate) ttl: Option<u64>,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }
@@ -155,6 +207,8 @@ pub(crate) struct List {
     #[structopt(short = "0", long)]
     pub(crate) null: bool,
     #[structopt(flatten)]
+    pub(crate) db: Db,
+    #[structopt(flatten)]
     pub(super) options: Options,
 }
 
@@ -169,6 +223,10 @@ const DUMP_HELP: &str = r#"OUTPUT:
     One line per key: the key, a tab and the value, or only the key if its value is empty. A record that expires, is
     binary, has control characters or would be ambiguous is printed as JSON, such as {"key":"k","value":"v","ttl_ms":500}
 
+COLLECTIONS AND DATABASES:
+    These are JSON records, such as {"key":"k","db":1,"type":"list","elements":["a","b"]}. A large collection takes several
+    records, all from one instant. Without --db and --prefix, all databases are exported
+
 EXPIRY:
     A dump stores the remaining time to live. After `load`, a key or a held lock returns with that time"#;
 
@@ -179,6 +237,8 @@ pub(crate) struct Dump {
     /// Export only keys that start with PREFIX, in key order
     #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
     pub(crate) prefix: Option<OsString>,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

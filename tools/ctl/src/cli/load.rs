@@ -5,10 +5,15 @@ use std::str::FromStr;
 
 use structopt::StructOpt;
 
-use super::Options;
+use super::{Db, Options};
+
+const HELP: &str = r#"COLLECTIONS AND DATABASES:
+    These need JSON records, such as {"key":"k","db":1,"type":"hash","elements":[["field","value"]]}. A collection
+    replaces its key atomically, once its last record has arrived. --db N loads the records of database 0 into database N"#;
 
 /// Arguments of `load`.
 #[derive(Debug, StructOpt)]
+#[structopt(after_help = HELP)]
 pub(crate) struct Load {
     /// Input file, or `-` for standard input. gzip and UTF-16 are decoded automatically
     #[structopt(value_name = "FILE", parse(from_os_str))]
@@ -27,6 +32,8 @@ pub(crate) struct Load {
     /// Load the first row even if it looks like column names
     #[structopt(long)]
     pub(crate) no_header: bool,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -6,10 +6,13 @@ use std::path::PathBuf;
 use haystack_wire::history::RESTORABLE_MAX;
 use structopt::StructOpt;
 
-use super::Options;
+use super::{Db, Options};
 
 const HELP: &str = "EXPIRY:
-    Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup";
+    Without --drop-expired, a key or a held lock returns with the time to live that it had left in the backup
+
+DATABASES:
+    A prefix applies to database 0, or to that of --db. An empty prefix without --db matches the keys of all databases";
 
 /// Arguments of `restore`.
 #[derive(Debug, StructOpt)]
@@ -33,6 +36,8 @@ pub(crate) struct Restore {
     /// Issue only fencing tokens above TOKEN, the highest that was ever issued, and proceed even if clocks disagree
     #[structopt(long, value_name = "TOKEN", parse(try_from_str = token), conflicts_with = "prefix")]
     pub(crate) tokens_above: Option<u64>,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -2,7 +2,7 @@
 
 use structopt::StructOpt;
 
-use super::Options;
+use super::{Db, Options};
 
 /// The input format, for `--help`. A test runs the example.
 pub(crate) const TXN_HELP: &str = r#"EXAMPLE:
@@ -37,6 +37,8 @@ OUTPUT:
 #[derive(Debug, StructOpt)]
 #[structopt(usage = "haystackctl txn [OPTIONS] < FILE", after_help = TXN_HELP)]
 pub(crate) struct Txn {
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -5,13 +5,14 @@ use std::ffi::OsString;
 use structopt::StructOpt;
 use structopt::clap::ArgGroup;
 
-use super::Options;
+use super::{Db, Options};
 
 const HELP: &str = "OUTPUT:
     One line per change: the event (`put`, `delete` or `expire`), a tab and the key, and for `put` a tab and the value.
     As in `dump`, what follows the event is JSON if it is binary, has control characters or would be ambiguous.
     Changes are ordered only per key. `expire` means that a time to live has ended. Changing one is not an event,
     except through the Redis port, which writes the value again.
+    A change of a collection is a `put` with an empty value; `get` shows its elements.
     Standard error shows a resume token at the start and at the end, and reports lost contact with the cluster";
 
 /// Arguments of `watch`.
@@ -31,6 +32,8 @@ pub(crate) struct Watch {
     /// Continue an earlier watch of the same keys, from the token that it printed. Changes are kept for up to 5 minutes
     #[structopt(long, value_name = "TOKEN", allow_hyphen_values = true)]
     pub(crate) resume: Option<String>,
+    #[structopt(flatten)]
+    pub(crate) db: Db,
     #[structopt(flatten)]
     pub(super) options: Options,
 }

@@ -16,10 +16,11 @@ use haystack_status::events::time;
 use serde_json::{Value, json};
 
 use super::meter::Meter;
-use super::walk::{Order, Walk, slots_of};
+use super::walk::{Order, Pages as _, Walk, slots_of};
 use crate::archive::{Header, Reader, Summary, Totals, Writer};
 use crate::cli::Backup;
 use crate::clock::{now, unix_ms};
+use crate::collections::reader::ReadError;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::{output, units};
@@ -180,8 +181,11 @@ fn copy(
         walk.next(connection).map_err(|(slots, error)| unreadable(slots, &error, context))?
     {
         signals.check()?;
-        page.records.iter().try_for_each(|(record, _)| writer.add(record)).map_err(cannot_write)?;
         scanned.extend((!page.more).then_some(slots));
+        connection.expand(page, &mut |record, _| writer.add(&record)).map_err(|error| match error {
+            ReadError::Cluster(error) => unreadable(slots, &error, context),
+            ReadError::Output(error) => cannot_write(error),
+        })?;
         meter.show(|| format!("backed up {} so far", describe(writer.totals())));
     }
     check_history(&map, connection, context)?;

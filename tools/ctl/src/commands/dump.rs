@@ -3,26 +3,30 @@
 //! Keys are sorted within each partition. With a prefix, they are sorted across all partitions.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write};
-use std::os::unix::ffi::OsStrExt as _;
 
-use haystack_client::{Error, SlotRange, Version};
+use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
+use haystack_wire::message::data::{Item, Listed, TypedEntry};
 use indicatif::ProgressBar;
 
-use super::walk::{Order, Pages, Walk, record, slots_of};
+use super::walk::{Order, Page, Pages, Walk, slots_of};
 use crate::cli::Dump;
 use crate::clock::now;
+use crate::collections::reader::ReadError;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::lines::{self, DumpWriter, Record};
 use crate::output;
+
+/// With a prefix, keys are collected up to this memory, so that their collections are read together.
+const PAGE_BYTES: usize = 256 << 10;
 
 /// Writes all keys and values.
 ///
 /// # Errors
 /// If a page cannot be read in time, or standard output cannot be written.
 pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
-    if let Some(prefix) = &asked.prefix {
-        return dump_prefix(prefix.as_bytes(), context);
+    if asked.prefix.is_some() || asked.db.given.is_some() {
+        return dump_prefix(&asked.db.key(asked.prefix.as_deref().unwrap_or_default()), context);
     }
     let start = now();
     let mut connection = context.open()?;
@@ -66,29 +70,56 @@ pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
 
 fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     let start = now();
-    let (mut out, mut line) = (BufWriter::new(io::stdout().lock()), Vec::new());
-    let (mut writer, mut tally) = (DumpWriter::default(), Tally::default());
-    for entry in context.client()?.list(prefix) {
-        let entry = entry.map_err(|error| {
-            let stopped = format!("the dump is NOT complete: it stopped after {}", tally.text());
-            context.client_failure(&error, false).prefixed(&stopped)
-        })?;
-        let record = record(entry.key, entry.value, output::millis(entry.ttl));
-        line.clear();
-        write_record(&record, entry.version, context.json, &mut writer, &mut line);
-        if let Err(error) = out.write_all(&line) {
-            return unwritable(error);
+    let (mut output, mut tally) = (Output::new(io::stdout().lock(), context.json), Tally::default());
+    let stopped = |failure: Failure, tally: Tally| {
+        failure.prefixed(&format!("the dump is NOT complete: it stopped after {}", tally.text()))
+    };
+    let mut entries = context.client()?.list_with(ListOptions::prefix(prefix).with_collections()).peekable();
+    let (mut connection, mut page, mut bytes) = (context.open()?, Page::default(), 0);
+    while let Some(entry) = entries.next() {
+        let Entry { key, value, version, ttl, collection: kind, .. } =
+            entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;
+        bytes += size_of::<Record>() + key.len() + value.len();
+        let item = Item { value, version, ttl_ms: output::millis(ttl) };
+        page.push(TypedEntry { listed: Listed { key, item }, kind });
+        if bytes >= PAGE_BYTES || !matches!(entries.peek(), Some(Ok(_))) {
+            match output.write_page(&mut connection, std::mem::take(&mut page), &mut tally) {
+                Ok(()) => bytes = 0,
+                Err(ReadError::Output(error)) => return unwritable(error),
+                Err(error) => return Err(stopped(error.failure(context), tally)),
+            }
         }
-        tally.add(&record);
     }
-    out.flush().map_or_else(unwritable, |()| {
-        say(&format!("dumped {} in {:.2} s", tally.text(), (now() - start).as_secs_f64()));
-        Ok(Exit::Done)
-    })
+    say(&format!("dumped {} in {:.2} s", tally.text(), (now() - start).as_secs_f64()));
+    Ok(Exit::Done)
 }
 
-fn write_record(record: &Record, version: Version, json: bool, writer: &mut DumpWriter, out: &mut Vec<u8>) {
-    if json { lines::write_json(record, version, out) } else { writer.write(record, out) }
+/// Writes records as lines.
+struct Output<W: Write> {
+    out: BufWriter<W>,
+    writer: DumpWriter,
+    json: bool,
+}
+
+impl<W: Write> Output<W> {
+    fn new(out: W, json: bool) -> Self {
+        Self { out: BufWriter::with_capacity(PAGE_BYTES, out), writer: DumpWriter::default(), json }
+    }
+
+    fn write_page(&mut self, pages: &mut impl Pages, page: Page, tally: &mut Tally) -> Result<(), ReadError> {
+        let mut line = Vec::new();
+        pages.expand(page, &mut |record, version: Version| {
+            line.clear();
+            if self.json {
+                lines::write_json(&record, version, &mut line);
+            } else {
+                self.writer.write(&record, &mut line);
+            }
+            tally.add(&record);
+            self.out.write_all(&line)
+        })?;
+        Ok(self.out.flush()?)
+    }
 }
 
 fn unwritable(error: io::Error) -> Result<Exit, Failure> {
@@ -115,9 +146,9 @@ struct Tally {
 }
 
 impl Tally {
-    const fn add(&mut self, record: &Record) {
-        self.keys += 1;
-        self.bytes += (record.key.len() + record.value.len()) as u64;
+    fn add(&mut self, record: &Record) {
+        self.keys += u64::from(record.is_last());
+        self.bytes += record.bytes() as u64;
     }
 
     fn text(&self) -> String {
@@ -151,20 +182,18 @@ fn write_all(
     tally: &mut Tally,
     mut progress: impl FnMut(&Tally),
 ) -> Result<(), Ended> {
-    let mut text = Vec::new();
-    let mut writer = DumpWriter::default();
+    let mut output = Output::new(out, json);
     let mut walk = Walk::new(parts, Order::Sequential);
-    while let Some((_, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
-        text.clear();
-        for (record, version) in &page.records {
-            write_record(record, *version, json, &mut writer, &mut text);
-            tally.add(record);
-        }
-        out.write_all(&text)?;
-        tally.parts += usize::from(!page.more);
+    while let Some((slots, page)) = walk.next(pages).map_err(|(slots, error)| Ended::Cluster(slots, error))? {
+        let is_last = !page.more;
+        output.write_page(pages, page, tally).map_err(|error| match error {
+            ReadError::Cluster(error) => Ended::Cluster(slots, error),
+            ReadError::Output(error) => error.into(),
+        })?;
+        tally.parts += usize::from(is_last);
         progress(tally);
     }
-    Ok(out.flush()?)
+    Ok(())
 }
 
 #[cfg(test)]

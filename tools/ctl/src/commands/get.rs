@@ -1,28 +1,58 @@
 //! `get`: reads one key.
 
+use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
+use std::time::Duration;
 
-use haystack_client::{StaleRead, Versioned};
+use bytes::Bytes;
+use haystack_client::{Connection, Error, Refusal, StaleRead, Version, Versioned};
+use haystack_elements::{Typed, elements_of};
+use haystack_wire::database::Database;
+use haystack_wire::layout::part::Part;
 use serde_json::{Value, json};
 
 use crate::cli::Get;
+use crate::collections::reader::{self, ReadError};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::lines::fits_plain;
 use crate::output;
+
+/// How long a stale read waits for a leader to say whether an empty value stands for a collection.
+const STALE_TYPE_WAIT: Duration = Duration::from_secs(1);
 
 /// Prints what is stored under a key.
 ///
 /// # Errors
 /// If no replica that can serve the read answers.
 pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
-    let key = asked.key.as_bytes();
+    let (key, stored) = (asked.key.as_bytes(), asked.db.key(&asked.key));
     let mut connection = context.open()?;
-    let (found, stale) = if asked.stale {
-        let read = connection.get_stale(key).map_err(|error| context.failure(&error, false))?;
+    let (mut found, stale) = if asked.stale {
+        let read = connection.get_stale(&stored).map_err(|error| context.failure(&error, false))?;
         (read.found.clone(), Some(read))
     } else {
-        (connection.get(key).map_err(|error| context.failure(&error, false))?, None)
+        (connection.get(&stored).map_err(|error| context.failure(&error, false))?, None)
     };
+    let is_empty = found.as_ref().is_some_and(|found| found.value.is_empty());
+    if is_empty && (!asked.stale || is_collection_now(&mut connection, &stored, context)) {
+        let (mut string, mut is_collection) = (None, false);
+        let read = reader::read(&mut connection, &[stored], &mut |record, version| {
+            (string, is_collection) =
+                (Some(Versioned { value: record.value, version }), record.part.is_some());
+            record.part.map_or(Ok(()), |part| print_part(key, &part, version, context.json))
+        });
+        match read {
+            Ok(()) if is_collection => return Ok(Exit::Done),
+            Ok(()) => found = string,
+            // A daemon that does not know the request has no collections.
+            Err(ReadError::Cluster(Error::Refused(Refusal::Malformed))) => {}
+            Err(ReadError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Ok(Exit::Done);
+            }
+            Err(error) => return Err(error.failure(context)),
+        }
+    }
     if context.json {
         output::json(&shape(key, found.as_ref(), stale.as_ref()))?;
     } else {
@@ -35,6 +65,42 @@ pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
         }
     }
     Ok(if found.is_some() { Exit::Done } else { Exit::No })
+}
+
+/// Whether the leader says that the key holds a collection. A stale read must also work without a leader.
+fn is_collection_now(connection: &mut Connection, key: &Bytes, context: &Context) -> bool {
+    connection.set_timeout(context.timeout.min(STALE_TYPE_WAIT));
+    let kind = reader::type_of(connection, key);
+    connection.set_timeout(context.timeout);
+    kind.inspect_err(|_| say("warning: without a leader, a collection cannot be told from an empty value"))
+        .is_ok_and(|kind| kind.is_some())
+}
+
+fn print_part(key: &[u8], part: &Part, version: Version, json: bool) -> io::Result<()> {
+    let mut text = Vec::new();
+    if json {
+        let mut object = json!(Typed::new(Database::default(), Some(part)));
+        output::about(key).into_iter().for_each(|(name, value)| object[name] = value);
+        (object["found"], object["version"]) = (true.into(), version.to_string().into());
+        return writeln!(io::stdout(), "{object}");
+    }
+    for element in elements_of(part) {
+        let words = element.words();
+        let resembles_json = [&b"\""[..], b"[", b"{\"b64\""].iter().any(|start| words[0].starts_with(start));
+        let is_plain = !resembles_json && words.iter().all(|word| fits_plain(word));
+        text.extend(if is_plain { words.join(&b'\t') } else { element.to_json().to_string().into_bytes() });
+        text.push(b'\n');
+    }
+    io::stdout().write_all(&text)?;
+    if part.is_last {
+        say(&format!(
+            "{} is a {} of {}",
+            output::quoted(key),
+            part.kind.name(),
+            output::count(part.end(), "element")
+        ));
+    }
+    Ok(())
 }
 
 fn age(read: &StaleRead) -> String {

@@ -19,6 +19,8 @@ use std::io::{self, Read};
 use haystack_client::{ClientError, Connection, Error, Refusal};
 
 use crate::cli::Load;
+use crate::collections::NEEDS_LEVEL;
+use crate::collections::writer::{Mode, Writer};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::{output, signals};
@@ -36,6 +38,9 @@ pub(super) use report::Report;
 /// has started appear in the report and the exit status instead.
 pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let name = asked.file.display().to_string();
+    if ["redis://", "rediss://"].iter().any(|scheme| name.starts_with(scheme)) {
+        return Err(Failure::usage("`load` reads files: use `haystackctl import URL` for a running Redis"));
+    }
     let (input, size): (Box<dyn Read + Send>, Option<u64>) = if name == "-" {
         (Box::new(io::stdin()), None)
     } else {
@@ -65,8 +70,9 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let size = size.filter(|_| !source.is_decoded);
     let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
-    let mut pipe = ConnectionPipe::new(&mut connection);
+    let mut pipe = ConnectionPipe::new(&mut connection, Writer::new(Mode::Overwrite));
     let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress)
+        .with_database(asked.db.get())
         .until(&interrupt)
         .run();
     if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
@@ -74,6 +80,9 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     }
     progress.finish();
     let stop = report.stop.as_ref().map(|stop| match &stop.error {
+        Error::Refused(Refusal::Malformed) if report.stopped_at_collection => {
+            Failure::new(Exit::Refused, NEEDS_LEVEL)
+        }
         Error::Refused(Refusal::Malformed) => {
             context.client_failure(&ClientError::FeatureLevel, true).prefixed("the record has a time to live")
         }

@@ -22,7 +22,7 @@ pub(crate) fn locate(asked: &Where, context: &Context) -> Result<Exit, Failure> 
     let key = asked.key.as_bytes();
     let view = ask(context)?;
     view.founded()?;
-    let slot = slot_of(key);
+    let slot = slot_of(&asked.db.key(&asked.key));
     let group = group_of(&view, slot).ok_or_else(|| {
         Failure::new(Exit::Unreachable, format!("{} reports no partition for slot {slot}", view.base.name))
     })?;

@@ -1,5 +1,6 @@
 //! `list` and `delete --prefix`.
 
+use std::ffi::OsStr;
 use std::io::{self, BufWriter, ErrorKind, Write as _};
 use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
@@ -9,7 +10,7 @@ use haystack_client::{Entry, ListOptions};
 use serde_json::Value;
 
 use super::meter::Meter;
-use crate::cli::List;
+use crate::cli::{Db, List};
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::lines;
@@ -30,7 +31,9 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
         ErrorKind::BrokenPipe => Ok(Exit::Done),
         _ => Err(output::cannot_write(&error)),
     };
-    for (entry, listed) in context.client()?.list_with(ListOptions::prefix(prefix).keys_only()).zip(0..) {
+    for (entry, listed) in
+        context.client()?.list_with(ListOptions::prefix(asked.db.key(asked.prefix())).keys_only()).zip(0..)
+    {
         is_empty = false;
         let entry = match entry {
             Ok(entry) if asked.null && entry.key.contains(&0) => Err(Failure::usage(format!(
@@ -39,11 +42,12 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
             ))),
             entry => entry.map_err(|error| context.client_failure(&error, false)),
         };
-        let entry = entry.map_err(|failure| match failure {
+        let mut entry = entry.map_err(|failure| match failure {
             failure if listed == 0 => failure,
             failure => failure
                 .prefixed(&format!("the list is NOT complete: it stopped after {}", count(listed, "key"))),
         })?;
+        entry.key = asked.db.name(&entry.key);
         line.clear();
         if context.json {
             line.extend(format!("{}\n", shape(&entry)).bytes());
@@ -70,6 +74,7 @@ fn shape(entry: &Entry) -> Value {
     let mut object = output::about(&entry.key);
     object.insert("version".into(), entry.version.to_string().into());
     object.insert("ttl_ms".into(), output::millis(entry.ttl).into());
+    object.extend(entry.collection.map(|kind| ("type".into(), kind.name().into())));
     Value::Object(object)
 }
 
@@ -78,18 +83,19 @@ fn shape(entry: &Entry) -> Value {
 /// # Errors
 /// If the user does not confirm an empty prefix, or the deletion stops early. The message says how many keys were
 /// deleted.
-pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Result<Exit, Failure> {
+pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Context) -> Result<Exit, Failure> {
     if prefix.is_empty() && !is_confirmed {
         confirm(&format!(
-            "an empty prefix deletes ALL keys of the cluster at {}",
-            context.addresses.join(", ")
+            "an empty prefix deletes ALL keys of the cluster at {} in database {}",
+            context.addresses.join(", "),
+            db.get().number()
         ))?;
     }
     let client = context.client()?;
     client.map().map_err(|error| context.client_failure(&error, false))?;
     let stop = stop_after_cleanup()?;
     let (mut deleted, mut is_interrupted, mut meter) = (0, false, Meter::new());
-    let result = client.delete_prefix_with(prefix, |so_far| {
+    let result = client.delete_prefix_with(db.key(prefix), |so_far| {
         (deleted, is_interrupted) = (so_far, stop.load(Ordering::Relaxed));
         meter.show(|| format!("deleted {} so far", count(so_far, "key")));
         if is_interrupted { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -112,7 +118,7 @@ pub(crate) fn delete(prefix: &[u8], is_confirmed: bool, context: &Context) -> Re
         }
     };
     let mut object = serde_json::Map::new();
-    output::insert(&mut object, "prefix", prefix);
+    output::insert(&mut object, "prefix", prefix.as_bytes());
     object.insert("deleted".into(), deleted.into());
     let printed =
         if context.json { output::json(&Value::Object(object)) } else { output::line(&deleted.to_string()) };

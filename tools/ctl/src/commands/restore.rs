@@ -38,6 +38,9 @@ use target::Target;
 /// # Errors
 /// If the file or the cluster is unsuitable, or the restore is left unfinished. The message says which.
 pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failure> {
+    if asked.db.given.is_some() && asked.prefix.is_none() {
+        return Err(Failure::usage("--db needs --prefix: pass --prefix '' to restore a whole database"));
+    }
     let start = now();
     let mut source = Source::open(&asked.file)?.rewindable()?;
     let name = source.name().to_owned();
@@ -47,8 +50,13 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
         return prefix::restore(asked, source, &selection, start, context);
     }
     let mut sizes = Sizes::new();
-    let summary = source
-        .verify(|record| if selection.drops(record) { sizes.expiring += 1 } else { sizes.add(record) })?;
+    let summary = source.verify(|record| {
+        if selection.drops(record) {
+            sizes.expiring += u64::from(record.is_last())
+        } else {
+            sizes.add(record)
+        }
+    })?;
     let unfinished = |failure: Failure| Failure {
         // Avoid exit statuses 3 and 5, which mean that nothing was changed.
         exit: if matches!(failure.exit, Exit::No | Exit::Usage) { failure.exit } else { Exit::Unknown },

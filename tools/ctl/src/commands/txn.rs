@@ -10,10 +10,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{OpResult, Ttl, TxnOutcome};
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction, UNCOMMITTED};
+use haystack_wire::message::rows::Type;
 use serde_json::{Map, Value, json};
 
 use super::write::{execute, out_of_turn};
-use crate::cli::{Incr, OneKey};
+use crate::cli::{Db, Incr, OneKey};
+use crate::collections::reader::type_of;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::lines::{self, Record};
@@ -23,7 +25,7 @@ use crate::output;
 ///
 /// # Errors
 /// If the transaction is invalid or refused, or its outcome is unknown.
-pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
+pub(crate) fn txn(db: Db, context: &Context) -> Result<Exit, Failure> {
     if io::stdin().is_terminal() {
         say("reading a transaction as JSON; end it with Ctrl-D. `haystackctl txn --help` shows an example");
     }
@@ -32,12 +34,12 @@ pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
             "invalid transaction on standard input: {problem}\nNothing was changed. `haystackctl txn --help` shows the format"
         ))
     })?;
-    let TxnOutcome { succeeded, results, .. } = execute(transaction.clone(), context)?;
+    let TxnOutcome { succeeded, results, .. } = execute(in_database(transaction.clone(), db), context)?;
     let (branch, ops) =
         if succeeded { ("then", &transaction.then) } else { ("else", &transaction.otherwise) };
-    let results = ops.iter().zip(&results);
+    let results = ops.iter().zip(&results).zip(collection_types(ops, &results, db, context));
     let printed = if context.json {
-        let results: Vec<Value> = results.map(|(op, result)| shape(op, result)).collect();
+        let results: Vec<Value> = results.map(|((op, result), kind)| shape(op, result, kind)).collect();
         output::json(&json!({ "succeeded": succeeded, "branch": branch, "results": results }))
     } else {
         if !succeeded {
@@ -48,19 +50,43 @@ pub(crate) fn txn(context: &Context) -> Result<Exit, Failure> {
             });
         }
         let mut text = Vec::new();
-        results.for_each(|(op, result)| write_line(op, result, &mut text));
+        results.for_each(|((op, result), kind)| write_line(op, result, kind, &mut text));
         output::write(&text)
     };
     printed.map_err(|failure| failure.prefixed(&format!("the transaction ran its `{branch}` branch")))?;
     Ok(if succeeded { Exit::Done } else { Exit::No })
 }
 
+/// Replaces the names in a transaction with their stored keys.
+fn in_database(mut transaction: Transaction, db: Db) -> Transaction {
+    let Transaction { conditions, then, otherwise } = &mut transaction;
+    let ops = then.iter_mut().chain(otherwise).map(|op| &mut op.key);
+    ops.chain(conditions.iter_mut().map(|condition| &mut condition.key))
+        .for_each(|key| *key = db.get().key(key));
+    transaction
+}
+
+/// For each `get` that found an empty value, the type of the collection that its key holds after the transaction.
+fn collection_types(ops: &[Op], results: &[OpResult], db: Db, context: &Context) -> Vec<Option<Type>> {
+    let (mut types, mut connection) = (vec![None; ops.len()], None);
+    for ((op, result), kind) in ops.iter().zip(results).zip(&mut types) {
+        if op.action == Action::Get && result.record().is_some_and(|found| found.value.is_empty()) {
+            // The transaction has run, so a failed lookup must not fail the command.
+            let Ok(connection) = connection.get_or_insert_with(|| context.open()) else { break };
+            let Ok(found) = type_of(connection, &db.get().key(&op.key)) else { break };
+            *kind = found;
+        }
+    }
+    types
+}
+
 /// Appends a line with the result of a read or an increment. Other operations print nothing.
-fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
+fn write_line(Op { key, action }: &Op, result: &OpResult, kind: Option<Type>, out: &mut Vec<u8>) {
     let value = match result {
-        OpResult::Read(None) => {
+        OpResult::Read(found) if found.is_none() || kind.is_some() => {
             let mut object = output::about(key);
-            object.insert("found".into(), false.into());
+            object.insert("found".into(), found.is_some().into());
+            object.extend(kind.map(|kind| ("type".into(), kind.name().into())));
             return out.extend(format!("{}\n", Value::Object(object)).bytes());
         }
         OpResult::Read(Some(found)) if *action == Action::Inspect => ttl_text(found.ttl).into(),
@@ -68,11 +94,11 @@ fn write_line(Op { key, action }: &Op, result: &OpResult, out: &mut Vec<u8>) {
         OpResult::Number(number) => number.to_string().into(),
         _ => return,
     };
-    lines::write(&Record { key: key.clone(), value, ttl_ms: None }, out);
+    lines::write(&Record::string(key.clone(), value), out);
 }
 
 /// The result of one operation of a transaction, as JSON.
-fn shape(op: &Op, result: &OpResult) -> Value {
+fn shape(op: &Op, result: &OpResult, kind: Option<Type>) -> Value {
     let name = match op.action {
         Action::Get => "get",
         Action::Inspect => "ttl",
@@ -87,6 +113,7 @@ fn shape(op: &Op, result: &OpResult) -> Value {
     };
     let mut object = fields(op, result);
     object.insert("op".into(), name.into());
+    object.extend(kind.map(|kind| ("type".into(), kind.name().into())));
     Value::Object(object)
 }
 
@@ -126,7 +153,7 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
             otherwise: vec![add.clone()],
         },
     };
-    let (result, object) = first_result(transaction, &add, context)?;
+    let (result, object) = first_result(in_database(transaction, asked.db), &add, context)?;
     let OpResult::Number(number) = result else { return Err(out_of_turn()) };
     let printed = if context.json { output::json(&object) } else { output::line(&number.to_string()) };
     printed.map_err(|failure| failure.prefixed(&format!("the counter was set to {number}")))?;
@@ -137,10 +164,9 @@ pub(crate) fn incr(asked: &Incr, context: &Context) -> Result<Exit, Failure> {
 ///
 /// # Errors
 /// If the request is refused, or its outcome is unknown.
-pub(crate) fn expire(key: &OsStr, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
+pub(crate) fn expire(key: &OsStr, db: Db, expiry: Expiry, context: &Context) -> Result<Exit, Failure> {
     let op = Op { key: Bytes::copy_from_slice(key.as_bytes()), action: Action::Expire(expiry) };
-    let (result, object) =
-        first_result(Transaction::single(op.key.clone(), op.action.clone()), &op, context)?;
+    let (result, object) = first_result(Transaction::single(db.key(key), op.action.clone()), &op, context)?;
     let exists = result != OpResult::Done { previous: None };
     if context.json {
         output::json(&object).map_err(|failure| failure.prefixed("the request was applied"))?;
@@ -156,11 +182,14 @@ pub(crate) fn expire(key: &OsStr, expiry: Expiry, context: &Context) -> Result<E
 /// If it cannot be read.
 pub(crate) fn ttl(asked: &OneKey, context: &Context) -> Result<Exit, Failure> {
     let key = asked.key.as_bytes();
-    let (exists, ttl) =
-        match context.client()?.ttl(key).map_err(|error| context.client_failure(&error, false))? {
-            Ttl::Remaining(ttl) => (true, Some(ttl)),
-            other => (other != Ttl::Absent, None),
-        };
+    let (exists, ttl) = match context
+        .client()?
+        .ttl(asked.db.key(&asked.key))
+        .map_err(|error| context.client_failure(&error, false))?
+    {
+        Ttl::Remaining(ttl) => (true, Some(ttl)),
+        other => (other != Ttl::Absent, None),
+    };
     if context.json {
         let mut object = output::about(key);
         object.insert("found".into(), exists.into());

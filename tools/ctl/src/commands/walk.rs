@@ -1,30 +1,46 @@
 //! Reads every key once, page by page, for `dump` and `backup`.
 //!
 //! Each page is one linearizable read, so a key appears with its value at the time of its page. If a partition splits,
-//! both halves continue from the same key.
+//! both halves continue from the same key. Each collection is read after its page, at an instant of its own.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_client::{Connection, Error, PartitionMap, Refusal, SlotRange, Usage, Version};
-use haystack_wire::message::data::{Listed, Query, Response, TTL_MAX_MS};
+use haystack_wire::internal::is_draft;
+use haystack_wire::message::data::{Query, Response, TypedEntry};
 
+use crate::collections::ask;
+use crate::collections::reader::{self, ReadError, Visit};
 use crate::lines::Record;
 
 /// The approximate page size in bytes of keys and values. Reading 256 KiB takes a daemon a few milliseconds.
 const PAGE_BYTES: u32 = 256 * 1024;
 
-/// Keys of one partition, in order.
+/// Keys in order.
+#[derive(Default)]
 pub(super) struct Page {
+    /// A collection appears here with an empty value.
     pub(super) records: Vec<(Record, Version)>,
+    /// The keys among `records` that hold collections.
+    pub(super) collections: Vec<Bytes>,
     /// Whether more keys may follow in this partition.
     pub(super) more: bool,
 }
 
-/// Builds a record from a stored key, clamping its time to live to the range that `load` accepts.
-pub(super) fn record(key: Bytes, value: Bytes, ttl_ms: Option<u64>) -> Record {
-    Record { key, value, ttl_ms: ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS)) }
+impl Page {
+    pub(super) fn push(&mut self, TypedEntry { listed, kind }: TypedEntry) {
+        self.collections.extend(kind.map(|_| listed.key.clone()));
+        let version = listed.item.version;
+        self.records.push((Record::stored(listed, None), version));
+    }
+
+    fn of(entries: Vec<impl Into<TypedEntry>>, more: bool) -> Self {
+        let mut page = Self { more, ..Self::default() };
+        entries.into_iter().for_each(|entry| page.push(entry.into()));
+        page
+    }
 }
 
 /// The source of pages: a cluster, or a test double.
@@ -33,50 +49,59 @@ pub(super) trait Pages {
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error>;
     /// The slots of all partitions, by the newest map.
     fn partitions(&mut self) -> Result<Vec<SlotRange>, Error>;
+    /// Shows the strings of a page and the parts of its collections to `visit`, in key order.
+    fn expand(&mut self, page: Page, visit: Visit<'_>) -> Result<(), ReadError>;
 }
 
 impl Pages for Connection {
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
-        let mut start = after.clone();
-        let outcome = loop {
-            let list =
-                Query::List { slots, prefix: Bytes::new(), after: start, limit: PAGE_BYTES, values: true };
-            match ask(self, list) {
+        let (mut start, mut is_typed) = (after, true);
+        loop {
+            let (prefix, after, limit, values) = (Bytes::new(), start.clone(), PAGE_BYTES, true);
+            let query = if is_typed {
+                Query::ListTyped { slots, prefix, after, limit, values }
+            } else {
+                Query::List { slots, prefix, after, limit, values }
+            };
+            match ask(self, Request::Query(query)) {
                 Ok(Answer::Response(Response::Skipped(key))) => start = Some(key),
-                outcome => break outcome,
+                Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => {
+                    return Ok(Page::of(entries, more));
+                }
+                Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+                    return Ok(Page::of(entries, more));
+                }
+                // A cluster below feature level 4 has no collections, and one below level 3 has no expiring keys. Every
+                // page tries the newest query first, since the level may be raised during the walk.
+                Err(Error::Refused(Refusal::Malformed)) if is_typed => is_typed = false,
+                Err(Error::Refused(Refusal::Malformed)) => break,
+                other => return Err(Error::Protocol(format!("{:?}", other?))),
             }
-        };
-        match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                let convert = |Listed { key, item }| (record(key, item.value, item.ttl_ms), item.version);
-                Ok(Page { records: entries.into_iter().map(convert).collect(), more })
-            }
-            // A cluster below feature level 3 rejects `List`. It has no expiring keys, so a plain scan suffices. Every
-            // page tries `List` first, since the level may be raised during the walk.
-            Err(Error::Refused(Refusal::Malformed)) => self.scan(slots, after, PAGE_BYTES).map(|page| {
-                let records =
-                    page.pairs.into_iter().map(|pair| (record(pair.key, pair.value, None), pair.version));
-                Page { records: records.collect(), more: page.more }
-            }),
-            Ok(other) => Err(Error::Protocol(format!("{other:?}"))),
-            Err(error) => Err(error),
         }
+        let page = self.scan(slots, start, PAGE_BYTES)?;
+        let records = page.pairs.into_iter().map(|pair| (Record::string(pair.key, pair.value), pair.version));
+        Ok(Page { records: records.collect(), collections: Vec::new(), more: page.more })
+    }
+
+    fn expand(
+        &mut self,
+        Page { mut records, mut collections, .. }: Page,
+        visit: Visit<'_>,
+    ) -> Result<(), ReadError> {
+        records.retain(|(record, _)| collections.binary_search(&record.key).is_err());
+        collections.retain(|key| !is_draft(key));
+        let mut strings = records.into_iter().peekable();
+        reader::read(self, &collections, &mut |record, version| {
+            while let Some((string, version)) = strings.next_if(|(string, _)| string.key < record.key) {
+                visit(string, version)?;
+            }
+            visit(record, version)
+        })?;
+        Ok(strings.try_for_each(|(string, version)| visit(string, version))?)
     }
 
     fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
         Ok(slots_of(&self.map()?))
-    }
-}
-
-fn ask(connection: &mut Connection, query: Query) -> Result<Answer, Error> {
-    let op = connection.submit_data(Request::Query(query))?;
-    loop {
-        // Completions from an abandoned point-in-time backup may still arrive, and are skipped.
-        if let Some(completion) = connection.data_completion(connection.timeout())?
-            && completion.op == op
-        {
-            return completion.outcome;
-        }
     }
 }
 

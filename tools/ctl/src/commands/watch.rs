@@ -5,7 +5,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
+use haystack_wire::internal::is_listed;
 use serde_json::Value;
 
 use crate::cli::Watch;
@@ -24,10 +26,13 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// If the watch cannot be established or has missed changes, or standard output cannot be written.
 pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     let (mut options, what) = match (&asked.prefix, asked.key.as_deref().unwrap_or_default()) {
-        (Some(prefix), _) => {
-            (WatchOptions::prefix(prefix.as_bytes()), format!("prefix {}", output::quoted(prefix.as_bytes())))
+        (Some(prefix), _) => (
+            WatchOptions::prefix(asked.db.key(prefix)),
+            format!("prefix {}", output::quoted(prefix.as_bytes())),
+        ),
+        (None, key) => {
+            (WatchOptions::key(asked.db.key(key)), format!("key {}", output::quoted(key.as_bytes())))
         }
-        (None, key) => (WatchOptions::key(key.as_bytes()), format!("key {}", output::quoted(key.as_bytes()))),
     };
     if let Some(text) = &asked.resume {
         options = options
@@ -43,6 +48,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     };
     let mut watch = context.client()?.watch_with(options).map_err(failed)?;
     let stop = stop_after_report()?;
+    let scope = asked.db.key(asked.prefix.as_deref().or(asked.key.as_deref()).unwrap_or_default());
     let mut has_contact = true;
     // Advance the token only after an event is printed, so that resuming from it skips no event.
     let mut token = watch.resume_token();
@@ -59,12 +65,12 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
             Ok(None) if !output::is_read_for(Duration::ZERO) && !stop.load(Ordering::Relaxed) => {
                 return Ok(Exit::Done);
             }
-            Ok(event) => event,
+            Ok(event) => event.filter(|event| is_listed(&scope, &event.key)),
             Err(error @ ClientError::HistoryLost) => return Err(failed(error)),
             Err(error) => break Err(failed(error)),
         };
         let next = watch.resume_token();
-        match event.map_or(Ok(()), |event| print(&event, &next, context.json)) {
+        match event.map_or(Ok(()), |event| print(&event, asked.db.name(&event.key), &next, context.json)) {
             Ok(()) => token = next,
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(Exit::Done),
             Err(error) => break Err(output::cannot_write(&error)),
@@ -74,14 +80,14 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
     ended
 }
 
-fn print(event: &Event, token: &ResumeToken, json: bool) -> io::Result<()> {
+fn print(event: &Event, key: Bytes, token: &ResumeToken, json: bool) -> io::Result<()> {
     let name = match event.kind {
         EventKind::Put(_) => "put",
         EventKind::Expired => "expire",
         _ => "delete",
     };
     let line = if json {
-        let mut object = output::about(&event.key);
+        let mut object = output::about(&key);
         object.insert("event".into(), name.into());
         object.insert("version".into(), event.version.to_string().into());
         object.insert("resume_token".into(), token.to_string().into());
@@ -92,8 +98,8 @@ fn print(event: &Event, token: &ResumeToken, json: bool) -> io::Result<()> {
     } else {
         let mut line = format!("{name}\t").into_bytes();
         match event.value().cloned() {
-            Some(value) => lines::write(&Record { key: event.key.clone(), value, ttl_ms: None }, &mut line),
-            None => lines::write_key(&event.key, &mut line),
+            Some(value) => lines::write(&Record::string(key, value), &mut line),
+            None => lines::write_key(&key, &mut line),
         }
         line
     };

@@ -12,11 +12,13 @@ use haystack_client::{
 };
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::Transaction;
+use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
 use super::{expiring, prefix};
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
+use crate::collections::reader::type_of;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -28,7 +30,7 @@ use crate::output;
 pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
     let key = Bytes::copy_from_slice(asked.key.as_bytes());
     let value = argument(&asked.value)?;
-    let (at, _) = write(Write::Put { key: key.clone(), value }, asked.ttl, context)?;
+    let (at, _) = write(Write::Put { key: asked.db.get().key(&key), value }, asked.ttl, context)?;
     if context.json {
         let mut object = output::about(&key);
         object.insert("version".into(), at.to_string().into());
@@ -45,10 +47,10 @@ pub(crate) fn put(asked: &Put, context: &Context) -> Result<Exit, Failure> {
 /// If the delete fails, or its outcome is unknown.
 pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure> {
     if let Some(prefix) = &asked.prefix {
-        return prefix::delete(prefix.as_bytes(), asked.yes, context);
+        return prefix::delete(prefix, asked.db, asked.yes, context);
     }
     let key = Bytes::copy_from_slice(asked.key.as_deref().unwrap_or_default().as_bytes());
-    let (at, effect) = write(Write::Delete { key: key.clone() }, None, context)?;
+    let (at, effect) = write(Write::Delete { key: asked.db.get().key(&key) }, None, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
     if context.json {
         output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
@@ -70,13 +72,21 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
         (None, None) => Expect::Absent,
     };
     let value = argument(&asked.new)?;
-    let (at, effect) = write(Write::Cas { key: key.clone(), expect, value }, asked.ttl, context)?;
+    let (at, effect) =
+        write(Write::Cas { key: asked.db.get().key(&key), expect, value }, asked.ttl, context)?;
     match effect {
         Effect::Written if context.json => output::json(&swapped(&key, at)).map_err(applied(at))?,
         Effect::Written => output::line(&at.to_string()).map_err(applied(at))?,
         Effect::Mismatch { actual } => {
+            let empty = actual.as_ref().filter(|found| found.value.is_empty());
+            let kind = empty.and_then(|_| explain(&asked.db.key(&asked.key), context));
             if context.json {
-                output::json(&mismatch(&key, actual.as_ref()))?;
+                let mut object = mismatch(&key, actual.as_ref());
+                kind.inspect(|kind| object["actual"]["type"] = kind.name().into());
+                output::json(&object)?;
+            } else if let Some((kind, Versioned { version, .. })) = kind.zip(empty) {
+                let (key, kind) = (output::quoted(&key), kind.name());
+                say(&format!("nothing was changed: {key} holds a {kind}; --version {version} replaces it"));
             } else {
                 say(&found_instead(&key, actual.as_ref()));
             }
@@ -85,6 +95,11 @@ pub(crate) fn cas(asked: &Cas, context: &Context) -> Result<Exit, Failure> {
         Effect::Deleted { .. } => return Err(out_of_turn()),
     }
     Ok(Exit::Done)
+}
+
+/// The type of the key's collection, to explain an empty value. A failure only loses that explanation.
+fn explain(key: &Bytes, context: &Context) -> Option<Type> {
+    type_of(&mut context.open().ok()?, key).ok()?
 }
 
 /// Returns a function that prefixes an output error with a note that the write succeeded, so that the operator does not
@@ -173,7 +188,16 @@ fn write(write: Write, ttl_ms: Option<u64>, context: &Context) -> Result<(Versio
 /// If the transaction is refused, or its outcome is unknown.
 pub(super) fn execute(transaction: Transaction, context: &Context) -> Result<TxnOutcome, Failure> {
     let settled = settle(&mut context.client()?, &transaction, context.timeout);
-    settled.map_err(|why| failure(why, context))?.map_err(|error| context.client_failure(&error, true))
+    settled.map_err(|why| failure(why, context))?.map_err(|error| match &error {
+        ClientError::NotANumber { key, .. } if let Some(kind) = explain(key, context) => {
+            let (key, kind) = (output::quoted_key(key), kind.name());
+            Failure::new(
+                Exit::Refused,
+                format!("refused: {key} holds a {kind}, not a counter: use another key"),
+            )
+        }
+        error => context.client_failure(error, true),
+    })
 }
 
 fn failure(unsettled: Unsettled, context: &Context) -> Failure {

@@ -5,7 +5,7 @@ use super::*;
 use crate::fuzz;
 
 fn record(key: &[u8], value: &[u8]) -> Record {
-    Record { key: Bytes::copy_from_slice(key), value: Bytes::copy_from_slice(value), ttl_ms: None }
+    Record::string(Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))
 }
 
 fn loaded(text: &[u8]) -> Vec<Result<Option<Record>, BadLine>> {

@@ -1,15 +1,20 @@
 //! Writes the newest stored state of every slot as JSON lines for `haystackctl load`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufWriter, Write};
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use haystack_core::store::{Listing, Store};
+use haystack_elements::Typed;
 use haystack_wire::codec::encode_whole;
+use haystack_wire::database::Database;
+use haystack_wire::internal::is_draft;
+use haystack_wire::layout::part::{PART_ROWS_MAX, Part};
 use haystack_wire::message::data::{Call, Item, Listed, TTL_MAX_MS, TransactionId, stamp};
 use haystack_wire::slot::{SLOTS, slot_of};
+use serde::Serialize;
 
 use super::source::{self, Replica};
 use crate::error::Failure;
@@ -93,9 +98,9 @@ impl Selection {
             };
             let (mut page, mut more) = list(None);
             while let Some(last) = page.last() {
-                for Listed { key, item } in &page {
+                for Listed { key, item } in page.iter().filter(|listed| !is_draft(&listed.key)) {
                     if self.best(slot_of(key).0.into()).is_some_and(|(best, _)| best == index) {
-                        write_record(out, key, item)?;
+                        write_key(out, store, key, item)?;
                         count += 1;
                     }
                 }
@@ -145,21 +150,47 @@ fn note(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "haystackd: {text}");
 }
 
-/// Writes one record as a JSON line. Its `ttl_ms` is the time that remained as of the replica's last log entry.
-fn write_record(out: &mut impl Write, key: &[u8], item: &Item) -> io::Result<()> {
-    for (name, bytes) in [("{\"key", key), (",\"value", &item.value)] {
-        match str::from_utf8(bytes) {
-            Ok(text) => {
-                write!(out, "{name}\":")?;
-                serde_json::to_writer(&mut *out, text)?;
-            }
-            Err(_) => write!(out, "{name}_b64\":\"{}\"", STANDARD.encode(bytes))?,
-        }
+/// Writes a string as one record, or a collection as one record per part.
+fn write_key(out: &mut impl Write, store: &Store, key: &[u8], item: &Item) -> io::Result<()> {
+    let Some(head) = store.head(key) else { return write_record(out, key, item, None) };
+    let mut rest = store.rows_of(key, head.kind.main_index()).peekable();
+    let (mut offset, mut is_last) = (0, false);
+    while !is_last {
+        let rows = rest.by_ref().take(PART_ROWS_MAX).collect();
+        is_last = rest.peek().is_none();
+        let part = Part { kind: head.kind, metadata: head.metadata.clone(), offset, rows, is_last };
+        offset = part.end();
+        part.split().iter().try_for_each(|part| write_record(out, key, item, Some(part)))?;
     }
-    if let Some(ms) = item.ttl_ms {
-        write!(out, ",\"ttl_ms\":{}", ms.clamp(1, TTL_MAX_MS))?;
-    }
-    out.write_all(b"}\n")
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct Line {
+    /// The key and the value, each as text or in base64.
+    #[serde(flatten)]
+    strings: BTreeMap<String, String>,
+    #[serde(flatten)]
+    typed: Typed,
+    /// The time that remained as of the replica's last log entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
+}
+
+fn write_record(out: &mut impl Write, key: &[u8], item: &Item, part: Option<&Part>) -> io::Result<()> {
+    let (database, name) = Database::split(key);
+    let field = |(field, bytes): (&str, &[u8])| match str::from_utf8(bytes) {
+        Ok(text) => (field.to_owned(), text.to_owned()),
+        Err(_) => (format!("{field}_b64"), STANDARD.encode(bytes)),
+    };
+    let value = part.is_none().then_some(("value", &item.value[..]));
+    let line = Line {
+        strings: [("key", name)].into_iter().chain(value).map(field).collect(),
+        typed: Typed::new(database, part),
+        ttl_ms: item.ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS)),
+    };
+    serde_json::to_writer(&mut *out, &line)?;
+    out.write_all(b"\n")
 }
 
 #[cfg(test)]

@@ -1,22 +1,28 @@
 //! Reads all keys as they were at one instant (docs/internals/storage.md#backups).
 
+mod collection;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::layout::part;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::backup::{
-    BackupReply, BackupRequest, FrozenPage, HOLD_MAX, LockedKey, Loss, Source, Step,
+    BackupReply, BackupRequest, FrozenCollection, FrozenPage, HOLD_MAX, LockedKey, Loss, RowPage, Source,
+    Step,
 };
 use haystack_wire::message::client::Refusal;
-use haystack_wire::message::data::{Listed, TransactionId, Update};
+use haystack_wire::message::data::{Change, Listed, TransactionId, Update};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::slot::slot_of;
 use thiserror::Error;
 
 use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
 use super::{Answer, Request};
 use crate::error::{Error, Usage};
+use collection::Collection;
 
 /// The number of backup attempts allowed regardless of elapsed time. [`Backup::retry_for`] allows more.
 const QUICK_ATTEMPTS: u32 = 8;
@@ -37,10 +43,13 @@ const RENEW_PERIOD: Duration = Duration::from_secs(5);
 pub enum BackupOutput {
     /// A new attempt has fixed the backup's point in time. Discard the entries of earlier attempts.
     Begin,
-    /// A batch of keys, with their times to live at the backup's point in time. If a transaction had committed a value
+    /// A batch of strings, with their times to live at the backup's point in time. If a transaction had committed a value
     /// but the key's partition had not applied it yet, its version is
     /// [`UNCOMMITTED`](haystack_wire::message::data::UNCOMMITTED).
     Entries(Vec<Listed>),
+    /// Parts of collections, each with its key as in [`Self::Entries`]. The parts of one collection come in order, but
+    /// other keys may come between them.
+    Parts(Vec<(Listed, part::Part)>),
     /// The backup is complete: every key was returned once. Holds the slot ranges of the partitions.
     Complete(Vec<SlotRange>),
     /// The backup has failed and will not be retried.
@@ -99,14 +108,24 @@ struct Part {
     slots: SlotRange,
     source: Option<Source>,
     is_read: bool,
+    /// The unfinished collection that ended the latest page. The next page waits for its rows, because requesting that
+    /// page acknowledges them.
+    unfinished: Option<Bytes>,
 }
 
 #[derive(Debug)]
 struct Job {
     part: usize,
     request: BackupRequest,
-    /// The keys that a `Resolve` is for.
-    locked: Vec<LockedKey>,
+    subject: Subject,
+}
+
+/// The keys that a request is for.
+#[derive(Debug)]
+enum Subject {
+    Partition,
+    Locked(Vec<LockedKey>),
+    Collection(Box<Collection>),
 }
 
 impl Job {
@@ -127,6 +146,8 @@ pub struct Backup {
     /// Identifies the current attempt.
     id: u64,
     page_bytes: u32,
+    /// The only key to read, if the backup is restricted to one.
+    only: Option<Bytes>,
     phase: Phase,
     /// Why earlier attempts failed.
     failures: Vec<BackupError>,
@@ -152,6 +173,7 @@ impl Backup {
         Self {
             id,
             page_bytes,
+            only: None,
             phase: Phase::Waiting(Instant::ZERO),
             failures: Vec::new(),
             first_failure_at: None,
@@ -175,6 +197,14 @@ impl Backup {
         self
     }
 
+    /// Reads only `key`, as its partition stores it: a transaction that still locks the key is left out. This delays no
+    /// write, and needs only the right to read.
+    #[must_use]
+    pub fn only(mut self, key: Bytes) -> Self {
+        self.only = Some(key);
+        self
+    }
+
     /// The failure that caused the latest retry, if there was one.
     pub fn retry_cause(&self) -> Option<&BackupError> {
         self.failures.last()
@@ -187,8 +217,15 @@ impl Backup {
             _ if self.retry_at.is_some() => return None,
             Phase::Waiting(at) if at <= now => {
                 let slots = map.partitions.iter().map(|partition| partition.slots());
-                self.parts = slots.map(|slots| Part { slots, source: None, is_read: false }).collect();
-                self.enter(Phase::Probing, &Step::Probe);
+                let slots =
+                    slots.filter(|slots| self.only.as_ref().is_none_or(|key| contains(*slots, slot_of(key))));
+                self.parts = slots
+                    .map(|slots| Part { slots, source: None, is_read: false, unfinished: None })
+                    .collect();
+                match self.only.clone() {
+                    Some(key) => self.enter(Phase::Holding, &Step::Freeze { key }),
+                    None => self.enter(Phase::Probing, &Step::Probe),
+                }
             }
             Phase::Reading { renew_at } if renew_at <= now => {
                 self.phase = Phase::Reading { renew_at: now + RENEW_PERIOD };
@@ -197,7 +234,7 @@ impl Backup {
                     self.in_flight.values().filter(|job| matches!(job.request.step, Step::Renew { .. }));
                 let pending: BTreeSet<usize> = renewals.map(|job| job.part).collect();
                 for part in (0..self.parts.len()).filter(|part| !pending.contains(part)) {
-                    self.push(part, Step::Renew { is_read: self.parts[part].is_read }, Vec::new());
+                    self.push(part, Step::Renew { is_read: self.parts[part].is_read }, Subject::Partition);
                 }
             }
             _ => {}
@@ -216,7 +253,8 @@ impl Backup {
         if !job.is_required() {
             return;
         }
-        let (slots, is_probe) = (job.request.slots, self.phase == Phase::Probing);
+        let (slots, is_first) =
+            (job.request.slots, matches!(job.request.step, Step::Probe | Step::Freeze { .. }));
         let result = match outcome {
             Ok(Answer::Backup(reply)) => self.on_reply(job, *reply),
             Ok(_) => Err(unexpected(slots)),
@@ -225,12 +263,12 @@ impl Backup {
                 return self.urgent.push_back(job);
             }
             // The map was out of date. No partition has paused writes yet, so retry without counting a failed attempt.
-            Err(Error::Usage(Usage::NoPartition { .. })) if is_probe => {
+            Err(Error::Usage(Usage::NoPartition { .. })) if is_first => {
                 return self.end_attempt(Phase::Waiting(now + RETRY_PAUSE));
             }
             Err(Error::Refused(Refusal::Forbidden)) => Err(BackupError::Forbidden),
             Err(Error::Refused(Refusal::Malformed)) => Err(BackupError::FeatureLevel),
-            Err(error) if !is_probe && is_transient(&error) => Err(BackupError::Unstable),
+            Err(error) if !is_first && is_transient(&error) => Err(BackupError::Unstable),
             Err(error) => Err(BackupError::Request(slots, error)),
         };
         self.unanswered -= 1;
@@ -271,19 +309,28 @@ impl Backup {
 
     fn on_reply(
         &mut self,
-        Job { part, request, locked }: Job,
+        Job { part, request, subject }: Job,
         reply: BackupReply,
     ) -> Result<(), BackupError> {
         match (request.step, reply) {
             (Step::Probe | Step::Release, BackupReply::Done) => {}
-            (Step::Hold, BackupReply::Held(source)) => self.parts[part].source = Some(source),
+            (Step::Hold | Step::Freeze { .. }, BackupReply::Held(source)) => {
+                self.parts[part].source = Some(source)
+            }
             (Step::Read { after, .. }, BackupReply::Page(page))
                 if page.next.is_none() || page.next > after =>
             {
                 self.on_page(part, page)?
             }
             (Step::Resolve { .. }, BackupReply::Updates(updates)) => {
-                self.outputs.push_back(BackupOutput::Entries(resolve(locked, &updates)))
+                let Subject::Locked(locked) = subject else { return Err(unexpected(request.slots)) };
+                self.resolve(locked, &updates).ok_or_else(|| unexpected(request.slots))?;
+            }
+            (Step::Rows { after, .. }, BackupReply::Rows(page))
+                if page.as_ref().map_or(after.is_none(), |page| page.next.is_none() || page.next > after) =>
+            {
+                let Subject::Collection(collection) = subject else { return Err(unexpected(request.slots)) };
+                self.on_rows(part, *collection, page);
             }
             (_, BackupReply::Lost(Loss::HoldExpired)) => return Err(BackupError::TooSlow),
             (_, BackupReply::Lost(Loss::Overrun)) => return Err(BackupError::WriteRate),
@@ -296,7 +343,7 @@ impl Backup {
     fn on_page(
         &mut self,
         part: usize,
-        FrozenPage { entries, locked, next }: FrozenPage,
+        FrozenPage { entries, collections, locked, next }: FrozenPage,
     ) -> Result<(), BackupError> {
         self.outputs.push_back(BackupOutput::Entries(entries));
         let mut transactions: BTreeMap<TransactionId, Vec<LockedKey>> = BTreeMap::new();
@@ -307,16 +354,71 @@ impl Backup {
             let home = self.parts.iter().position(|part| contains(part.slots, transaction.home));
             let home = home.ok_or_else(|| unexpected(self.parts[part].slots))?;
             let locks = locked.iter().map(|key| key.lock.clone()).collect();
-            self.push(home, Step::Resolve { transaction, locks }, locked);
+            self.push(home, Step::Resolve { transaction, locks }, Subject::Locked(locked));
         }
+        let is_unfinished = collections.last().is_some_and(|last| last.rows.next.is_some());
+        for FrozenCollection { listed, rows } in collections {
+            self.parts[part].unfinished = rows.next.is_some().then(|| listed.key.clone());
+            self.on_rows(part, Collection::new(listed), Some(rows));
+        }
+        if !is_unfinished {
+            self.request_page(part, next);
+        }
+        Ok(())
+    }
+
+    /// Requests the keys after `next`, or acknowledges the whole partition if it is `None`.
+    fn request_page(&mut self, part: usize, next: Option<Bytes>) {
         self.parts[part].is_read = next.is_none();
         let step = match next {
             // Copy the key, so that it does not keep its whole page in memory.
             Some(key) => Step::Read { after: Some(Bytes::copy_from_slice(&key)), limit: self.page_bytes },
             None => Step::Renew { is_read: true },
         };
-        self.push(part, step, Vec::new());
-        Ok(())
+        self.push(part, step, Subject::Partition);
+    }
+
+    /// Requests a collection's rows after the subkey `after`.
+    fn request_rows(&mut self, part: usize, collection: Collection, after: Option<Bytes>) {
+        let Some(key) = collection.owner.clone() else { return self.on_rows(part, collection, None) };
+        self.push(
+            part,
+            Step::Rows { key, after, limit: self.page_bytes },
+            Subject::Collection(collection.into()),
+        );
+    }
+
+    fn on_rows(&mut self, part: usize, mut collection: Collection, page: Option<RowPage>) {
+        let Some((parts, next)) = collection.add(page) else {
+            return self.outputs.push_back(BackupOutput::Entries(vec![collection.listed]));
+        };
+        let parts = parts.into_iter().map(|part| (collection.listed.clone(), part));
+        self.outputs.push_back(BackupOutput::Parts(parts.collect()));
+        if next.is_some() {
+            self.request_rows(part, collection, next);
+        } else if let Some(key) = self.parts[part].unfinished.take_if(|key| *key == collection.listed.key) {
+            self.request_page(part, Some(key));
+        }
+    }
+
+    /// Applies a transaction's updates to the keys that it had locked. Returns `None` if a key has no partition.
+    fn resolve(&mut self, locked: Vec<LockedKey>, updates: &[Update]) -> Option<()> {
+        let changes: BTreeMap<_, _> = updates.iter().map(|update| (&update.key, &update.change)).collect();
+        let mut strings = Vec::new();
+        for LockedKey { lock, item, .. } in locked {
+            let change = changes.get(&lock.key);
+            let Some(item) = change.map_or(item.clone(), |change| change.applied_to(item)) else { continue };
+            let part = self.parts.iter().position(|part| contains(part.slots, slot_of(&lock.key)))?;
+            let listed = Listed { key: lock.key.clone(), item };
+            match change {
+                Some(Change::Edit(edit)) => self.request_rows(part, Collection::edited(listed, edit), None),
+                Some(Change::Put { .. }) => strings.push(listed),
+                _ if listed.item.value.is_empty() => self.request_rows(part, Collection::new(listed), None),
+                _ => strings.push(listed),
+            }
+        }
+        self.outputs.push_back(BackupOutput::Entries(strings));
+        Some(())
     }
 
     /// Moves to the next phase, once all partitions have completed the current one.
@@ -371,35 +473,22 @@ impl Backup {
     /// Begins a phase by sending the same step to every partition.
     fn enter(&mut self, phase: Phase, step: &Step) {
         self.phase = phase;
-        (0..self.parts.len()).for_each(|part| self.push(part, step.clone(), Vec::new()));
+        (0..self.parts.len()).for_each(|part| self.push(part, step.clone(), Subject::Partition));
     }
 
-    fn push(&mut self, part: usize, step: Step, locked: Vec<LockedKey>) {
+    fn push(&mut self, part: usize, step: Step, subject: Subject) {
         let Part { slots, source, .. } = self.parts[part];
-        let job = Job { part, request: BackupRequest { step, backup: self.id, slots, source }, locked };
+        let job = Job { part, request: BackupRequest { step, backup: self.id, slots, source }, subject };
         self.unanswered += usize::from(job.is_required());
         match job.request.step {
             // Read partitions round-robin, so that all free their saved values steadily and a restore writes to all in
             // parallel.
             Step::Read { .. } => self.reads.push_back(job),
-            // Resolve locked keys before reading further pages, because they occupy memory until they are resolved.
-            Step::Resolve { .. } => self.reads.push_front(job),
+            // Locked keys and unfinished collections occupy memory, so they go before further pages.
+            Step::Resolve { .. } | Step::Rows { .. } => self.reads.push_front(job),
             _ => self.urgent.push_back(job),
         }
     }
-}
-
-/// Applies a transaction's updates to the keys that it had locked, and returns the entries that exist afterwards.
-fn resolve(locked: Vec<LockedKey>, updates: &[Update]) -> Vec<Listed> {
-    let changes: BTreeMap<_, _> = updates.iter().map(|update| (&update.key, &update.change)).collect();
-    let finish = |LockedKey { lock, item, .. }| {
-        let item = match changes.get(&lock.key) {
-            Some(change) => change.applied_to(item),
-            None => item,
-        };
-        Some(Listed { key: lock.key, item: item? })
-    };
-    locked.into_iter().filter_map(finish).collect()
 }
 
 fn unexpected(slots: SlotRange) -> BackupError {

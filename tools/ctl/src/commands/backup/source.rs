@@ -67,7 +67,7 @@ impl Source {
                 Item::End(summary) => return Ok(summary),
                 Item::Records(records) => {
                     for record in &records {
-                        totals.add(&record.key, &record.value);
+                        totals.add(record);
                         visit(record);
                     }
                 }

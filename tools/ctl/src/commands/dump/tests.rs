@@ -5,8 +5,8 @@ use haystack_client::{GroupId, LogIndex, Usage, Wait};
 use haystack_wire::ids::Slot;
 use haystack_wire::slot::{SLOTS, even_partitions, slot_of};
 
-use super::super::walk::Page;
 use super::*;
+use crate::collections::reader::Visit;
 use crate::lines::parse;
 
 enum Asked {
@@ -23,6 +23,10 @@ impl<F: FnMut(Asked) -> Result<Told, Error>> Pages for F {
     fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
         let Told::Page(page) = self(Asked::Page(slots, after))? else { panic!("not a page") };
         Ok(page)
+    }
+
+    fn expand(&mut self, page: Page, visit: Visit<'_>) -> Result<(), ReadError> {
+        Ok(page.records.into_iter().try_for_each(|(record, version)| visit(record, version))?)
     }
 
     fn partitions(&mut self) -> Result<Vec<SlotRange>, Error> {
@@ -59,9 +63,9 @@ impl Store {
         });
         let version = Version { group: GroupId(1), index: LogIndex(1) };
         let all: Vec<_> =
-            rest.map(|(key, value)| (record(key.clone(), value.clone(), None), version)).collect();
+            rest.map(|(key, value)| (Record::string(key.clone(), value.clone()), version)).collect();
         let more = all.len() > 3;
-        Ok(Told::Page(Page { records: all.into_iter().take(3).collect(), more }))
+        Ok(Told::Page(Page { records: all.into_iter().take(3).collect(), more, ..Page::default() }))
     }
 
     /// Splits the partition that contains slot `at`.
@@ -82,7 +86,7 @@ fn records(out: &[u8]) -> Vec<Record> {
 }
 
 fn all(store: &Store) -> Vec<Record> {
-    store.data.iter().map(|(key, value)| record(key.clone(), value.clone(), None)).collect()
+    store.data.iter().map(|(key, value)| Record::string(key.clone(), value.clone())).collect()
 }
 
 #[test]
@@ -189,7 +193,7 @@ fn a_closed_pipe_is_not_an_error_but_a_full_disk_is() {
 
 #[test]
 fn an_empty_page_that_claims_more_keys_fails_the_dump() {
-    let mut ask = |_| Ok(Told::Page(Page { records: Vec::new(), more: true }));
+    let mut ask = |_| Ok(Told::Page(Page { more: true, ..Page::default() }));
     let parts = store(1).parts;
     let ended = write_all(&parts, &mut ask, false, &mut Vec::new(), &mut Tally::default(), |_| {});
     assert!(matches!(ended, Err(Ended::Cluster(_, Error::Protocol(_)))), "{ended:?}");

@@ -19,7 +19,7 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\xd0\xcf\x11\xe0", "an Excel or other Office document", EXPORT),
     (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
     (0, b"PAR1", "a Parquet file", EXPORT),
-    (0, b"REDIS00", "a Redis RDB snapshot", EXPORT),
+    (0, b"REDIS00", "a Redis RDB snapshot", "start a `redis-server` on it, and use `haystackctl import`"),
     (0, b"%PDF-", "a PDF document", EXPORT),
     (16, b"\xed\xda\x0c\xed", "an etcd (bbolt) snapshot", "export it with `etcdctl get --prefix '' -w json`"),
     (0, b"\xff\xfe\0\0", "UTF-32 text", FROM_UTF32),

@@ -1,5 +1,7 @@
 //! Pipelines the writes of a load within fixed limits, and tracks each line until its outcome is known.
 
+mod collections;
+
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,11 +10,16 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use haystack_client::{Answer, Error, Operation};
+use haystack_wire::database::Database;
+use haystack_wire::internal::is_internal;
 
 use super::flight::{Flight, Next, Step};
 use super::input::{Batch, Content, Line};
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;
+use crate::collections::writer::Outcome;
+use crate::lines::Record;
+use collections::Collections;
 
 /// The maximum number of lines in flight, equal to the client's limit. This is eight times the number of writes that
 /// eight partitions accept at once, so lines waiting for one partition's new leader rarely stall the others.
@@ -39,6 +46,10 @@ pub(crate) trait Pipe {
     fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<Self::Id, Error>;
     /// Waits up to `wait` for any operation to complete.
     fn completion(&mut self, wait: Duration) -> Result<Option<End<Self::Id>>, Error>;
+    /// Writes records of collections, and returns their outcomes. No operation may be in flight.
+    fn write_collections(&mut self, records: &[Record]) -> Vec<Outcome>;
+    /// Deletes the stored parts of collections whose last record has not arrived.
+    fn discard_drafts(&mut self);
 }
 
 /// Receives progress reports.
@@ -67,6 +78,9 @@ pub(crate) struct Engine<'a, P: Pipe, W> {
     bytes: usize,
     /// The time of the latest success, or of the first submission after an idle period.
     last: Option<Instant>,
+    collections: Collections,
+    /// The database that gets the records of database 0.
+    database: Database,
     report: Report,
 }
 
@@ -84,6 +98,8 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             keys: HashSet::new(),
             bytes: 0,
             last: None,
+            collections: Collections::default(),
+            database: Database::default(),
             report: Report::default(),
         }
     }
@@ -93,12 +109,18 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         Self { interrupt: Some(interrupt), ..self }
     }
 
+    /// Makes the load write the records of database 0 to `database`.
+    pub(crate) fn with_database(self, database: Database) -> Self {
+        Self { database, ..self }
+    }
+
     /// Runs the load. Even if it stops early, it waits for the outcome of every submitted line.
     pub(crate) fn run(mut self) -> Report {
         let start = now();
         if let Err(error) = self.load() {
             self.abort(error);
         }
+        self.finish_collections();
         self.report.elapsed = now() - start;
         self.report
     }
@@ -109,6 +131,8 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             self.watcher.progress(&self.report, self.silence());
             if !self.flights.is_empty() {
                 self.drain()?;
+            } else if self.collections.is_queued() && self.report.stop.is_none() {
+                self.write_collections();
             } else if self.report.stop.is_some() || self.is_read {
                 return Ok(());
             } else {
@@ -139,7 +163,8 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
                 }
                 continue;
             };
-            if matches!(&line.content, Content::Record(record) if self.keys.contains(&record.key)) {
+            if matches!(&line.content, Content::Record(record) if self.keys.contains(&record.key) || self.collections.delays(record))
+            {
                 return Ok(());
             }
             if let Some(line) = self.lines.pop_front() {
@@ -151,7 +176,16 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
 
     fn take(&mut self, batch: Batch) {
         match batch {
-            Ok(lines) => self.lines.extend(lines),
+            Ok(mut lines) => {
+                for line in lines.iter_mut().filter(|_| self.database.number() > 0) {
+                    if let Content::Record(Record { key, .. }) = &mut line.content
+                        && !is_internal(key)
+                    {
+                        *key = self.database.key(key);
+                    }
+                }
+                self.lines.extend(lines);
+            }
             Err(problem) => {
                 self.is_read = true;
                 self.report.unreadable = Some(problem);
@@ -177,6 +211,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
                 self.report.input_bytes += span;
             }
             Content::Bad(bad) => self.refuse(number, span, &bad.to_string(), false),
+            Content::Record(record) if record.part.is_some() => self.collections.push(number, span, record),
             Content::Record(record) => {
                 let (flight, put) = Flight::new(number, record, span);
                 self.bytes += flight.key.len() + flight.value.len();

@@ -72,7 +72,11 @@ pub(crate) enum Next {
 
 impl Flight {
     /// Returns the state of a new line, and its first write.
-    pub(crate) fn new(number: u64, Record { key, value, ttl_ms }: Record, span: u64) -> (Self, Operation) {
+    pub(crate) fn new(
+        number: u64,
+        Record { key, value, ttl_ms, .. }: Record,
+        span: u64,
+    ) -> (Self, Operation) {
         let put = Operation::put(key.clone(), value.clone());
         (Self { number, key, value, ttl_ms, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
     }

@@ -38,7 +38,7 @@ fn stream(line: &str, reader: impl Read + Send + 'static, is_pipe: bool) -> (Vec
     for batch in input::start(source.reader, source.parser) {
         for line in batch.map_err(|error| errors += &error).unwrap_or_default() {
             match line.content {
-                Content::Record(Record { key, value, ttl_ms }) => {
+                Content::Record(Record { key, value, ttl_ms, .. }) => {
                     let ttl = ttl_ms.map_or_else(String::new, |ms| format!(" for {ms}"));
                     records.push(String::from_utf8_lossy(&[key, value].join(&b'=')).into_owned() + &ttl);
                 }

@@ -5,6 +5,7 @@ use std::fmt;
 use std::io::{self, BufReader, Read};
 
 use bytes::Bytes;
+use haystack_elements::Typed;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -13,7 +14,7 @@ use serde_json::{Number, Value};
 use super::consul::Scope;
 use super::input::Sink;
 use crate::context::say;
-use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field};
+use crate::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field, value_field};
 
 /// The layout of a JSON document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,8 @@ struct Entry {
     has_flags: bool,
     partition: Option<String>,
     namespace: Option<String>,
+    #[serde(flatten)]
+    typed: Typed,
 }
 
 fn is_present<'de, D: Deserializer<'de>>(field: D) -> Result<bool, D::Error> {
@@ -65,11 +68,11 @@ impl Entry {
             key = scope.qualify(&key).map_err(BadLine::Other)?;
         }
         let value = if is_consul && self.value_b64.is_none() {
-            self.value.map_or(Ok(Bytes::new()), |value| decode_base64(&value, "value"))
+            self.value.map_or(Ok(Bytes::new()), |value| decode_base64(&value, "value")).map(Some)
         } else {
-            field(self.value.map(Into::into), self.value_b64.map(Into::into), "value", "value_b64")
+            value_field(self.value.map(Into::into), self.value_b64.map(Into::into))
         };
-        Record::new(key, value?)?.with_ttl(self.ttl_ms)
+        Record::typed(&key, value?, self.typed)?.with_ttl(self.ttl_ms)
     }
 }
 

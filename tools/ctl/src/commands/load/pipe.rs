@@ -1,4 +1,4 @@
-//! The load engine's connection. Records with a time to live are sent as transactions, and all others as plain writes.
+//! The load engine's connection. Strings with a time to live are sent as transactions, and other strings as plain writes.
 
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use haystack_wire::message::data::{OpResult, Verdict};
 
 use super::super::expiring;
 use super::engine::{End, Pipe};
+use crate::collections::writer::{Outcome, Writer};
+use crate::lines::Record;
 
 /// How long to wait for plain completions before checking for transaction completions, and vice versa, while both kinds
 /// are in flight.
@@ -15,6 +17,7 @@ const WAIT_MIXED: Duration = Duration::from_millis(1);
 
 pub(crate) struct ConnectionPipe<'a> {
     connection: &'a mut Connection,
+    writer: Writer,
     /// The number of plain operations in flight.
     plain: usize,
     transactions: usize,
@@ -23,8 +26,8 @@ pub(crate) struct ConnectionPipe<'a> {
 }
 
 impl<'a> ConnectionPipe<'a> {
-    pub(crate) const fn new(connection: &'a mut Connection) -> Self {
-        Self { connection, plain: 0, transactions: 0, prefers_transactions: false }
+    pub(crate) const fn new(connection: &'a mut Connection, writer: Writer) -> Self {
+        Self { connection, writer, plain: 0, transactions: 0, prefers_transactions: false }
     }
 
     fn take(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {
@@ -48,6 +51,14 @@ impl Pipe for ConnectionPipe<'_> {
             (operation, _) => return self.connection.submit(operation).inspect(|_| self.plain += 1),
         };
         self.connection.submit_data(request).inspect(|_| self.transactions += 1)
+    }
+
+    fn write_collections(&mut self, records: &[Record]) -> Vec<Outcome> {
+        self.writer.write(self.connection, records, &|record| record.ttl_ms)
+    }
+
+    fn discard_drafts(&mut self) {
+        self.writer.discard_drafts(self.connection);
     }
 
     fn completion(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {

@@ -16,6 +16,8 @@ pub(crate) const BAD_LINES_LISTED: usize = 100;
 pub(crate) struct Report {
     /// Lines written.
     pub(crate) lines: u64,
+    /// Written lines that continue a collection, and so add no key.
+    pub(crate) continuations: u64,
     /// Written lines that have a time to live.
     pub(crate) expiring: u64,
     /// Bytes of keys and values written.
@@ -41,6 +43,8 @@ pub(crate) struct Report {
     pub(crate) first_missing: Option<u64>,
     /// Why the load stopped early.
     pub(crate) stop: Option<Stop>,
+    /// Whether the load stopped because the cluster did not take a collection.
+    pub(crate) stopped_at_collection: bool,
     /// Whether a signal ended the load.
     pub(crate) is_interrupted: bool,
     /// Why the input could not be read to its end.

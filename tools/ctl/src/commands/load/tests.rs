@@ -16,7 +16,9 @@ use super::detect::{Parser, Syntax};
 use super::engine::{End, Engine, Pipe, Watcher};
 use super::input::{self, Batch};
 use super::report::{Report, Stop};
+use crate::collections::writer::Outcome;
 use crate::failure::{Exit, Failure};
+use crate::lines::Record;
 
 const TSV: Parser = Parser::Lines { syntax: Syntax::Tsv, header: None };
 
@@ -159,6 +161,22 @@ impl Pipe for Fake {
         Ok(self.next)
     }
 
+    fn write_collections(&mut self, records: &[Record]) -> Vec<Outcome> {
+        assert!(self.pending.is_empty(), "strings are still in flight");
+        let write = |record: &Record| {
+            if !record.is_last() {
+                return Outcome::Drafted;
+            }
+            self.apply(&Write::Put { key: record.key.clone(), value: "collection".into() });
+            Outcome::Written { existed: false }
+        };
+        records.iter().map(write).collect()
+    }
+
+    fn discard_drafts(&mut self) {
+        assert!(self.pending.is_empty() || self.faults.broken.is_some(), "strings are still in flight");
+    }
+
     fn completion(&mut self, _: Duration) -> Result<Option<End<u64>>, Error> {
         if self.faults.broken.is_some_and(|at| self.next >= at) {
             return Err(Error::Io {
@@ -245,6 +263,14 @@ fn throttled_lines_are_repeated_only_while_the_load_makes_progress() {
     let (report, fake, _) =
         load(text, 1, Faults { end: Some((0, Refusal::Overloaded)), ..Faults::default() });
     assert_eq!((report.stop.unwrap().error, fake.next), (Error::Refused(Refusal::Overloaded), 100));
+}
+
+#[test]
+fn the_last_line_of_a_key_wins_between_strings_and_collections() {
+    let list = |key| json!({ "key": key, "type": "list", "elements": ["x"] });
+    let (report, fake, _) = load(format!("a\t1\n{}\n{}\nb\t2\n", list("a"), list("b")), 1, Faults::default());
+    assert_eq!((report.exit(None), report.lines), (Exit::Done, 4));
+    assert!(stored(&fake).values().eq(["collection", "2"]));
 }
 
 #[test]

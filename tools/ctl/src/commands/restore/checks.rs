@@ -1,6 +1,8 @@
 //! Checks whether a backup can be restored into a cluster.
 
 use haystack_client::{SlotRange, Status};
+use haystack_elements::{Element, elements_of};
+use haystack_wire::database::Database;
 use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::slot::{SLOTS, slot_of};
@@ -15,6 +17,9 @@ use crate::{output, units};
 /// `docs/reference/limits.md`.
 const RECORD_OVERHEAD: u64 = 34;
 
+/// The fewest bytes by which a replica prefixes the subkey of a row.
+const ROW_PREFIX_BYTES: usize = 3;
+
 /// Adds the remedy for a cluster that has no partition map yet.
 pub(super) fn with_wait_advice(failure: Failure) -> Failure {
     let advice = "If the cluster is still bootstrapping, run `haystackctl wait --ready` first";
@@ -23,6 +28,7 @@ pub(super) fn with_wait_advice(failure: Failure) -> Failure {
 
 /// The sizes of a backup's records.
 pub(super) struct Sizes {
+    /// For each slot, the records that a replica would store, including heads and rows.
     slots: Vec<Totals>,
     /// The length and key of the longest value.
     longest: (u64, Vec<u8>),
@@ -30,6 +36,8 @@ pub(super) struct Sizes {
     pub(super) expiring: u64,
     /// The number of records whose time to live is too long for feature level 3.
     pub(super) long_lived: u64,
+    /// Whether the backup has collections, or keys outside database 0.
+    pub(super) is_typed: bool,
 }
 
 impl Sizes {
@@ -39,15 +47,30 @@ impl Sizes {
             longest: (0, Vec::new()),
             expiring: 0,
             long_lived: 0,
+            is_typed: false,
         }
     }
 
-    pub(super) fn add(&mut self, Record { key, value, ttl_ms }: &Record) {
-        self.expiring += u64::from(ttl_ms.is_some());
-        self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
-        self.slots[usize::from(slot_of(key).0)].add(key, value);
-        if value.len() as u64 > self.longest.0 {
-            self.longest = (value.len() as u64, key.to_vec());
+    pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part }: &Record) {
+        let slot = &mut self.slots[usize::from(slot_of(key).0)];
+        let mut store = |bytes: usize| {
+            slot.records += 1;
+            slot.bytes += bytes as u64;
+        };
+        if record.is_last() {
+            self.expiring += u64::from(ttl_ms.is_some());
+            self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
+            self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
+            store(key.len() + value.len());
+            part.iter().for_each(|part| store(key.len() + part.metadata.len()));
+        }
+        for row in part.iter().flat_map(|part| part.stored_rows()) {
+            store(ROW_PREFIX_BYTES + row.subkey.len() + row.value.map_or(0, |value| value.len()));
+        }
+        let longest = part.as_ref().and_then(|part| elements_of(part).iter().map(Element::longest).max());
+        let longest = longest.unwrap_or(value.len()) as u64;
+        if longest > self.longest.0 {
+            self.longest = (longest, key.to_vec());
         }
     }
 
@@ -74,7 +97,7 @@ impl Sizes {
         let limit = counter(status, "limits.value_bytes").filter(|limit| longest > limit)?;
         Some(format!(
             "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
-            output::quoted(key)
+            output::quoted_key(key)
         ))
     }
 
@@ -120,9 +143,7 @@ mod tests {
     #[test]
     fn restore_checks_a_nodes_limits_against_its_share_of_the_backup() {
         let mut sizes = Sizes::new();
-        (0..100).for_each(|n| {
-            sizes.add(&Record { key: format!("k{n:02}").into(), value: vec![0; 63].into(), ttl_ms: None })
-        });
+        (0..100).for_each(|n| sizes.add(&Record::string(format!("k{n:02}").into(), vec![0; 63].into())));
         let status = |value, memory, free| {
             let mut status = status_of(1);
             status.counters.extend(MemoryUsage { used: 0, limit: memory }.to_counters(node(1)));

@@ -12,12 +12,13 @@ use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, W
 use super::super::meter::Meter;
 use super::selection::{Chunks, Expiries, Selection};
 use crate::archive::{Summary, Totals};
+use crate::collections::writer::{Mode, Writer};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
 /// Records that are handed to the engine at a time.
 const BATCH_RECORDS: usize = 256;
-/// A batch is sent once its keys and values reach this many bytes.
+/// A batch is sent once its records take this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 /// The maximum number of batches queued for the load engine.
 const BATCHES: usize = 16;
@@ -37,7 +38,8 @@ pub(super) fn write_all(
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
-        let report = Engine::new(&mut ConnectionPipe::new(connection), receiver, &mut progress).run();
+        let mut pipe = ConnectionPipe::new(connection, Writer::for_backup(Mode::InPlace));
+        let report = Engine::new(&mut pipe, receiver, &mut progress).run();
         (report, reader.join().expect("the reader does not panic"))
     });
     if let Some(stop) = report.stop {
@@ -73,19 +75,20 @@ fn read(
                 && let Some(mut record) = records.next()
             {
                 let has_expired = selection.has_expired(&record);
-                expiries.expired += u64::from(has_expired);
+                expiries.expired += u64::from(has_expired && record.is_last());
                 if !(has_expired && selection.drops_expired) {
-                    written.add(&record.key, &record.value);
-                    expiries.expiring += u64::from(record.ttl_ms.is_some());
-                } else if resumed {
+                    written.add(&record);
+                    expiries.expiring += u64::from(record.ttl_ms.is_some() && record.is_last());
+                } else if resumed && record.is_last() {
                     // An earlier run of the restore may have written this expired key. An empty value that expires at
                     // once removes it.
                     record.value.clear();
+                    record.part = None;
                 } else {
                     continue;
                 }
                 record.ttl_ms = selection.ttl_ms(&record);
-                bytes += record.key.len() + record.value.len();
+                bytes += record.memory();
                 batch.push(Line { number: 0, span: 0, content: Content::Record(record) });
             }
             if sender.send(Ok(batch)).is_err() {
@@ -106,6 +109,7 @@ impl Watcher for Progress {
     fn bad(&mut self, _: u64, _: &str) {}
 
     fn progress(&mut self, report: &Report, _: Duration) {
-        self.meter.show(|| format!("restored {} of {} keys", report.lines, self.total));
+        self.meter
+            .show(|| format!("restored {} of {} keys", report.lines - report.continuations, self.total));
     }
 }

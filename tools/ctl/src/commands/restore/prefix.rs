@@ -13,9 +13,10 @@ use super::selection::{Chunks, Selection};
 use crate::archive::Summary;
 use crate::cli::Restore;
 use crate::clock::{now, unix_ms};
+use crate::collections::NEEDS_LEVEL;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
-use crate::output::{self, count, quoted};
+use crate::output::{self, count, quoted, quoted_key};
 use crate::signals::stop_after_cleanup;
 
 /// Restores the selected keys, and reports the counts even if it cannot finish.
@@ -27,12 +28,16 @@ pub(super) fn restore(
     context: &Context,
 ) -> Result<Exit, Failure> {
     let mut matched = 0;
-    let summary = source.verify(|record| matched += u64::from(selection.matches(record)))?;
+    let summary =
+        source.verify(|record| matched += u64::from(selection.matches(record) && record.is_last()))?;
     let (name, prefix) = (source.name(), quoted(selection.prefix));
     if matched == 0 {
         let is_glob = selection.prefix.iter().any(|byte| b"*?[".contains(byte));
-        let advice =
-            if is_glob { "A prefix is not a glob" } else { "Check the prefix, or use another backup" };
+        let advice = if is_glob {
+            "A prefix is not a glob"
+        } else {
+            "Check the prefix and --db, or use another backup"
+        };
         return Err(Failure::new(Exit::No, format!("no key in {name} starts with {prefix}. {advice}")));
     }
     if selection.prefix.is_empty() && asked.overwrite && !asked.yes {
@@ -108,12 +113,15 @@ fn connect(summary: &Summary, selection: &Selection<'_>, context: &Context) -> R
 
 /// Why some records were not written.
 fn cause(tally: &Tally, context: &Context) -> Failure {
-    match (&tally.stop, &tally.oversized) {
+    match (&tally.stop, &tally.refused) {
+        (Some(Error::Refused(Refusal::Malformed)), _) if tally.stopped_at_collection => {
+            Failure::new(Exit::Refused, NEEDS_LEVEL)
+        }
         (Some(Error::Refused(Refusal::Malformed)), _) => {
             context.client_failure(&ClientError::FeatureLevel, true)
         }
         (Some(error), _) => context.failure(error, true),
-        (None, Some((key, error))) => context.failure(error, true).prefixed(&quoted(key)),
+        (None, Some((key, reason))) => Failure::new(Exit::Refused, reason).prefixed(&quoted_key(key)),
         (None, None) => Failure::new(Exit::No, "interrupted"),
     }
 }

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use haystack_wire::internal::{claimed_queue, is_listed};
 use serde_json::Value;
 
 use super::super::backup::source::{Source, unusable};
@@ -24,6 +25,8 @@ const CHUNK_BYTES: usize = 24 << 20;
 
 pub(super) struct Selection<'a> {
     pub(super) prefix: &'a [u8],
+    /// The stored form of the prefix, or `None` to select all keys of all databases.
+    scope: Option<Bytes>,
     pub(super) drops_expired: bool,
     /// The backup's age at `start`. It is counted from the backup's beginning, so no key outlives its original deadline.
     age: Duration,
@@ -50,8 +53,10 @@ impl<'a> Selection<'a> {
             );
             return Err(Failure::new(Exit::Refused, reason));
         }
+        let prefix = asked.prefix.as_deref().unwrap_or_default();
         Ok(Self {
-            prefix: asked.prefix.as_deref().unwrap_or_default().as_bytes(),
+            prefix: prefix.as_bytes(),
+            scope: (!prefix.is_empty() || asked.db.given.is_some()).then(|| asked.db.key(prefix)),
             drops_expired: asked.drop_expired,
             age: Duration::from_millis(time.saturating_sub(header.created_ms)),
             start: now(),
@@ -59,12 +64,18 @@ impl<'a> Selection<'a> {
     }
 
     pub(super) fn matches(&self, record: &Record) -> bool {
-        record.key.starts_with(self.prefix)
+        // Elements that await their acknowledgement are restored with their queue.
+        let key = claimed_queue(&record.key).unwrap_or(&record.key);
+        self.scope.as_ref().is_none_or(|prefix| is_listed(prefix, key))
     }
 
     /// Whether the key would have expired by now in the original cluster.
     pub(super) fn has_expired(&self, record: &Record) -> bool {
-        record.ttl_ms.is_some_and(|ms| ms <= self.age_ms())
+        // All parts of a collection need the same answer, so they use the age at the start of the restore.
+        let is_partial = record.part.as_ref().is_some_and(|part| !part.is_whole());
+        record
+            .ttl_ms
+            .is_some_and(|ms| ms <= if is_partial { self.age.as_millis() as u64 } else { self.age_ms() })
     }
 
     pub(super) fn drops(&self, record: &Record) -> bool {
@@ -130,8 +141,7 @@ impl<'a> Chunks<'a> {
                 Item::Records(records) => {
                     // Count non-matching records towards the chunk size too, because one matching record keeps its
                     // whole block in memory.
-                    let data = records.iter().flat_map(|record| [&record.key, &record.value]);
-                    bytes += data.map(Bytes::len).sum::<usize>() + size_of_val(&records[..]);
+                    bytes += records.iter().map(Record::memory).sum::<usize>();
                     chunk.extend(records.into_iter().filter(|record| self.selection.matches(record)));
                 }
                 Item::End(again) if again == *self.summary => {
@@ -145,7 +155,8 @@ impl<'a> Chunks<'a> {
                 }
             }
         }
-        // Each page is already sorted, so the stable sort only has to merge the pages.
+        // Each page is already sorted, so the stable sort only has to merge the pages. It keeps the parts of a
+        // collection in order.
         chunk.sort_by(|a, b| a.key.cmp(&b.key));
         Ok(Some(chunk))
     }

@@ -96,11 +96,7 @@ mod tests {
     fn nothing_is_split_unless_every_disk_has_room_for_its_share() {
         let mut sizes = Sizes::new();
         for number in 0..900 {
-            sizes.add(&Record {
-                key: format!("k{number:03}").into(),
-                value: vec![0; 96].into(),
-                ttl_ms: None,
-            });
+            sizes.add(&Record::string(format!("k{number:03}").into(), vec![0; 96].into()));
         }
         for (free, splits) in [(29_000, false), (30_100, false), (40_000, true)] {
             let statuses = [1, 2, 3].map(|number| {

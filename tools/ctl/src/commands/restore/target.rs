@@ -15,6 +15,7 @@ use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_LIMITS, LEVEL_RESTORE};
 use haystack_wire::message::plan::Order;
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 
 use super::super::ask::{self, Accepted, Denial};
 use super::super::backup::source::Source;
@@ -29,6 +30,7 @@ use super::splits::{Requests, Splits};
 use crate::archive::{Header, Summary, Totals};
 use crate::cli::Restore;
 use crate::clock::{Limit, now, pause, unix_ms};
+use crate::collections::NEEDS_LEVEL;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::count;
@@ -85,14 +87,18 @@ impl<'a> Target<'a> {
             };
             let is_below = |status: &Status, level| Levels::current(status) < Some(level);
             let (keys, detail, level) = match sizes.long_lived {
+                keys if sizes.is_typed => (keys, "", LEVEL_COLLECTIONS),
                 0 => (sizes.expiring, "", LEVEL_DATA),
                 keys => (keys, " over 10 years", LEVEL_LIMITS),
             };
-            if keys > 0
+            if (keys > 0 || sizes.is_typed)
                 && let Some(behind) = statuses.iter().find(|status| is_below(status, level))
             {
                 if statuses.iter().any(|status| !is_below(status, level)) {
                     return Ok(Some(format!("{} has not learned of the feature level", behind.name)));
+                }
+                if sizes.is_typed {
+                    return Err(refused(NEEDS_LEVEL));
                 }
                 return Err(refused(&format!(
                     "it has {} with a time to live{detail}, which needs feature level {level}. Upgrade all nodes, then run \

@@ -3,6 +3,7 @@
 use super::*;
 use crate::message::backup::*;
 use crate::message::data::{Change, Item, Kind, Listed, Query, TransactionId, Update};
+use crate::message::rows::{Row, Type};
 
 /// Encodes as `05 40c8 07 0102`.
 const TRANSACTION: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0x102) };
@@ -27,6 +28,8 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
         ),
         (Step::Renew { is_read: true }, "2d 01"),
         (Step::End, "2e"),
+        (Step::Rows { key: text("k"), after: Some(text("s")), limit: 9 }, "34 01 'k' 01 01 's' 09"),
+        (Step::Freeze { key: text("k") }, "35 01 'k'"),
     ];
     for (step, bytes) in steps {
         let slots = SlotRange { first: Slot(1), last: Slot(2) };
@@ -40,11 +43,15 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
 
 #[test]
 fn replies_match_golden_bytes() {
+    let listed = |key, value| Listed {
+        key: text(key),
+        item: Item { value: text(value), version: VERSION, ttl_ms: None },
+    };
+    let rows = vec![Row { subkey: text("s"), value: text("v") }];
+    let rows = RowPage { kind: Type::List, metadata: text("m"), rows, next: None };
     let page = FrozenPage {
-        entries: vec![Listed {
-            key: text("j"),
-            item: Item { value: text("v"), version: VERSION, ttl_ms: None },
-        }],
+        entries: vec![listed("j", "v")],
+        collections: vec![FrozenCollection { listed: listed("c", ""), rows: rows.clone() }],
         locked: vec![LockedKey { transaction: TRANSACTION, lock: lock(), item: None }],
         next: Some(text("k")),
     };
@@ -55,12 +62,14 @@ fn replies_match_golden_bytes() {
         (BackupReply::Held(SOURCE), &held),
         (
             BackupReply::Page(page),
-            "03 01 01 'j' 01 'v' 05 09 00  01 05 40c8 07 0102 01 'k' 05 09 00  01 01 'k'",
+            "03 01 01 'j' 01 'v' 05 09 00  01 01 'c' 00 05 09 00 02 01 'm' 01 01 's' 01 'v' 00 \
+             01 05 40c8 07 0102 01 'k' 05 09 00  01 01 'k'",
         ),
         (BackupReply::Updates(vec![update]), "04 01 01 'k' 05 09 03"),
         (BackupReply::Lost(Loss::Source), "05 01"),
         (BackupReply::Lost(Loss::HoldExpired), "05 02"),
         (BackupReply::Lost(Loss::Overrun), "05 03"),
+        (BackupReply::Rows(Some(rows)), "06 01 02 01 'm' 01 01 's' 01 'v' 00"),
     ];
     for (reply, bytes) in replies {
         check(&[(Outcome::from(reply), format!("0b {bytes}").as_str())]);

@@ -1,5 +1,6 @@
 //! Collections: native operations on them, garbage, reads, admission and snapshots.
 
+mod backups;
 mod random;
 
 use std::ops::Range;

@@ -1,0 +1,64 @@
+//! The frozen rows of backups.
+
+use haystack_wire::message::rows::Row;
+
+use super::*;
+
+const BACKUP: u64 = 7;
+
+/// Three lists of 100 rows, which a backup has just frozen.
+fn frozen(prepare: impl FnOnce(&mut Log)) -> (Log, Vec<Row>) {
+    let mut log = Log::new();
+    log.transact(1, all([A, B, C].map(|key| (key, push(0..100)))), false);
+    prepare(&mut log);
+    log.store.begin_backup(BACKUP, LogIndex(log.next), 1);
+    let rows = log.store.rows_of(&A, Index::Order).collect();
+    (log, rows)
+}
+
+fn frozen_rows(log: &Log, key: Bytes) -> Vec<Row> {
+    let page = |after: Option<&[u8]>| log.store.backup_rows(BACKUP, &key, after, 500).unwrap();
+    std::iter::successors(page(None), |last| page(Some(last.next.as_ref()?))).flat_map(|it| it.rows).collect()
+}
+
+#[test]
+fn a_backup_keeps_rows_that_are_edited_moved_or_deleted_even_if_their_id_is_reused() {
+    let (mut log, rows) = frozen(|_| {});
+    let page = log.store.backup_page(BACKUP, None, usize::MAX);
+    for transaction in [
+        all([(A, pop(0..30)), (B, edit(Base::Own, 50..150, Some(3)))]),
+        all([(C, take_from(A)), (A, Action::Delete)]),
+        all([(B, Action::Delete), (C, Action::Delete)]),
+        all([(B, edit(Base::Own, 90..120, Some(1)))]),
+    ] {
+        log.transact(1, transaction, false);
+        assert!([A, B, C].into_iter().all(|key| frozen_rows(&log, key) == rows));
+        assert_eq!(log.store.backup_page(BACKUP, None, usize::MAX), page);
+    }
+}
+
+#[test]
+fn a_backup_stops_saving_the_rows_of_an_acknowledged_key_unless_it_was_locked() {
+    let (mut log, rows) = frozen(|log| _ = log.prepare(1, &B));
+    assert_eq!(log.store.backup_page(BACKUP, Some(&A), usize::MAX).unwrap().locked.len(), 1);
+    log.run(1, &A, pop(0..1));
+    let saved = log.store.backup_bytes();
+    log.run(1, &A, pop(1..90));
+    assert_eq!(log.store.backup_bytes(), saved);
+
+    log.store.acknowledge_backup(BACKUP);
+    log.transact(1, all([(B, Action::Delete)]), true);
+    assert_eq!((log.list_len(B), frozen_rows(&log, B)), (None, rows));
+}
+
+#[test]
+fn a_backup_of_one_key_saves_nothing_else() {
+    let (mut log, rows) = frozen(|_| {});
+    log.store.restrict_backup(BACKUP, &B);
+    let saved = log.store.backup_bytes();
+    log.transact(1, all([(A, pop(0..50)), (C, Action::Delete)]), false);
+    assert_eq!(log.store.backup_bytes(), saved);
+    log.run(1, &B, Action::Delete);
+    let page = log.store.backup_page(BACKUP, None, usize::MAX).unwrap();
+    assert!(page.collections.into_iter().map(|it| (it.listed.key, it.rows.rows)).eq([(B, rows)]));
+}

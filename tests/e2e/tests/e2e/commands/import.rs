@@ -1,0 +1,212 @@
+//! `haystackctl import` from a real `redis-server`.
+
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::sync::{Arc, Mutex};
+use std::thread;
+
+use haystack_e2e::{poll, ports};
+use serde_json::{Value, json};
+
+use super::collections::{call, drafts, with_redis_port};
+use super::*;
+
+/// Creates a collection of every type with `ARGV[1]` elements, and names it after its type and that size.
+const FILL: &str = "for i = 1, ARGV[1] do
+    redis.call('HSET', 'hash' .. ARGV[1], 'f' .. i, i)
+    redis.call('LPUSH', 'list' .. ARGV[1], '\\255' .. i)
+    redis.call('SADD', 'set' .. ARGV[1], 'm' .. i)
+    redis.call('ZADD', 'zset' .. ARGV[1], i / 7, 'm' .. i)
+    redis.call('XADD', 'stream' .. ARGV[1], i .. '-18446744073709551615', 'f', i)
+end";
+
+struct Redis {
+    address: String,
+    connection: redis::Connection,
+    _process: Process,
+    dir: tempfile::TempDir,
+}
+
+impl Redis {
+    fn start(flags: &[&str]) -> Self {
+        let (address, dir) = (ports::address(), tempfile::tempdir().unwrap());
+        let (host, port) = address.split_once(':').unwrap();
+        let program = std::env::var("HAYSTACK_REDIS_SERVER").unwrap_or_else(|_| "redis-server".to_owned());
+        let mut command = Command::new("setpriv");
+        command.args(["--pdeathsig", "KILL", &program, "--bind", host, "--port", port, "--save", ""]);
+        let _process = spawn(command.args(flags).current_dir(&dir));
+        let client = redis::Client::open(format!("redis://{address}")).unwrap();
+        Self { connection: poll("Redis", || client.get_connection().ok()), address, _process, dir }
+    }
+
+    /// Runs command lines that are separated by `; `.
+    fn run(&mut self, lines: &str) {
+        lines.split("; ").for_each(|line| call(&mut self.connection, line));
+    }
+
+    fn fill(&mut self, elements: u32) {
+        redis::cmd("EVAL").arg((FILL, 0, elements)).exec(&mut self.connection).unwrap();
+    }
+}
+
+#[track_caller]
+fn import(cluster: &Cluster, rest: &str, status: i32) -> Value {
+    serde_json::from_str(&run(cluster, &format!("import --json redis://{rest}"), "", status).0).unwrap()
+}
+
+fn counts(report: &Value) -> [u64; 3] {
+    ["copied", "kept", "verified"].map(|field| report[field].as_u64().unwrap())
+}
+
+/// The number of keys for each kind of problem.
+fn problems(report: &Value) -> Value {
+    report["problems"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(|it| (it["kind"].as_str().unwrap(), it["keys"].clone()))
+        .collect()
+}
+
+#[test]
+fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_request() {
+    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    redis.run("ACL SETUSER reader on >secret ~* +@read +info +select; SET text v EX 900; SELECT 3");
+    [3, 4096].into_iter().for_each(|elements| redis.fill(elements));
+    redis.run("ZADD zset3 -inf low; EXPIRE list4096 900; XADD drained 7-7 f v; XDEL drained 7-7");
+    let source = format!("reader:secret@{}", redis.address);
+    assert_eq!(counts(&import(&cluster, &source, 0)), [12, 0, 12]);
+    assert!(["text", "list4096 --db 3"].iter().all(|key| (700.0..=905.0).contains(&ttl(&cluster, key))));
+    call::<()>(&mut ours, "SELECT 3");
+    for line in [
+        "HGETALL hash3",
+        "HMGET hash4096 f1 f4096",
+        "LRANGE list4096 0 -1",
+        "SCARD set4096",
+        "ZRANGE zset4096 (1 50 BYSCORE",
+        "ZSCORE zset3 low",
+        "XRANGE stream4096 - +",
+        "XADD drained 7-* f v",
+    ] {
+        assert!(call::<redis::Value>(&mut ours, line) == call(&mut redis.connection, line), "{line}");
+    }
+    assert_eq!(counts(&import(&cluster, &source, 0)), [0, 12, 12]);
+
+    redis.run("LSET list4096 3000 other; EXPIRE set3 900; DEL hash3");
+    let report = import(&cluster, &source, 1);
+    assert_eq!((problems(&report), &report["extra"]["keys"]), (json!({ "conflict": 2 }), &json!(1)));
+    assert_eq!(call::<i64>(&mut ours, "TTL set3"), -1);
+    assert_eq!(counts(&import(&cluster, &format!("{source} --overwrite"), 0)), [11, 0, 11]);
+    assert_eq!(call::<String>(&mut ours, "LINDEX list4096 3000"), "other");
+}
+
+#[test]
+fn whatever_the_cluster_cannot_hold_is_reported() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
+    redis.run(
+        "SETRANGE long 2000000 x; SET {haystack.db01.fa}k v; XGROUP CREATE jobs g 0 MKSTREAM; PFADD seen a",
+    );
+    redis.run(&format!("RPUSH list {}{}", "x ".repeat(5000), "y".repeat(1_100_000)));
+    redis.run("HSET hash f v");
+    let mut expected =
+        json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1, "hyperloglog": 1 });
+    // Only newer servers can expire a field.
+    if redis::cmd("HEXPIRE").arg(("hash", 900, "FIELDS", 1, "f")).exec(&mut redis.connection).is_ok() {
+        expected["field_expiry"] = 1.into();
+    }
+    redis.run("SELECT 17; SET high v");
+    assert_eq!(problems(&import(&cluster, &redis.address, 1)), expected);
+    assert_eq!([ok(&cluster, "list"), ok(&cluster, "list {haystack.")], ["hash\njobs\nseen\n", ""]);
+    import(&cluster, &format!("{}/17 --db 5", redis.address), 0);
+    assert_eq!(ok(&cluster, "get high --db 5"), "v");
+}
+
+#[test]
+fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    redis.fill(3);
+    let (proxy, upstream) = (TcpListener::bind(ports::address()).unwrap(), redis.address.clone());
+    let (address, state) = (proxy.local_addr().unwrap(), Arc::new(Mutex::new((redis, 0))));
+    thread::spawn(move || {
+        for mut client in proxy.incoming().map(Result::unwrap) {
+            let (mut server, state) = (TcpStream::connect(&upstream).unwrap(), Arc::clone(&state));
+            let [mut from, mut to] = [&server, &client].map(|stream| stream.try_clone().unwrap());
+            thread::spawn(move || io::copy(&mut from, &mut to));
+            thread::spawn(move || {
+                let mut request = [0; 4096];
+                while let Ok(len @ 1..) = client.read(&mut request) {
+                    // The verification begins with the second `INFO keyspace`.
+                    if text(&request[..len]).contains("keyspace") {
+                        let (redis, seen) = &mut *state.lock().unwrap();
+                        *seen += 1;
+                        redis.run(if *seen == 2 {
+                            "HSET hash3 f1 x; DEL list3; SELECT 9; SET new v"
+                        } else {
+                            "PING"
+                        });
+                    }
+                    server.write_all(&request[..len]).unwrap();
+                }
+                server.shutdown(Shutdown::Both)
+            });
+        }
+    });
+    let report = import(&cluster, &address.to_string(), 1);
+    assert_eq!((counts(&report), problems(&report)), ([5, 0, 3], json!({ "changed": 3 })));
+}
+
+#[test]
+fn every_primary_of_a_redis_cluster_is_imported() {
+    let (cluster, buses) = (cluster(), [(); 2].map(|()| ports::reserve().to_string()));
+    let [mut low, mut high] =
+        buses.each_ref().map(|bus| Redis::start(&["--cluster-enabled", "yes", "--cluster-port", bus]));
+    low.run("CLUSTER ADDSLOTSRANGE 0 8191");
+    fails(&cluster, &format!("import redis://{}", low.address), 3, "8192 of 16384 slots");
+    high.run(&format!(
+        "CLUSTER ADDSLOTSRANGE 8192 16383; CLUSTER MEET {} {}",
+        low.address.replace(':', " "),
+        buses[0]
+    ));
+    for (redis, key) in [(&mut low, "bar"), (&mut high, "foo")] {
+        poll("the Redis cluster", || redis::cmd("SADD").arg((key, "m")).exec(&mut redis.connection).ok());
+    }
+    assert_eq!(counts(&import(&cluster, &low.address, 0)), [2, 0, 2]);
+    assert_eq!(import(&cluster, &high.address, 0)["extra"]["keys"], 0);
+}
+
+#[test]
+fn errors_name_their_remedy_and_never_the_password() {
+    let (cluster, mut redis) = (Cluster::found(1, &["--memory-limit=1MiB"]), Redis::start(&[]));
+    redis.run("SET k v; CONFIG SET requirepass hunter2; ACL SETUSER blind on >hunter2 +ping");
+    let (address, file) = (redis.address.clone(), redis.dir.path().join("password"));
+    for (url, status, phrase) in [
+        (format!("http://:hunter2@{address}"), 2, "expected redis://"),
+        (format!("redis://:hunter2/@{address}"), 2, "percent-encode"),
+        (format!("redis://:hunter2@{address}/16"), 2, "--db N"),
+        (format!("redis://:hunter2@{address}/16 --db 1"), 3, "out of range"),
+        (format!("redis://{address}"), 3, "needs a password"),
+        (format!("redis://:hunter22@{address}"), 3, "rejected the user or password"),
+        (format!("redis://blind:hunter2@{address}"), 3, "+@read"),
+        (format!("redis://:hunter2@{}", ports::address()), 5, "Check that Redis runs"),
+    ] {
+        let (out, said) = run(&cluster, &format!("import --json {url}"), "", status);
+        assert!(said.contains(phrase) && !(out + &said).contains("hunter"), "{url}: {said}");
+    }
+    checked(
+        &command(&cluster, &format!("import redis://{address}"))
+            .env("REDISCLI_AUTH", "hunter2")
+            .output()
+            .unwrap(),
+        0,
+    );
+
+    std::fs::write(&file, "hunter2\r\n").unwrap();
+    redis.run(&format!("RPUSH list{}", format!(" {}", "x".repeat(1000)).repeat(3000)));
+    fails(
+        &cluster,
+        &format!("import redis://{address} --password-file {}", file.display()),
+        3,
+        "memory limit",
+    );
+    assert_eq!((&*ok(&cluster, "list"), drafts(&cluster)), ("k\n", 0));
+}

@@ -1,0 +1,52 @@
+//! Reads and writes whole keys of any type and size, in bounded memory. `get`, `dump`, `load`, `backup`, `restore` and
+//! `import` all use this reader and this writer.
+
+mod draft;
+pub(crate) mod frozen;
+pub(crate) mod reader;
+pub(crate) mod spool;
+pub(crate) mod writer;
+
+use haystack_client::core::data::{Answer, Request};
+use haystack_client::{Connection, Error, Refusal};
+use haystack_wire::database::Database;
+use haystack_wire::message::data::Query;
+
+use crate::context::Context;
+use crate::failure::{Exit, Failure};
+
+/// The remedy for a cluster that refuses collections as malformed.
+pub(crate) const NEEDS_LEVEL: &str = "collections and databases need feature level 4. Upgrade all nodes, then run \
+                                      `haystackctl upgrade finalize`";
+
+/// Refuses databases 1 to 15 below feature level 4, where a key with their prefix would prevent raising the level.
+pub(crate) fn check_database(database: Database, context: &Context) -> Result<(), Failure> {
+    let Some(slot) = database.slot() else { return Ok(()) };
+    match ask(&mut context.open()?, Request::Query(Query::Census { slot })) {
+        Err(Error::Refused(Refusal::Malformed)) => Err(Failure::new(Exit::Refused, NEEDS_LEVEL)),
+        // A key without the right to read may still write.
+        Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => Ok(()),
+        Err(error) => Err(context.failure(&error, false)),
+    }
+}
+
+/// Sends a request and waits for its answer. Late answers to abandoned requests are skipped.
+pub(crate) fn ask(connection: &mut Connection, request: Request) -> Result<Answer, Error> {
+    let op = connection.submit_data(request)?;
+    loop {
+        if let Some(completion) = connection.data_completion(connection.timeout())?
+            && completion.op == op
+        {
+            return completion.outcome;
+        }
+    }
+}
+
+fn random() -> Result<u64, Error> {
+    getrandom::u64().map_err(|error| local_error("cannot get random bytes", &error))
+}
+
+/// An error of this host rather than of the cluster. Its kind gives it the exit status of failed input or output.
+fn local_error(doing: &'static str, reason: &impl ToString) -> Error {
+    Error::Io { doing, kind: std::io::ErrorKind::InvalidInput, reason: reason.to_string() }
+}

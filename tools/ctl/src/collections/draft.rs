@@ -1,0 +1,104 @@
+//! A *draft* is a collection whose parts are being written under a temporary key.
+//!
+//! The temporary key lies in the slot of the real key, so one transaction moves the rows there in constant time. It
+//! expires if its writer dies.
+
+use bytes::Bytes;
+use haystack_client::Version;
+use haystack_wire::database::DRAFT_PREFIX;
+use haystack_wire::layout::part::Part;
+use haystack_wire::layout::stream::Metadata;
+use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction};
+use haystack_wire::message::rows::{Base, Edit, Type};
+use haystack_wire::slot::slot_of;
+
+/// A draft expires this long after its latest part.
+const DRAFT_TTL_MS: u64 = 10 * 60 * 1000;
+
+pub(super) struct Draft {
+    /// Where the parts are written. This is the real key if the cluster serves no other client.
+    pub(super) key: Bytes,
+    /// The version that the latest part gave the draft.
+    pub(super) version: Option<Version>,
+    kind: Type,
+    /// The number of accepted elements.
+    length: u64,
+    /// The subkey of the last accepted element.
+    last_subkey: Bytes,
+}
+
+/// A key in the slot of `key` that no other draft has, if `id` is unique.
+pub(super) fn temporary_key(key: &[u8], id: u64) -> Bytes {
+    let slot = slot_of(key);
+    let mut tags = (0..u32::MAX).map(|number| format!("{DRAFT_PREFIX}{number}}}"));
+    let tag = tags.find(|tag| slot_of(tag.as_bytes()) == slot).expect("every slot has a tag");
+    format!("{tag}{id:016x}").into()
+}
+
+/// The action that adds the elements of `part` to `base`.
+pub(super) fn edit(part: &Part, base: Base, expiry: Expiry) -> Action {
+    let (kind, metadata) = (part.kind, part.metadata.clone());
+    Action::Edit(Box::new(Edit { kind, base, metadata, expiry, rows: part.stored_rows().collect() }))
+}
+
+impl Draft {
+    pub(super) const fn new(key: Bytes, kind: Type) -> Self {
+        Self { key, version: None, kind, length: 0, last_subkey: Bytes::new() }
+    }
+
+    /// Checks that `part` continues the collection, and counts its elements.
+    pub(super) fn accept(&mut self, part: &Part) -> Result<(), String> {
+        if (part.kind, part.offset) != (self.kind, self.length) {
+            return Err(format!(
+                "the key's next record must have type {} and offset {}: a record is missing, invalid or out of order",
+                self.kind.name(),
+                self.length
+            ));
+        }
+        if part.kind == Type::Stream {
+            let last_id = Metadata::decode(&part.metadata).last_id.subkey();
+            if last_id < self.last_subkey
+                || part.rows.first().is_some_and(|row| row.subkey <= self.last_subkey)
+            {
+                return Err("the IDs must be above those in the key's earlier records".to_owned());
+            }
+            self.last_subkey = part.rows.last().map(|row| row.subkey.to_vec().into()).unwrap_or_default();
+        }
+        self.length = part.end();
+        Ok(())
+    }
+
+    /// The transaction that adds a part, and with the last part gives the collection its `key` and `expiry`. It deletes
+    /// the draft instead if a condition fails.
+    pub(super) fn transaction(&self, key: &Bytes, part: &Part, expiry: Expiry) -> Transaction {
+        let delete = Op { key: self.key.clone(), action: Action::Delete };
+        let then = if part.is_last && *key != self.key {
+            let action = edit(part, Base::Moved(self.key.clone()), expiry);
+            vec![Op { key: key.clone(), action }, delete.clone()]
+        } else {
+            let base = if self.version.is_some() { Base::Own } else { Base::Empty };
+            let expiry = if part.is_last { expiry } else { Expiry::After(DRAFT_TTL_MS) };
+            vec![Op { key: self.key.clone(), action: edit(part, base, expiry) }]
+        };
+        let is_intact = self.version.map(|it| Condition { key: self.key.clone(), test: Test::Version(it) });
+        Transaction { conditions: Vec::from_iter(is_intact), then, otherwise: vec![delete] }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use haystack_wire::slot::SLOTS;
+
+    use super::*;
+
+    #[test]
+    fn every_slot_has_a_temporary_key() {
+        let slots = (0..400_000).map(|number| slot_of(format!("{DRAFT_PREFIX}{number}}}").as_bytes()));
+        assert_eq!(BTreeSet::from_iter(slots).len(), usize::from(SLOTS));
+        for key in [&b""[..], b"queue", b"{tag}x", b"a}{"] {
+            assert_eq!(slot_of(&temporary_key(key, 7)), slot_of(key));
+        }
+    }
+}

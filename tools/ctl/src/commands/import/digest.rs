@@ -1,0 +1,91 @@
+//! Compares a key in the source and in the cluster, without holding its elements.
+
+use bytes::Bytes;
+use haystack_elements::elements_of;
+use haystack_wire::message::rows::Type;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::lines::Record;
+
+/// A summary of one key. It does not depend on how the elements are divided into records.
+#[derive(Debug, Default)]
+pub(super) struct Digest {
+    /// `None` for a string.
+    kind: Option<Type>,
+    length: u64,
+    /// The sum of the hashes of the elements. The hash of a list's element includes its position.
+    sum: u64,
+    /// When the key expires, in milliseconds since the start of the import.
+    deadline_ms: Option<u64>,
+}
+
+impl Digest {
+    /// Adds a record whose time to live counts from the start of the import.
+    pub(super) fn add(&mut self, record: &Record) {
+        self.deadline_ms = record.ttl_ms;
+        let Some(part) = &record.part else { return self.sum = xxh3_64(&record.value) };
+        (self.kind, self.length) = (Some(part.kind), part.end());
+        let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
+        for (element, position) in elements_of(part).iter().zip(part.offset..) {
+            let seed = xxh3_64(&if part.kind == Type::List { position } else { 0 }.to_le_bytes());
+            self.sum = self.sum.wrapping_add(element.words().iter().fold(seed, chain));
+        }
+        if part.kind == Type::Stream && part.is_last {
+            self.sum = chain(self.sum, &part.metadata);
+        }
+    }
+}
+
+/// How a key differs at the time `now_ms`, if it does. Deadlines count as equal within `tolerance_ms`.
+pub(super) fn difference(
+    source: Option<&Digest>,
+    cluster: Option<&Digest>,
+    now_ms: u64,
+    tolerance_ms: u64,
+) -> Option<&'static str> {
+    let is_expiring = |key: &Digest| key.deadline_ms.is_some_and(|at| at <= now_ms + tolerance_ms);
+    let deadline = |key: &Digest| key.deadline_ms.unwrap_or(u64::MAX);
+    match (source, cluster) {
+        (None, None) => None,
+        (Some(key), None) => (!is_expiring(key)).then_some("only in the source"),
+        (None, Some(key)) => (!is_expiring(key)).then_some("deleted from the source"),
+        (Some(a), Some(b)) if a.kind != b.kind => Some("another type"),
+        (Some(a), Some(b)) if (a.length, a.sum) != (b.length, b.sum) => Some("other contents"),
+        (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn digest(kind: &str, elements: &str, ttl_ms: Option<u64>) -> Digest {
+        let line = format!(r#"{{"key":"k","type":"{kind}","elements":[{elements}]}}"#);
+        let mut digest = Digest::default();
+        digest.add(&Record { ttl_ms, ..crate::lines::parse_json(line.as_bytes()).unwrap() });
+        digest
+    }
+
+    #[test]
+    fn every_change_of_the_contents_counts_but_the_order_of_a_set_does_not() {
+        for (kind, a, b, differs) in [
+            ("set", r#""a","b""#, r#""b","a""#, false),
+            ("list", r#""a","b""#, r#""b","a""#, true),
+            ("hash", r#"["a","1"],["b","2"]"#, r#"["b","2"],["a","1"]"#, false),
+            ("hash", r#"["a","1"],["b","2"]"#, r#"["a","2"],["b","1"]"#, true),
+            ("zset", r#"["a",0.3]"#, r#"["a",0.30000000000000004]"#, true),
+            ("stream", r#"["1-1",["ab",""]]"#, r#"["1-1",["a","b"]]"#, true),
+        ] {
+            let [a, b] = [a, b].map(|elements| digest(kind, elements, None));
+            assert_eq!(difference(Some(&a), Some(&b), 0, 0).is_some(), differs, "{kind}");
+        }
+    }
+
+    #[test]
+    fn a_key_that_expires_between_the_two_reads_is_no_difference() {
+        let [soon, late, never] = [Some(105), Some(200), None].map(|ttl| digest("set", r#""a""#, ttl));
+        assert_eq!(difference(None, Some(&soon), 100, 10), None);
+        assert_eq!(difference(None, Some(&late), 100, 10), Some("deleted from the source"));
+        assert_eq!(difference(Some(&late), Some(&never), 100, 10), Some("another expiry"));
+    }
+}

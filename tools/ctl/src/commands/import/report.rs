@@ -1,0 +1,250 @@
+//! The counts and problems of an import.
+
+use std::collections::{BTreeMap, HashSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use serde_json::{Value, json};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::failure::{Exit, Failure};
+use crate::output::{self, count, quoted};
+
+/// The most keys that the JSON report names for each cause.
+const EXAMPLES_MAX: usize = 100;
+/// The most keys that the text names for each cause.
+const EXAMPLES_SHOWN: usize = 5;
+
+/// Why a key in the cluster is not the same as in the source.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    Changed,
+    Conflict,
+    TooLarge,
+    Module,
+    Name,
+    Database,
+    Unreadable,
+    ConsumerGroups,
+    FieldExpiry,
+    HyperLogLog,
+}
+
+impl Cause {
+    pub(super) fn with(self, detail: impl Into<String>) -> Problem {
+        Problem { cause: self, detail: Some(detail.into()) }
+    }
+
+    /// Whether the key's data is copied, although a feature of the key is lost.
+    const fn is_copied(self) -> bool {
+        matches!(self, Self::ConsumerGroups | Self::FieldExpiry | Self::HyperLogLog)
+    }
+
+    /// The name in JSON, and the explanation with its remedy.
+    const fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Changed => (
+                "changed",
+                "changed during the import. Stop the writers of both sides, import again with --overwrite, and delete \
+                 the keys that the source no longer has",
+            ),
+            Self::Conflict => (
+                "conflict",
+                "NOT copied: the cluster has a different key of that name. --overwrite replaces it",
+            ),
+            Self::TooLarge => (
+                "too_large",
+                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 1.5 MiB, or shorten the value",
+            ),
+            Self::Module => (
+                "module_type",
+                "NOT copied: module types are not supported. Convert the data to strings or hashes",
+            ),
+            Self::Name => {
+                ("invalid_name", "NOT copied: the name is reserved or too long. Rename the key in the source")
+            }
+            Self::Database => (
+                "database",
+                "NOT copied: the cluster has databases 0 to 15. Import each higher one with /DB in the URL and --db N",
+            ),
+            Self::Unreadable => (
+                "unreadable",
+                "NOT readable in the source. Grant the user `~* +@read`, let any resharding finish, and import again",
+            ),
+            Self::ConsumerGroups => (
+                "consumer_groups",
+                "copied WITHOUT consumer groups, which are not supported. Finish the pending entries, and read with XREAD",
+            ),
+            Self::FieldExpiry => (
+                "field_expiry",
+                "copied WITHOUT the expiry of fields, which is not supported. Delete those fields, or store them as keys",
+            ),
+            Self::HyperLogLog => (
+                "hyperloglog",
+                "copied only as bytes, because HyperLogLog commands are not supported. Count with a set instead",
+            ),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Problem {
+    cause: Cause,
+    detail: Option<String>,
+}
+
+impl From<Cause> for Problem {
+    fn from(cause: Cause) -> Self {
+        Self { cause, detail: None }
+    }
+}
+
+/// An affected key, or a whole database if `name` is `None`.
+struct Example {
+    database: u32,
+    name: Option<Bytes>,
+    detail: Option<String>,
+}
+
+#[derive(Default)]
+struct Affected {
+    keys: u64,
+    examples: Vec<Example>,
+}
+
+impl Affected {
+    fn add(&mut self, keys: u64, example: Example) {
+        self.keys += keys;
+        self.examples.extend((self.examples.len() < EXAMPLES_MAX).then_some(example));
+    }
+
+    fn text(&self, message: &str) -> String {
+        let mut text = format!("\n{} {message}", count(self.keys, "key"));
+        for Example { database, name, detail } in self.examples.iter().take(EXAMPLES_SHOWN) {
+            let name = name.as_deref().map_or_else(|| "all keys".to_owned(), quoted);
+            text += &format!("\n  database {database}: {name}");
+            text.extend(detail.as_ref().map(|detail| format!(" ({detail})")));
+        }
+        if self.examples.len() > EXAMPLES_SHOWN {
+            text += &format!("\n  and others; --json names up to {EXAMPLES_MAX}");
+        }
+        text
+    }
+
+    fn to_json(&self) -> Value {
+        let example = |Example { database, name, detail }: &Example| {
+            let mut object = Value::Object(name.as_deref().map(output::about).unwrap_or_default());
+            (object["db"], object["detail"]) = (json!(database), json!(detail));
+            object
+        };
+        json!({ "keys": self.keys, "examples": Vec::from_iter(self.examples.iter().map(example)) })
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Report {
+    /// The number of keys that the source reported at the start.
+    pub(super) total: u64,
+    pub(super) copied: u64,
+    /// Copied keys that replaced an existing key.
+    pub(super) overwritten: u64,
+    /// Keys that existed in the cluster, and were left alone.
+    pub(super) kept: u64,
+    /// Keys that were the same on both sides after the copy.
+    pub(super) verified: u64,
+    pub(super) elapsed: Duration,
+    /// Why the import ended early.
+    pub(super) stop: Option<Failure>,
+    /// Keys that the cluster had before the import, and the source did not.
+    extra: Affected,
+    problems: BTreeMap<Cause, Affected>,
+    /// A hash of each key with a problem, and whether its data was copied. This keeps a key from being counted twice.
+    reported: HashSet<(u8, u64, bool)>,
+}
+
+impl Report {
+    /// Notes a problem of the stored key `key` of `database`.
+    pub(super) fn add(&mut self, database: Database, key: &[u8], Problem { cause, detail }: Problem) {
+        let name = &key[database.prefix().len()..];
+        if self.reported.insert((database.number(), xxh3_64(name), cause.is_copied())) {
+            let example =
+                Example { database: database.number().into(), name: Some(name.to_vec().into()), detail };
+            self.problems.entry(cause).or_default().add(1, example);
+        }
+    }
+
+    /// Whether the key with this name is already reported as missing or different.
+    pub(super) fn has_failed(&self, database: Database, name: &[u8]) -> bool {
+        self.reported.contains(&(database.number(), xxh3_64(name), false))
+    }
+
+    pub(super) fn add_extra(&mut self, database: Database, name: &[u8]) {
+        self.extra.add(
+            1,
+            Example { database: database.number().into(), name: Some(name.to_vec().into()), detail: None },
+        );
+    }
+
+    pub(super) fn skip_database(&mut self, database: u32, keys: u64) {
+        self.problems
+            .entry(Cause::Database)
+            .or_default()
+            .add(keys, Example { database, name: None, detail: None });
+    }
+
+    pub(super) fn exit(&self) -> Exit {
+        match &self.stop {
+            // Statuses 2, 3 and 5 mean that nothing was changed.
+            Some(stop) if self.copied > 0 && stop.exit != Exit::No => Exit::Unknown,
+            Some(stop) => stop.exit,
+            None if self.problems.is_empty() => Exit::Done,
+            None => Exit::No,
+        }
+    }
+
+    pub(super) fn text(&self, source: &str) -> String {
+        let (copied, seconds) = (count(self.copied, "key"), self.elapsed.as_secs_f64());
+        let mut text =
+            format!("copied {copied} from {source} and verified {} in {seconds:.2} s", self.verified);
+        for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept)] {
+            text.extend((keys > 0).then(|| format!("; {verb} {}", count(keys, "existing key"))));
+        }
+        if self.extra.keys > 0 {
+            text += &self
+                .extra
+                .text("found only in the cluster, and kept. Delete any that are left from an earlier import");
+        }
+        text.extend(self.problems.iter().map(|(cause, affected)| affected.text(cause.describe().1)));
+        match &self.stop {
+            Some(stop) => format!(
+                "{text}\nthe import is NOT complete: {}\nRun the same command again to continue",
+                stop.message
+            ),
+            None if self.problems.is_empty() => text,
+            None => text + "\nthe cluster DIFFERS from the source in these keys",
+        }
+    }
+
+    /// The report as JSON (docs/reference/json.md#import).
+    pub(super) fn to_json(&self, source: &str) -> Value {
+        let problem = |(cause, affected): (&Cause, &Affected)| {
+            let (mut object, (kind, message)) = (affected.to_json(), cause.describe());
+            (object["kind"], object["message"]) = (kind.into(), message.into());
+            object
+        };
+        json!({
+            "result": self.exit().word(),
+            "source": source,
+            "source_keys": self.total,
+            "copied": self.copied,
+            "overwritten": self.overwritten,
+            "kept": self.kept,
+            "verified": self.verified,
+            "seconds": self.elapsed.as_secs_f64(),
+            "extra": self.extra.to_json(),
+            "problems": Vec::from_iter(self.problems.iter().map(problem)),
+            "error": self.stop.as_ref().map(|stop| stop.to_json()["error"].take()),
+        })
+    }
+}

@@ -1,0 +1,73 @@
+use haystack_wire::database::Database;
+use haystack_wire::layout::part::{PART_ROWS_MAX, Part};
+use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::stream::Metadata;
+use haystack_wire::message::rows::Type;
+use haystack_wire::rng::Rng;
+
+use super::*;
+
+fn parse(text: &str) -> Result<(Database, Option<Part>), String> {
+    serde_json::from_str::<Typed>(text).unwrap().parse()
+}
+
+fn write(database: Database, part: Option<&Part>) -> String {
+    serde_json::to_string(&Typed::new(database, part)).unwrap()
+}
+
+#[test]
+fn every_type_is_written_as_it_was_read() {
+    for text in [
+        "{}",
+        r#"{"db":15}"#,
+        r#"{"type":"hash","elements":[["z","1"],["",{"b64":"/w=="}],["a","\n"]]}"#,
+        r#"{"db":1,"type":"list","offset":7,"more":true,"elements":["a","a",{"b64":"AA=="}]}"#,
+        r#"{"type":"set","offset":7,"more":false,"elements":[]}"#,
+        r#"{"type":"zset","elements":[["a","-inf"],["b",3],["c",3.25],["d","inf"]]}"#,
+        r#"{"type":"stream","last_id":"9-1","max_deleted_id":"9-1","entries_added":2,"elements":[["1-0",["f","v","f","w"]]]}"#,
+        r#"{"type":"stream","last_id":"9-1","max_deleted_id":"0-0","entries_added":5,"elements":[]}"#,
+    ] {
+        let (database, part) = parse(text).unwrap();
+        assert_eq!(write(database, part.as_ref()), text);
+    }
+}
+
+#[test]
+fn scores_keep_every_bit_across_the_parts_of_a_sorted_set() {
+    let mut rng = Rng::from_u64(1);
+    let scored = |number: usize| {
+        let score = f64::from_bits(rng.below(f64::INFINITY.to_bits()));
+        Element::Scored(Scored { member: number.to_string().into(), score })
+    };
+    let elements = (0..=PART_ROWS_MAX).map(scored).collect();
+    let parts = part_of(Type::SortedSet, 0, elements, Metadata::default(), true).unwrap().split();
+    assert!(
+        parts.iter().map(|part| (part.offset, part.is_last)).eq([(0, false), (PART_ROWS_MAX as u64, true)])
+    );
+    for part in parts {
+        assert!(parse(&write(Database::default(), Some(&part))).unwrap().1 == Some(part));
+    }
+}
+
+#[test]
+fn invalid_records_are_rejected_with_the_expected_form() {
+    for (text, phrase) in [
+        (r#"{"db":16}"#, "0 to 15"),
+        (r#"{"db":"1"}"#, "0 to 15"),
+        (r#"{"elements":["a"]}"#, "needs a `type`"),
+        (r#"{"type":"json"}"#, "needs a `type`"),
+        (r#"{"type":"hash"}"#, r#"such as [["field","value"]]"#),
+        (r#"{"type":"list","elements":[]}"#, "empty"),
+        (r#"{"type":"list","elements":["a",1]}"#, "element 2"),
+        (r#"{"type":"list","elements":[{"b64":"*"}]}"#, "element 1"),
+        (r#"{"type":"list","offset":18446744073709551615,"elements":["a"]}"#, "`offset`"),
+        (r#"{"type":"list","last_id":"1-1","elements":["a"]}"#, "only a stream"),
+        (r#"{"type":"zset","elements":[["a","nan"]]}"#, "element 1"),
+        (r#"{"type":"zset","elements":[["a",1],["a",2]]}"#, "repeats"),
+        (r#"{"type":"stream","elements":[["1-1",["f"]]]}"#, "element 1"),
+        (r#"{"type":"stream","elements":[["2-1",["f","v"]],["1-1",["f","v"]]]}"#, "above 2-1"),
+    ] {
+        let problem = parse(text).unwrap_err();
+        assert!(problem.contains(phrase), "{text}: {problem}");
+    }
+}

@@ -1,0 +1,46 @@
+//! Stored keys that are no user's keys of database 0, and how tools treat them.
+
+use crate::database::{CLAIMS_PREFIX, DRAFT_PREFIX, LEVEL_4_PREFIXES};
+
+/// The start of all internal keys.
+const START: &[u8] = b"{haystack.";
+/// The length of the gateway's ID, which lies between the hash tag and the queue in the key of its claims.
+const GATEWAY_ID_BYTES: usize = 16;
+
+/// Whether the key holds an unfinished collection, which dumps and backups leave out.
+pub fn is_draft(key: &[u8]) -> bool {
+    key.starts_with(DRAFT_PREFIX.as_bytes())
+}
+
+/// Whether the key belongs to databases 1 to 15, or to the store itself.
+pub fn is_internal(key: &[u8]) -> bool {
+    LEVEL_4_PREFIXES.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+}
+
+/// Whether a listing of `prefix` shows `key`. Internal keys appear only for a prefix that begins with `{haystack.`.
+pub fn is_listed(prefix: &[u8], key: &[u8]) -> bool {
+    key.starts_with(prefix) && (prefix.starts_with(START) || !is_internal(key))
+}
+
+/// The key of the queue whose unacknowledged elements `key` holds, if it is a key of redelivery claims.
+pub fn claimed_queue(key: &[u8]) -> Option<&[u8]> {
+    key.strip_prefix(CLAIMS_PREFIX.as_bytes())?
+        .splitn(2, |byte| *byte == b'}')
+        .nth(1)?
+        .get(GATEWAY_ID_BYTES..)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_prefix_lists_no_internal_key() {
+        let claims = b"{haystack.claims.abcde}0123456789abcdef{a}jobs";
+        assert_eq!(claimed_queue(claims), Some(&b"{a}jobs"[..]));
+        for key in [&claims[..], b"{haystack.db01.fa}k", b"{haystack.draft.7}k"] {
+            assert!(!is_listed(b"", key) && !is_listed(b"{hay", key) && is_listed(START, key));
+        }
+        assert!(is_listed(b"", b"{haystack.mine}"));
+    }
+}
