@@ -12,6 +12,7 @@ pub(crate) mod keyspace;
 mod lister;
 pub(crate) mod lookups;
 pub(crate) mod orphans;
+mod predictions;
 pub(crate) mod pubsub;
 mod queues;
 mod reads;

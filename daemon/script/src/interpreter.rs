@@ -40,8 +40,7 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
 /// Runs a command for the script. Returns the reply, and whether it is an error. An error without a reply means that the
 /// script is interrupted.
 fn redis_call(lua: &Lua, arguments: &[Value]) -> Result<(Value, bool)> {
-    let mut budget = Budget::new();
-    let words = arguments.iter().map(|argument| budget.word(argument)).collect::<Result<Option<Vec<_>>>>()?;
+    let words = Budget::new().words(arguments)?;
     let mut running = running(lua)?;
     let reply = match words {
         _ if running.scope.is_interrupted() => Reply::Nil,

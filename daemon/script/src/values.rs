@@ -1,12 +1,14 @@
 //! Converts between Lua's values and replies, by the rules of Redis.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use haystack_resp::limits::RESULT_BYTES_MAX;
 use haystack_resp::{Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 /// The maximum nesting depth of a reply.
 const DEPTH_MAX: usize = 128;
+/// Enough for the words of most commands.
+const WORDS_BUFFER_BYTES: usize = 128;
 
 fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
     lua.create_table_from([(tag, value)]).map(Value::Table)
@@ -91,18 +93,26 @@ impl Budget {
         self.copy(&text.as_bytes()).map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// Converts an argument of `redis.call` to bytes. Returns `None` unless it is a string or a number.
-    pub(crate) fn word(&mut self, value: &Value) -> Result<Option<Bytes>> {
-        Ok(match value {
-            Value::String(text) => Some(self.copy(&text.as_bytes())?),
-            Value::Integer(number) => {
-                Some(Bytes::copy_from_slice(itoa::Buffer::new().format(*number).as_bytes()))
+    /// Converts the arguments of `redis.call` to words that share one buffer. Returns `None` unless all are strings or
+    /// numbers.
+    pub(crate) fn words(&mut self, values: &[Value]) -> Result<Option<Vec<Bytes>>> {
+        let (mut buffer, mut words) =
+            (BytesMut::with_capacity(WORDS_BUFFER_BYTES), Vec::with_capacity(values.len()));
+        for value in values {
+            match value {
+                Value::String(text) => buffer.extend_from_slice(&text.as_bytes()),
+                Value::Integer(number) => {
+                    buffer.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes())
+                }
+                // Negative zero must be a valid integer, as in `redis.call("lrange", key, -count, -1)`.
+                Value::Number(0.0) => buffer.extend_from_slice(b"0"),
+                Value::Number(number) => buffer.extend_from_slice(Reply::digits(*number).as_bytes()),
+                _ => return Ok(None),
             }
-            // Negative zero must be a valid integer, as in `redis.call("lrange", key, -count, -1)`.
-            Value::Number(0.0) => Some("0".into()),
-            Value::Number(number) => Some(Reply::digits(*number).into()),
-            _ => None,
-        })
+            self.take(buffer.len())?;
+            words.push(buffer.split().freeze());
+        }
+        Ok(Some(words))
     }
 
     /// Converts a script's return value to a reply. `protocol` is the version that the script has chosen.

@@ -51,7 +51,7 @@ const ALLOWED_CALLS: [libc::c_long; 14] = [
 
 fn frame(message: &impl Serialize) -> Vec<u8> {
     let mut frame =
-        postcard::to_extend(message, vec![0; LENGTH_BYTES]).expect("a vector has room for any message");
+        postcard::to_allocvec(&([0_u8; LENGTH_BYTES], message)).expect("a vector has room for any message");
     let len = (frame.len() - LENGTH_BYTES) as u32;
     frame[..LENGTH_BYTES].copy_from_slice(&len.to_be_bytes());
     frame

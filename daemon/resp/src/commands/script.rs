@@ -95,28 +95,26 @@ impl Call {
         self.keys.iter().map(|key| self.scope.context.split(key).1)
     }
 
+    /// Whether the caller may use this stored key.
+    pub(crate) fn may_use(&self, key: &Bytes) -> bool {
+        let (database, name) = self.scope.context.split(key);
+        if self.only_loads { self.keys.contains(key) } else { self.scope.check_key(database, name).is_ok() }
+    }
+
     /// Whether the caller's rights allow these effects on a view. The interpreter checks this too, but is not trusted.
     pub(crate) fn permits(&self, effects: &Effects, view: &View) -> bool {
-        let may_use = |key: &Bytes| {
-            let (database, name) = self.scope.context.split(key);
-            if self.only_loads {
-                self.keys.contains(key)
-            } else {
-                self.scope.check_key(database, name).is_ok()
-            }
-        };
         let may_publish = |(_, publication): &(Database, Publication)| match publication {
             Publication::Message(message) => {
                 message.channel.kind != TopicKind::Pattern
                     && self.scope.check_channel(&message.channel).is_ok()
             }
-            Publication::Event { key, classes, .. } => may_use(key) && *classes == view.outbox.classes,
+            Publication::Event { key, classes, .. } => self.may_use(key) && *classes == view.outbox.classes,
         };
         // The missed rows of a renamed collection are read under its old key, which the view has.
-        effects.missed_keys().all(|key| view.has(key) || may_use(key))
+        effects.missed().keys().all(|key| view.has(key) || self.may_use(key))
             && effects.missed_listings().all(|it| self.scope.may_read && it.prefixes == self.scope.user.1)
             && effects.publications.iter().all(|it| self.scope.writes() && may_publish(it))
-            && effects.written_keys().all(|key| self.scope.writes() && may_use(key))
+            && effects.written_keys().all(|key| self.scope.writes() && self.may_use(key))
     }
 
     /// The CPU time that the script may use.

@@ -47,7 +47,7 @@ impl Evaluation {
         *self = Self { end, ..Self::new(inputs, self.seed) };
     }
 
-    const fn position(&self) -> Position {
+    pub(super) const fn position(&self) -> Position {
         (self.results.len(), self.replies.len())
     }
 

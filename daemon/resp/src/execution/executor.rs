@@ -17,6 +17,7 @@ use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::job::{Context, Job, Progress, is_contended};
 use super::lookups::Lookups;
+use super::predictions::Predictions;
 use super::queues::Queues;
 use super::reads::{Ended, Reads};
 use super::snapshot::{Mode, Round};
@@ -52,6 +53,7 @@ pub(crate) struct Executor {
     cancelled: BTreeSet<ConnectionId>,
     last_id: u64,
     contended: Cache<Bytes, Instant>,
+    predictions: Predictions,
     /// Jobs whose scripts no interpreter has taken.
     calls: VecDeque<u64>,
     /// For each batch that an interpreter has taken, its jobs and their numbers of scripts.
@@ -351,7 +353,10 @@ impl Executor {
     ) {
         let is_full = self.is_full();
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
+        let (bytes, cx) = (
+            job.bytes(),
+            &mut Context { now, backend, contended: &mut self.contended, predictions: &mut self.predictions },
+        );
         let is_refused = is_full && job.may_abandon();
         let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
@@ -373,8 +378,12 @@ impl Executor {
     fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
-        let (units, Evaluation { results, writers, view, lookups, .. }) =
-            job.end(&mut Context { now, backend, contended: &mut self.contended });
+        let (units, Evaluation { results, writers, view, lookups, .. }) = job.end(&mut Context {
+            now,
+            backend,
+            contended: &mut self.contended,
+            predictions: &mut self.predictions,
+        });
         if failure.is_none() {
             self.lookups = self.lookups.plus(lookups);
         }
@@ -475,7 +484,12 @@ impl Executor {
         }
         self.next_sweep = now + SWEEP_PERIOD;
         for job in self.jobs.values_mut() {
-            job.yield_if_stalled(&mut Context { now, backend, contended: &mut self.contended });
+            job.yield_if_stalled(&mut Context {
+                now,
+                backend,
+                contended: &mut self.contended,
+                predictions: &mut self.predictions,
+            });
         }
         let overdue = self.jobs.iter().filter(|(_, job)| job.is_overdue(now));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {

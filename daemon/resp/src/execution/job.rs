@@ -19,12 +19,13 @@ use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
 use super::inputs::{Inputs, Supplement};
 use super::lister::Lister;
+use super::predictions::Predictions;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::unit::{Done, Step, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::script::{Batch, Call, Guessing, Outcome};
-use crate::commands::view::Need;
+use crate::commands::view::{Need, Needs};
 use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
@@ -38,6 +39,8 @@ const SHARED_PASSES_MAX: u32 = 6;
 const PASSES_BEFORE_IMITATION: u32 = 4;
 /// The passes that a unit gets without guesses, after it has read too much with them.
 const STRICT_PASSES_MAX: u32 = 32;
+/// Keys are predicted for this many scripts, since a job may end before later ones.
+const PREDICTED_CALLS_MAX: usize = 256;
 /// Each pass reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
 /// A job gives up its turn if a further read takes this much longer than usual.
@@ -49,6 +52,7 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
+    pub(super) predictions: &'a mut Predictions,
 }
 
 impl Context<'_> {
@@ -496,7 +500,20 @@ impl Job {
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
-        self.evaluate(cx)
+        let predicted = self.predicted_keys(cx);
+        if predicted.is_empty() || predicted.len() + self.inputs.needs.len() > KEYS_MAX {
+            return self.evaluate(cx);
+        }
+        let misses = &mut self.evaluation.view.misses;
+        (misses.needs, misses.has_interrupted) = (predicted, true);
+        self.read_missed(cx)
+    }
+
+    /// The undeclared keys that the job's first scripts will probably use.
+    fn predicted_keys(&self, cx: &Context<'_>) -> Needs {
+        let map = cx.backend.client.map().filter(|_| self.units[0].guessed_failure.is_none());
+        let calls = self.evaluation.scripts(&self.units).map(|(call, _)| call).take(PREDICTED_CALLS_MAX);
+        map.map(|map| cx.predictions.predict(cx.now, calls, &self.inputs, map)).unwrap_or_default()
     }
 
     fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
@@ -534,6 +551,11 @@ impl Job {
         outcomes: Vec<Result<Outcome, String>>,
     ) -> Result<Progress, Failure> {
         let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
+        if let (Some(Ok(first)), Some(Step::Script(call))) = (outcomes.first(), self.units[0].steps.first())
+            && self.evaluation.position() == (0, 0)
+        {
+            cx.predictions.learn(cx.now, call, &self.inputs, first.effects.missed());
+        }
         for outcome in outcomes {
             if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
                 return Ok(Progress::Calls);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Listing, Misses, View, Write};
+use super::{Cell, Listing, Misses, Needs, View, Write};
 use crate::commands::pubsub::Publication;
 
 /// What one script did to its view.
@@ -34,8 +34,8 @@ impl Effects {
         self.misses.listings.iter()
     }
 
-    pub(crate) fn missed_keys(&self) -> impl Iterator<Item = &Bytes> {
-        self.misses.needs.keys()
+    pub(crate) fn missed(&self) -> &Needs {
+        &self.misses.needs
     }
 }
 

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Listing;
 
+/// The most rows by which one repeated read extends the read-ahead.
+const POP_ROWS_MAX: u64 = 16;
+
 /// The parts of one key to read. Its version, expiry and type are always read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Need {
@@ -23,16 +26,20 @@ pub(crate) type Needs = BTreeMap<Bytes, Need>;
 
 impl Need {
     /// Adds a read. A repeated one reads further ahead, since commands that ask for the same rows are probably pops.
-    pub(crate) fn select(&mut self, select: Select, ahead: u32) {
-        let step = if let Select::Range { count, .. } = select {
-            count.try_into().unwrap_or(u32::MAX)
-        } else {
-            ahead.min(1)
+    pub(crate) fn select(&mut self, select: Select, mut ahead: u32) {
+        let Select::Range { index, from, skip, mut count } = select else {
+            let further = |total: &mut u32| *total = total.saturating_add(ahead.min(1)).max(ahead);
+            self.selects.entry(select).and_modify(further).or_insert(ahead);
+            return;
         };
-        self.selects
-            .entry(select)
-            .and_modify(|total| *total = total.saturating_add(step).max(ahead))
-            .or_insert(ahead);
+        // Of the ranges with the same start, the longest contains the others.
+        let range = |count| Select::Range { index, from, skip, count };
+        let earlier = self.selects.extract_if(range(0)..=range(u64::MAX), |_, _| true).next();
+        if let Some((Select::Range { count: other, .. }, total)) = earlier {
+            ahead = total.saturating_add(count.min(other).min(POP_ROWS_MAX) as u32).max(ahead);
+            count = count.max(other);
+        }
+        self.selects.insert(range(count), ahead);
     }
 
     pub(crate) fn merge(&mut self, other: Self) {

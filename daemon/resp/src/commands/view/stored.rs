@@ -83,6 +83,13 @@ impl Stored {
         }
     }
 
+    /// The element of a list that has `skip` others between itself and an end, if it was read.
+    pub(crate) fn list_element(&self, end: End, skip: u64) -> Option<&Bytes> {
+        let order = Some(self.index(Index::Order)).filter(|_| self.kind == Type::List)?;
+        let rank = if end == End::Front { skip } else { order.len.checked_sub(skip + 1)? };
+        order.known(&(rank..rank + 1)).first().map(|(_, row)| &row.value)
+    }
+
     /// Whether `select` asks for one row, which is known not to exist.
     pub(crate) fn lacks(&self, select: &Select) -> bool {
         matches!(select, Select::Row { index, subkey } if self.index(*index).get(subkey) == Some(None))

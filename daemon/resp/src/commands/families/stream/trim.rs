@@ -15,6 +15,10 @@ use crate::protocol::words::lowercase;
 /// An approximate trim waits until this many entries are due, so that most calls of `XADD` read no rows. Redis has as
 /// many entries in a node, and removes whole nodes.
 pub(super) const STEP: u64 = 100;
+/// A long stream waits for more: the entries that it keeps divided by this, up to [`SLACK_MAX`]. A trim costs all
+/// commands of its job another pass.
+const SLACK_SHARE: u64 = 10;
+const SLACK_MAX: u64 = 10 * STEP;
 /// The `LIMIT` of an approximate trim that gives none, as in Redis.
 const DEFAULT_LIMIT: u64 = 100 * STEP;
 /// The most rows that an approximate trim removes one by one, and that any trim writes again.
@@ -109,6 +113,7 @@ impl Trim {
         let rounded = if due == len { due } else { due - due % STEP };
         Ok(match self.limit {
             _ if !self.is_approximate => due,
+            _ if due < ((len - due) / SLACK_SHARE).min(SLACK_MAX) => 0,
             Some(0) => rounded,
             limit => rounded.min(limit.unwrap_or(DEFAULT_LIMIT)),
         })
