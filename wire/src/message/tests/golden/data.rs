@@ -209,8 +209,7 @@ fn calls_and_queries_match_golden_bytes_and_do_not_decode_as_commands() {
 
 #[test]
 fn wait_query_and_its_response_match_golden_bytes() {
-    let keys =
-        [None, Some(LogIndex(5))].map(|seen| crate::message::data::AwaitedKey { key: text("k"), seen });
+    let keys = [None, Some(LogIndex(5))].map(|seen| AwaitedKey { key: text("k"), seen });
     let query = Query::Wait { keys: keys.into(), wait_ms: 1000 };
     assert!(Query::is_wait(&encode_whole(&query)));
     check(&[(query, "2f 02 01 'k' 00 01 'k' 01 05 43e8")]);
