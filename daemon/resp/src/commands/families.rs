@@ -13,6 +13,8 @@ mod set;
 mod sort;
 mod sorted_set;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 use super::family::Definition;
 

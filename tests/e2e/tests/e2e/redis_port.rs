@@ -15,6 +15,7 @@ pub(crate) mod raw;
 mod streams_and_bits;
 mod threads;
 mod undeclared;
+mod types;
 
 use std::net::SocketAddr;
 

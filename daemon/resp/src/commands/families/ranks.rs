@@ -16,8 +16,10 @@ use crate::protocol::reply::Reply;
 
 /// The size of a read that costs little more than its round trip.
 pub(super) const SMALL_READ_BYTES: u64 = 64 << 10;
-/// The most bytes that a command reads or rewrites at once, where it has a choice.
+/// The most bytes that a command reads at once, where it has a choice.
 pub(super) const LARGE_READ_BYTES: u64 = 1 << 20;
+/// The most bytes of unchanged elements that a command chooses to write again. They fit into one transaction.
+pub(super) const REWRITTEN_BYTES_MAX: u64 = 3 << 20;
 const FIRST_WINDOW_ROWS: u64 = 32;
 const WINDOW_GROWTH: u64 = 8;
 
@@ -52,9 +54,14 @@ pub(super) fn read(collection: &mut Collection<'_>, ranks: Range<u64>, from: End
     Ok(rows)
 }
 
+/// The number of rows that each element has.
+fn copies(kind: Type) -> u64 {
+    if kind == Type::SortedSet { 2 } else { 1 }
+}
+
 /// Refuses a command that would add or remove too many elements.
 pub(super) fn check_edited(kind: Type, elements: u64) -> Result<(), Reply> {
-    check_edited_rows(elements.saturating_mul(if kind == Type::SortedSet { 2 } else { 1 }))
+    check_edited_rows(elements.saturating_mul(copies(kind)))
 }
 
 /// Removes the elements that have these rows in the main index.
@@ -133,12 +140,13 @@ pub(super) fn trim(
     let removal = check_edited(kind, removed_count);
     let is_cheaper = kept_count < removed_count
         && (kept_count == 0 || removed_count > collection.elements_in(SMALL_READ_BYTES))
-        && kept_count <= collection.elements_in(LARGE_READ_BYTES);
+        && kept_count <= collection.elements_in(REWRITTEN_BYTES_MAX)
+        && check_edited(kind, kept_count).is_ok();
     if is_cheaper || removal.is_err() {
         check_edited(kind, kept_count)?;
         let rows = read_both(collection, kept)?;
         // The kept elements may be much larger than the average.
-        if removal.is_err() || row_bytes(&rows) <= 2 * LARGE_READ_BYTES {
+        if removal.is_err() || row_bytes(&rows) * copies(kind) <= REWRITTEN_BYTES_MAX {
             collection.clear();
             rows.into_iter().for_each(|row| restore(collection, row));
             return Ok(());

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::message::rows::{End, Index, Row, SUBKEY_BYTES_MAX};
 
-use crate::commands::families::ranks::LARGE_READ_BYTES;
+use crate::commands::families::ranks::{LARGE_READ_BYTES, REWRITTEN_BYTES_MAX};
 use crate::commands::view::{Collection, row_bytes};
 use crate::protocol::reply::Reply;
 
@@ -82,7 +82,7 @@ fn insert_renumbering(list: &mut Collection<'_>, rank: u64, value: &Bytes) -> Re
     let [before, rows, after] = [start.saturating_sub(1)..start, start..end, end..end + 1]
         .map(|ranks| list.range(Index::Order, ranks));
     let rows = rows?;
-    if row_bytes(&rows) + value.len() as u64 > 3 * LARGE_READ_BYTES {
+    if row_bytes(&rows) + value.len() as u64 > REWRITTEN_BYTES_MAX {
         return Ok(false);
     }
     // At an end of the list, the position of a skipped push serves as the bound.

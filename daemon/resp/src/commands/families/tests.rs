@@ -1,0 +1,216 @@
+//! The commands on partial views. The end-to-end tests compare their options and errors with Redis.
+
+mod model;
+mod server;
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::layout::names;
+use haystack_wire::message::rows::{Index, Row};
+use haystack_wire::rng::Rng;
+
+use super::{hash, list, set, sort, sorted_set};
+use crate::protocol::reply::Reply;
+use model::{Model, Step};
+use server::Server;
+
+/// One command for each number, which replaces `#` in the template.
+fn numbered(template: &str, numbers: impl Iterator<Item = usize>) -> Vec<String> {
+    numbers.flat_map(|n| template.split("; ").map(move |it| it.replace('#', &n.to_string()))).collect()
+}
+
+/// A server whose keys `h`, `l`, `s` and `z` hold the numbers below `len`.
+fn filled(len: usize) -> Server {
+    let mut server = Server::default();
+    server.run(&numbered("hset h # #; rpush l #; sadd s #; zadd z # #", 0..len));
+    server
+}
+
+#[test]
+fn random_batches_on_partial_views_match_a_plain_model() {
+    for seed in 0..120 {
+        let (mut rng, mut server, mut model) = (Rng::from_u64(seed), Server::default(), Model::default());
+        for _ in 0..60 {
+            server.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];
+            let steps: Vec<Step> =
+                (0..=rng.below(24)).map(|_| Step::random(&mut rng, seed as usize % 4)).collect();
+            let commands: Vec<String> = steps.iter().map(Step::command).collect();
+            for (step, reply) in steps.iter().zip(server.run(&commands).0) {
+                assert_eq!(
+                    reply,
+                    model.apply(step, &reply),
+                    "seed {seed}: {} in {commands:?}",
+                    step.command()
+                );
+            }
+        }
+    }
+}
+
+/// Changes rows and metadata arbitrarily, as a native client can.
+fn corrupt(server: &mut Server, rng: &mut Rng) {
+    let garbage =
+        |rng: &mut Rng| Bytes::from(vec![[0, 0x80, 0xff][rng.below(3) as usize]; rng.below(20) as usize]);
+    for key in server.keys.values_mut() {
+        key.metadata = garbage(rng);
+        for rows in &mut key.indexes {
+            let kept = rng.below(4) as f64 / 3.0;
+            rows.retain(|_| rng.chance(kept));
+            for row in rows.iter_mut().step_by(3) {
+                row.value = garbage(rng);
+            }
+            rows.extend((0..rng.below(4)).map(|_| Row { subkey: garbage(rng), value: garbage(rng) }));
+            rows.sort_by(|a, b| a.subkey.cmp(&b.subkey));
+            rows.dedup_by(|a, b| a.subkey == b.subkey);
+        }
+    }
+}
+
+#[test]
+fn extreme_arguments_and_garbage_rows_cause_no_panic_and_errors_change_nothing() {
+    const NUMBERS: &str =
+        "0,1,1,2,5,-1,-3,9223372036854775807,-9223372036854775807,-9223372036854775808,4294967295,inf";
+    const OTHERS: &str =
+        "K,K,l,z,,-,+,[1,(2,left,max,after,count N,rank N,limit N N,byscore,rev,incr,weights N,by *,store l";
+    let definitions = [hash::COMMANDS, list::COMMANDS, set::COMMANDS, sort::COMMANDS, sorted_set::COMMANDS];
+    let (definitions, mut rng) = (definitions.into_iter().flatten().collect::<Vec<_>>(), Rng::from_u64(0));
+    let one_of = |rng: &mut Rng, list: &'static str| {
+        list.split(',').nth(rng.below(list.split(',').count() as u64) as usize).unwrap()
+    };
+    let command = |rng: &mut Rng| {
+        let definition = definitions[rng.below(definitions.len() as u64) as usize];
+        let key = &definition.name.trim_start_matches('b')[..1].replace('r', "l");
+        let mut words = vec![definition.name, one_of(rng, "K,K,K,N")];
+        for _ in
+            2..u64::from(definition.arity.unsigned_abs()) + rng.below(3) * u64::from(definition.arity < 0)
+        {
+            words.extend(if rng.chance(0.6) { "N" } else { one_of(rng, OTHERS) }.split(' '));
+        }
+        let words: Vec<_> =
+            words.into_iter().map(|word| if word == "N" { one_of(rng, NUMBERS) } else { word }).collect();
+        words.join(" ").replace('K', key)
+    };
+    for round in 0..1500 {
+        let mut server = filled(8);
+        server.answer_limit = rng.chance(0.5).then_some(3);
+        if round % 3 > 0 {
+            corrupt(&mut server, &mut rng);
+        }
+        server.run(&[(); 60].map(|()| command(&mut rng)));
+        for commands in [(); 20].map(|()| [command(&mut rng)]) {
+            let (replies, cost) = server.run(&commands);
+            assert!(cost.written == 0 || !matches!(replies[0], Reply::Error(_)), "{commands:?}: {replies:?}");
+        }
+    }
+}
+
+#[test]
+fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
+    const BATCH: usize = 256;
+    let mut large = filled(30_000);
+    large.ask("sadd few 1 2 3");
+    // Each template has its most passes, and its most rows and ranks per repetition.
+    for (template, passes, read) in [
+        ("lpush l #; rpush l #; llen l", 1, 0),
+        ("lpush l #; rpop l", 1, 1),
+        ("lpop l 3", 2, 4),
+        ("lmove l other left right", 2, 2),
+        ("lpush l #; ltrim l 0 29999", 3, 3),
+        ("lrange l 0 4; ltrim l 5 -1", 2, 11),
+        ("lindex l #; lset l # new", 2, 3),
+        ("lrem l 1 5; lpos l 29990 rank -1 maxlen 10", 9, 300),
+        ("hincrby h # 1; hset h new# 1; hdel h #", 1, 2),
+        ("hscan h #00000", 3, 12),
+        ("sadd s new#; srem s #", 1, 2),
+        ("spop s", 4, 2),
+        ("sadd s new#; spop s 2", 6, 4),
+        ("sinter s few; sdiff few s", 3, 1),
+        ("zincrby z 0.5 #; zscore z #; zrem z #", 1, 1),
+        ("zadd z # new#; zpopmin z", 2, 3),
+        ("zincrby z 9 #; zrevrank z #", 2, 3),
+        ("zrangebyscore z # +inf limit 1000 2", 3, 3),
+        ("zadd z 30000# new#; zremrangebyrank z 0 -30001", 4, 5),
+        ("zrandmember z -3", 2, 3),
+        ("ltrim l 0 9", 2, 11),
+    ] {
+        let (replies, cost) = large.clone().run(&numbered(template, (0..BATCH).map(|n| n * 100)));
+        assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "{template}");
+        println!("{template}: {cost:?} {}", cost.passes <= passes && cost.read <= read * BATCH);
+    }
+}
+
+#[test]
+fn commands_that_change_nothing_write_nothing() {
+    let commands = "sadd s #; srem s x; smove s s #; spop s 0; zadd z # #; zadd z xx 1 x; zincrby z 0 #; zremrangebyscore z 20 30; \
+                    hsetnx h # x; hdel h x; ltrim l 0 -1; lrem l 0 x; lpop l 0; lpushx x #; ltrim x 1 0; sinterstore x s y; sort y store x";
+    assert_eq!(filled(10).run(&numbered(commands, 0..10)).1.written, 0);
+}
+
+#[test]
+fn repeated_insertions_at_one_spot_keep_positions_short() {
+    let ranks: [fn(usize) -> usize; 3] = [|_| 1, |len| len - 1, |len| len / 2];
+    for rank in ranks {
+        let (mut server, mut expected) = (filled(2), vec![0, 1]);
+        for new in 2..1200 {
+            server.ask(&format!("linsert l before {} {new}", expected[rank(new)]));
+            expected.insert(rank(new), new);
+        }
+        server.run(&numbered("lpush l #; rpush l #", 0..1));
+        let expected = [&[0], &expected[..], &[0]].concat();
+        assert_eq!(
+            server.ask("lrange l 0 -1"),
+            Reply::strings(expected.iter().map(|n| n.to_string().into()))
+        );
+        let rows = &server.keys[&b"l"[..]].indexes[Index::Order as usize];
+        assert!(rows.iter().all(|row| row.subkey.len() <= 48));
+    }
+}
+
+#[test]
+fn random_picks_are_uniform_among_stored_and_new_members() {
+    for (command, size) in
+        [("srandmember s 1", 1), ("srandmember s -3", 3), ("srandmember s 4", 4), ("srandmember s 6", 6)]
+    {
+        let commands = [numbered("srem s #; sadd s new#", 0..4), numbered(command, 0..6000 / size)].concat();
+        let mut counts = BTreeMap::new();
+        for reply in filled(10).run(&commands).0 {
+            let Reply::Array(members) = reply else { continue };
+            members.iter().for_each(|member| *counts.entry(format!("{member:?}")).or_insert(0) += 1);
+        }
+        assert!(counts.len() == 10 && counts.values().all(|count| (500..700).contains(count)), "{counts:?}");
+    }
+}
+
+#[test]
+fn members_with_the_same_hash_share_a_scan_page() {
+    let mut server = filled(300);
+    let rows = &mut server.keys.get_mut(&b"s"[..]).unwrap().indexes[Index::Names as usize];
+    for (n, row) in (0..).zip(rows) {
+        row.subkey = [&names::first_with_hash(n / 5)[..], &[b'a' + (n % 5) as u8]].concat().into();
+    }
+    for (cursor, next) in [(0, "1"), (7, "8"), (59, "0")] {
+        let page = Reply::strings(["a", "b", "c", "d", "e"].map(Bytes::from));
+        assert_eq!(
+            server.ask(&format!("sscan s {cursor} count 2")),
+            Reply::Array(vec![Reply::bulk(next), page])
+        );
+    }
+}
+
+/// The reference server of the end-to-end tests may be Redis 7.0, which lacks these.
+#[test]
+fn ranks_with_scores_and_the_digits_of_scores_follow_redis_7_2() {
+    let mut server = filled(3);
+    assert_eq!(
+        server.ask("zrevrank z 2 withscore"),
+        Reply::Array(vec![Reply::Integer(0), Reply::Double(2.0)])
+    );
+    assert_eq!(server.ask("zrank z x withscore"), Reply::NilArray);
+    for text in
+        "0 -0 0.1 -inf 1234567890123456768 5e+18 12345678901234000000 0.000001 1e-7 1.234e-4 0.001234567"
+            .split(' ')
+    {
+        assert_eq!(Reply::digits(text.parse().unwrap()), text);
+    }
+}

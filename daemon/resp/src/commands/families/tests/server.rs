@@ -1,0 +1,168 @@
+//! A stand-in for the replicas and the job: it stores rows, and repeats a batch of commands until no data is missing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_wire::database::Database;
+use haystack_wire::message::data::Action;
+use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Row, RowState, Select, Type};
+
+use crate::commands::context::Context;
+use crate::commands::op::Op;
+use crate::commands::table::{Command, Kind};
+use crate::commands::view::{Entry, Need, Needs, Stored, View, row_bytes};
+use crate::protocol::reply::Reply;
+
+#[derive(Clone)]
+pub(super) struct Rows {
+    kind: Type,
+    pub(super) metadata: Bytes,
+    /// The rows of each index, in order.
+    pub(super) indexes: [Vec<Row>; 2],
+}
+
+impl Rows {
+    /// Answers at most `limit` selections, with at most `limit` rows each. Also returns the number of rows and ranks.
+    fn fetch(&self, need: &Need, limit: usize) -> (Stored, usize) {
+        let mut found = Vec::new();
+        for (select, ahead) in need.selects.iter().take(limit) {
+            let search = |rows: &[Row], subkey| rows.binary_search_by(|row| row.subkey.cmp(subkey));
+            found.push(match *select {
+                Select::Row { index, ref subkey } => {
+                    let rows = &self.indexes[index as usize];
+                    let value = search(rows, subkey).ok().map(|at| rows[at].value.clone());
+                    Found::Row(RowState { index, subkey: subkey.clone(), value })
+                }
+                Select::Rank { index, ref subkey } => {
+                    let (Ok(rank) | Err(rank)) = search(&self.indexes[index as usize], subkey);
+                    Found::Rank { index, subkey: subkey.clone(), rank: rank as u64 }
+                }
+                Select::Range { index, from, skip, count } => {
+                    let (rows, skip) = (&self.indexes[index as usize], skip as usize);
+                    let count = (count as usize + *ahead as usize).min(limit).min(rows.len() - skip);
+                    let first = if from == End::Front { skip } else { rows.len() - skip - count };
+                    Found::Rows { index, first: first as u64, rows: rows[first..first + count].to_vec() }
+                }
+                Select::Preview => continue,
+            });
+        }
+        let facts =
+            found.iter().map(|it| if let Found::Rows { rows, .. } = it { rows.len() } else { 1 }).sum();
+        let [names, order] = self.indexes.each_ref().map(|rows| rows.len() as u64);
+        let bytes = self.indexes.iter().map(|rows| row_bytes(rows)).sum();
+        let head = Head { kind: self.kind, metadata: self.metadata.clone(), names, order, bytes };
+        (Excerpt { key: 0, head, found }.into(), facts)
+    }
+}
+
+/// What the last batch cost.
+#[derive(Debug, Default)]
+pub(super) struct Cost {
+    pub(super) passes: usize,
+    /// The rows and ranks that were read.
+    pub(super) read: usize,
+    /// The keys and rows that were written.
+    pub(super) written: usize,
+}
+
+#[derive(Clone, Default)]
+pub(super) struct Server {
+    pub(super) keys: BTreeMap<Bytes, Rows>,
+    /// If set, reads are cut short at this size, and the first pass knows no keys.
+    pub(super) answer_limit: Option<usize>,
+    seed: u64,
+}
+
+fn parse(command: &str) -> Result<Op, Reply> {
+    let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
+    let command = Command::of(&words)?;
+    let Kind::Data(name) = command.kind else { panic!("{} uses no keys", command.name) };
+    let context =
+        Context { unix_ms: 0, value_limit: 1 << 20, database: Database::default(), has_collections: true };
+    name.parse(command.name, &words, context)
+}
+
+impl Server {
+    pub(super) fn ask(&mut self, command: &str) -> Reply {
+        self.run(&[command.to_owned()]).0.remove(0)
+    }
+
+    pub(super) fn run(&mut self, commands: &[String]) -> (Vec<Reply>, Cost) {
+        let ops: Vec<_> = commands.iter().map(|command| parse(command)).collect();
+        let (mut known, mut needs, mut cost) = (BTreeMap::new(), Needs::new(), Cost::default());
+        for op in ops.iter().filter(|_| self.answer_limit.is_none()) {
+            if let Ok(Op::Family(request)) = op {
+                request.keys.iter().for_each(|key| request.prefetch(needs.entry(key.clone()).or_default()));
+            }
+        }
+        self.read(&needs, &mut known, &mut cost);
+        loop {
+            cost.passes += 1;
+            assert!(cost.passes < 5000, "no progress: {commands:?}");
+            let mut view = View::default();
+            for (key, stored) in &known {
+                let entry =
+                    stored.as_ref().map(|stored| Entry { kind: Some(stored.kind), ..Entry::default() });
+                view.load_read(key, entry, stored.as_ref(), true);
+            }
+            let execute = |(op, seed): (&Result<Op, Reply>, u64)| {
+                view.seed = seed;
+                op.as_ref().map_or_else(Reply::clone, |op| {
+                    op.for_each_key(|key, _| view.require(key, false).unwrap());
+                    op.execute(&mut view)
+                })
+            };
+            let replies = ops.iter().zip(self.seed..).map(execute).collect();
+            if self.read(&view.misses.needs, &mut known, &mut cost) && !view.misses.has_interrupted {
+                self.seed += ops.len() as u64;
+                cost.written = self.commit(&view);
+                return (replies, cost);
+            }
+        }
+    }
+
+    /// Adds to the known data, and returns whether all the needed keys and rows are absent.
+    fn read(&self, needs: &Needs, known: &mut BTreeMap<Bytes, Option<Arc<Stored>>>, cost: &mut Cost) -> bool {
+        let mut are_absent = true;
+        for (key, need) in needs {
+            let old = known.entry(key.clone()).or_default();
+            let Some(rows) = self.keys.get(key) else { continue };
+            let (new, facts) = rows.fetch(need, self.answer_limit.unwrap_or(usize::MAX));
+            cost.read += facts;
+            are_absent &= old.is_some() && need.selects.keys().all(|select| new.lacks(select));
+            match old {
+                Some(old) => Arc::make_mut(old).merge(new),
+                None => *old = Some(Arc::new(new)),
+            }
+        }
+        are_absent
+    }
+
+    /// Applies a view's changes, and returns the number of keys and rows written.
+    fn commit(&mut self, view: &View) -> usize {
+        assert!(!view.is_exhausted());
+        let ops = view.changes(|key| self.keys.contains_key(key));
+        let mut before: BTreeMap<_, _> =
+            ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
+        let mut written = ops.len();
+        for op in ops {
+            let Action::Edit(edit) = op.action else { continue };
+            let mut indexes = match &edit.base {
+                Base::Empty => Default::default(),
+                Base::Own => before.remove(&op.key).unwrap().indexes,
+                Base::Moved(key) => before.remove(key).unwrap().indexes,
+            };
+            written += edit.rows.len();
+            for RowState { index, subkey, value } in edit.rows {
+                let rows = &mut indexes[index as usize];
+                let replaced = rows
+                    .binary_search_by(|row| row.subkey.cmp(&subkey))
+                    .map_or_else(|at| at..at, |at| at..at + 1);
+                rows.splice(replaced, value.map(|value| Row { subkey, value }));
+            }
+            self.keys.insert(op.key, Rows { kind: edit.kind, metadata: edit.metadata, indexes });
+        }
+        written
+    }
+}

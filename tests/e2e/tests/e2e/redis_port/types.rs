@@ -1,0 +1,171 @@
+//! Hashes, lists, sets and sorted sets at their limits, in a full store, and for restricted users.
+
+use std::collections::BTreeSet;
+
+use haystack_e2e::poll;
+use haystack_e2e::process::outcome;
+
+use super::ordinary::{check, each, fill, run, start};
+use super::raw::Raw;
+
+#[track_caller]
+fn check_refused(redis: &mut Raw, commands: &str, error: &str) {
+    for command in commands.split(';') {
+        let reply = run(redis, command).line;
+        assert!(reply.starts_with('-') && reply.contains(error), "{command:.80}: {reply}");
+    }
+}
+
+/// Runs a command for elements that are numbered from 0, in parts. `#` in `element` stands for the number.
+fn load(redis: &mut Raw, command: &str, element: &str, count: usize) {
+    let elements: Vec<String> = (0..count).map(|n| element.replace('#', &n.to_string())).collect();
+    for part in elements.chunks(5000) {
+        let reply = run(redis, &format!("{command} {}", part.join(" "))).line;
+        assert!(reply.starts_with(':'), "{command}: {reply}");
+    }
+}
+
+#[test]
+fn huge_ranges_trims_and_counts_are_refused_without_effect() {
+    let (_cluster, connect) = start(4, "--durable=false");
+    let redis = &mut connect();
+    load(redis, "RPUSH l", "#", 210_000);
+    load(redis, "ZADD z", "# #", 70_000);
+    check(redis, "SET kept 1; SADD s a; EXPIRE l 9000; WATCH l z s kept", "+OK");
+    let reads = "LRANGE l 0 -1; LREM l 0 5; LPOP l 300000; SORT l; ZUNIONSTORE kept 3 z z z; SRANDMEMBER s -9223372036854775807";
+    check_refused(redis, reads, "the maximum is 200000");
+    let writes = "LTRIM l 0 100000; RPOP l 70000; ZPOPMIN z 40000; ZREMRANGEBYSCORE z 0 35000; ZRANGESTORE kept z 0 -1; \
+                  COPY l kept REPLACE; RENAME z kept";
+    check_refused(redis, writes, "too many elements");
+    check(redis, "MULTI; LLEN l; ZCARD z; GET kept; EXEC", "*3 :210000 :70000 $1 1");
+
+    check(redis, "LREM l -1 209990; LINSERT l AFTER 500 new; LPOS l new", ":501");
+    check(redis, "ZRANGEBYSCORE z (9 +inf LIMIT 60000 1", "*1 $5 60010");
+    check(redis, "ZINTERCARD 2 z z LIMIT 50", ":50");
+    check(
+        redis,
+        "RENAME l {l}2; LTRIM {l}2 100001 100001; RPUSH {l}2 b; LRANGE {l}2 0 -1",
+        "*2 $6 100000 $1 b",
+    );
+    check(redis, "PERSIST {l}2", ":1");
+    check(redis, "ZREMRANGEBYRANK z 1 -2; ZMSCORE z 0 1 69999", "*3 $1 0 $-1 $5 69999");
+}
+
+#[test]
+fn elements_may_be_as_large_as_values() {
+    let (_cluster, connect) = start(1, "--durable=true");
+    let (redis, large) = (&mut connect(), "x".repeat(1 << 20));
+    for command in ["HSET h #", "RPUSH l", "SADD s", "ZADD z 1"].map(|it| it.replace('#', &large)) {
+        check_refused(redis, &format!("{command} {large}x"), "maximum allowed size");
+        check(redis, &format!("{command} {large}"), ":1");
+    }
+    for command in ["HKEYS h", "HVALS h", "LRANGE l 0 0", "SMEMBERS s", "ZRANGE z 0 0"] {
+        check(redis, command, &format!("*1 $1048576 {large}"));
+    }
+    check_refused(redis, "SRANDMEMBER s -100000; HRANDFIELD h -100000", "smaller count");
+    for len in 2..=20 {
+        assert_eq!(redis.ask(&["RPUSH", "l", &large]), format!(":{len}"));
+    }
+    check_refused(redis, "LRANGE l 0 -1; LPOP l 19", "too much data");
+    check(redis, "LPUSH l a; LREM l 1 a; LLEN l", ":20");
+    check(redis, "LTRIM l 0 1; LLEN l", ":2");
+}
+
+#[test]
+fn consumers_can_drain_a_full_store() {
+    for partitions in [1, 64] {
+        let (_cluster, connect) = start(partitions, "--memory-limit=16MiB");
+        let (redis, padding) = (&mut connect(), "x".repeat(100));
+        load(redis, "RPUSH l", &padding, 5000);
+        load(redis, "ZADD z", "# #", 5000);
+        check(redis, &format!("HSET h {}; SADD s {}", each(200, "# 1"), each(200, "#")), ":200");
+        fill(redis, 0);
+        for command in ["HSET h new", "LPUSH l", "SADD s", "ZADD z 1"] {
+            check_refused(redis, &format!("{command} {}", padding.repeat(1000)), "OOM");
+        }
+        let cases = [
+            ("LPOP l; BRPOP l 1; LLEN l", ":4998"),
+            ("LMOVE l {l}active LEFT LEFT; RPOPLPUSH l active; LLEN l", ":4996"),
+            (&format!("LREM active 1 {padding}"), ":1"),
+            ("HDEL h 0 1", ":2"),
+            ("SREM s 0; SPOP s 9; SCARD s", ":190"),
+            ("ZPOPMIN z; ZREM z 1; ZCARD z", ":4998"),
+            ("ZREMRANGEBYSCORE z 0 (4000", ":3998"),
+            ("LTRIM l 0 999", "+OK"),
+        ];
+        for (round, (commands, expected)) in (1..).zip(cases) {
+            fill(redis, round);
+            check(redis, commands, expected);
+        }
+        poll("the trim to free memory", || {
+            (redis.ask(&["LPUSH", "l", &padding.repeat(1000)]) == ":1001").then_some(())
+        });
+    }
+}
+
+#[test]
+fn a_scan_returns_each_element_once_while_the_collection_changes() {
+    let (_cluster, connect) = start(1, "--durable=false");
+    let redis = &mut connect();
+    load(redis, "HSET h", "old# 1", 2000);
+    let (mut pages, mut returned) = (0, 0);
+    let fields = Raw::scan(|cursor| {
+        pages += 1;
+        let changes = format!("HSET h {}; HDEL h new{pages}.0", each(20, &format!("new{pages}.# 1")));
+        let page = run(redis, &format!("{changes}; HSCAN h {cursor} COUNT 100 MATCH old* NOVALUES"));
+        returned += page.items[1].items.len();
+        page
+    });
+    assert_eq!((fields.len(), returned), (2000, 2000));
+    assert!(pages >= 20, "{pages}");
+}
+
+#[test]
+fn a_script_can_pop_more_random_members_than_it_has_passes() {
+    const SCRIPT: &str =
+        "local all = {} for i = 1, 1200 do all[i] = redis.call('spop', KEYS[1]) end return all";
+    let (_cluster, connect) = start(1, "--durable=false");
+    let redis = &mut connect();
+    load(redis, "SADD s", "#", 20_000);
+    let reply = redis.call(&["EVAL", SCRIPT, "1", "s"]);
+    assert_eq!(BTreeSet::from_iter(&reply.items).len(), 1200, "{}", reply.line);
+    check(redis, "SCARD s", ":18800");
+}
+
+#[test]
+fn rights_and_prefixes_cover_every_key_and_sort_pattern() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users").display().to_string();
+    let [app, producer] = [["app", "--prefix=a/"], ["producer", "--rights=write"]].map(|[name, flag]| {
+        let (code, token, error) = outcome(&["user", "add", name, "--file", &file, flag]);
+        assert_eq!(code, 0, "{error}");
+        format!("AUTH {name} {token}")
+    });
+    let (_cluster, connect) = start(4, &format!("--resp-users={file}"));
+    let redis = &mut connect();
+    check(redis, &format!("{producer}; MSET a/1 own b/1 secret; RPUSH a/l 1"), ":1");
+    check_refused(
+        redis,
+        "LPOP a/l; RPOPLPUSH a/l b; SPOP s; ZPOPMIN z; SUNIONSTORE s t; SORT a/l; HGETALL h",
+        "NOPERM",
+    );
+    check(redis, &format!("{app}; SORT a/l GET a/*"), "*1 $3 own");
+    let foreign = "SORT a/l GET b/*; SORT_RO a/l BY *; SORT a/l GET a*; SORT a/l STORE a/m STORE b; LMOVE a/l b LEFT LEFT; \
+                   LMPOP 2 a/l b LEFT; ZUNIONSTORE b 1 a/z; ZUNIONSTORE a/z 1 b; ZRANGESTORE a/z b 0 1; SMOVE a/s b 1";
+    for command in foreign.split(';') {
+        check_refused(
+            redis,
+            &format!("{command}; EVAL return(redis.pcall(unpack(ARGV))) 0 {command}"),
+            "NOPERM",
+        );
+    }
+}
+
+#[test]
+fn omitted_features_are_named_in_their_errors() {
+    let (_cluster, connect) = start(1, "--durable=false");
+    let redis = &mut connect();
+    check_refused(redis, "HEXPIRE h 1 FIELDS 1 a; HTTL h FIELDS 1 a", "does not support hash field expiry");
+    check_refused(redis, "JSON.GET a; FT.SEARCH a b; MODULE LIST", "does not support modules");
+    check_refused(redis, "GEOSEARCHSTORE a b", "does not support geospatial indexes");
+}
