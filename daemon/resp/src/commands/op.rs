@@ -47,7 +47,8 @@ pub(crate) enum Op {
     },
     Persist(Bytes),
     Increment(Bytes, i64),
-    IncrementFloat(Bytes, Float),
+    /// `INCRBYFLOAT`. As in Redis, its increment is parsed only after the key's type is checked.
+    IncrementFloat(Bytes, Bytes),
     /// `SETRANGE`, or `APPEND` without an offset. The result may have `limit` bytes.
     Splice {
         key: Bytes,
@@ -279,7 +280,8 @@ impl Op {
                 Reply::Integer(new)
             }
             Self::IncrementFloat(key, by) => {
-                let sum = Bytes::from(Float::parse(view.string(key)?.as_deref().unwrap_or(b"0"))?.add(*by)?);
+                let old = Float::parse(view.string(key)?.as_deref().unwrap_or(b"0"))?;
+                let sum = Bytes::from(old.add(Float::parse(by)?)?);
                 view.put(key, sum.clone(), Expiry::Keep)?;
                 Reply::Bulk(sum)
             }

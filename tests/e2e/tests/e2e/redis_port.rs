@@ -14,8 +14,8 @@ mod pubsub;
 pub(crate) mod raw;
 mod streams_and_bits;
 mod threads;
-mod undeclared;
 mod types;
+mod undeclared;
 
 use std::net::SocketAddr;
 

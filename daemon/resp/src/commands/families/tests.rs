@@ -119,7 +119,7 @@ fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
         ("lpush l #; ltrim l 0 29999", 3, 3),
         ("lrange l 0 4; ltrim l 5 -1", 2, 11),
         ("lindex l #; lset l # new", 2, 3),
-        ("lrem l 1 5; lpos l 29990 rank -1 maxlen 10", 9, 300),
+        ("lpush l new#; lrem l 1 new#; lpos l 29990 rank -1", 3, 100),
         ("hincrby h # 1; hset h new# 1; hdel h #", 1, 2),
         ("hscan h #00000", 3, 12),
         ("sadd s new#; srem s #", 1, 2),

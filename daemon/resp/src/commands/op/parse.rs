@@ -8,7 +8,6 @@ use haystack_wire::message::data::{Expiry, TTL_MAX_MS};
 use super::{Deadline, ExpireFlags, Op, Read, SetReply, When};
 use crate::commands::context::{Context, integer};
 use crate::commands::family::{self, Definition};
-use crate::commands::float::Float;
 use crate::commands::pubsub::{Message, Topic, TopicKind};
 use crate::protocol::reply::{Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -152,7 +151,7 @@ impl Name {
                 key(),
                 integer(&words[2])?.checked_neg().ok_or(Reply::error("ERR decrement would overflow"))?,
             ),
-            Self::IncrByFloat => Op::IncrementFloat(key(), Float::parse(&words[2])?),
+            Self::IncrByFloat => Op::IncrementFloat(key(), words[2].clone()),
             Self::Append => Op::Splice { key: key(), offset: None, value: words[2].clone(), limit },
             Self::SetRange => {
                 let offset = usize::try_from(integer(&words[2])?)

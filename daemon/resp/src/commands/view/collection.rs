@@ -12,7 +12,7 @@ use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row, Select, Typ
 
 use super::pending::RowChange;
 use super::stored::FACT_OVERHEAD;
-use super::{Draft, View, Write};
+use super::{Draft, Need, View, Write};
 use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
@@ -112,10 +112,15 @@ impl Collection<'_> {
         None
     }
 
+    /// The misses of the key that holds the stored rows.
+    fn need(&mut self) -> &mut Need {
+        let origin = self.draft().and_then(|draft| draft.origin.clone()).unwrap_or_else(|| self.key.clone());
+        self.view.misses.of(&origin)
+    }
+
     /// Records misses that interrupt the command.
     pub(super) fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
-        let origin = self.draft().and_then(|draft| draft.origin.clone()).unwrap_or_else(|| self.key.clone());
-        let need = self.view.misses.of(&origin);
+        let need = self.need();
         selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
         self.view.interrupt()
     }
@@ -166,7 +171,8 @@ impl Collection<'_> {
             Ok(_) => Err(Reply::error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
                 let (select, is_walk) = stored.index(index).missing(index, &needed);
-                Err(self.interrupt([(select, ahead.max(is_walk.into()))]))
+                self.need().select_rest(select, count, ahead.max(is_walk.into()));
+                Err(self.view.interrupt())
             }
         }
     }

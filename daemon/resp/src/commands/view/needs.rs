@@ -26,7 +26,12 @@ pub(crate) type Needs = BTreeMap<Bytes, Need>;
 
 impl Need {
     /// Adds a read. A repeated one reads further ahead, since commands that ask for the same rows are probably pops.
-    pub(crate) fn select(&mut self, select: Select, mut ahead: u32) {
+    pub(crate) fn select(&mut self, select: Select, ahead: u32) {
+        self.select_rest(select, 0, ahead);
+    }
+
+    /// Adds the read that completes a range of `total_rows`. A further pop will need as many, even if this one lacks fewer.
+    pub(super) fn select_rest(&mut self, select: Select, total_rows: u64, mut ahead: u32) {
         let Select::Range { index, from, skip, mut count } = select else {
             let further = |total: &mut u32| *total = total.saturating_add(ahead.min(1)).max(ahead);
             self.selects.entry(select).and_modify(further).or_insert(ahead);
@@ -36,7 +41,9 @@ impl Need {
         let range = |count| Select::Range { index, from, skip, count };
         let earlier = self.selects.extract_if(range(0)..=range(u64::MAX), |_, _| true).next();
         if let Some((Select::Range { count: other, .. }, total)) = earlier {
-            ahead = total.saturating_add(count.min(other).min(POP_ROWS_MAX) as u32).max(ahead);
+            // A batch of pushes and trims asks for ever longer ranges, and needs nothing beyond the longest.
+            let step = if count > other { 0 } else { count.max(total_rows).min(POP_ROWS_MAX) };
+            ahead = total.saturating_add(step as u32).max(ahead);
             count = count.max(other);
         }
         self.selects.insert(range(count), ahead);

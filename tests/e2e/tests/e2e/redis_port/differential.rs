@@ -7,6 +7,7 @@
 mod collections;
 mod pubsub;
 
+use std::collections::BTreeSet;
 use std::process::{Child, Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -38,6 +39,14 @@ const WRAPPERS: [&str; 3] = [
     "return redis.call(unpack(KEYS))",
     "return {redis.pcall(unpack(KEYS))}",
     "redis.setresp(3) return redis.pcall(unpack(KEYS))",
+];
+
+/// The commands that are not compared, by the reason.
+const EXEMPT: [(&str, &str); 4] = [
+    ("Redis lacks them", "haystack.resolve haystack.token"),
+    ("their replies describe the server", "info role time"),
+    ("a standalone Redis refuses them", "asking cluster readonly readwrite"),
+    ("it ends the connection", "quit"),
 ];
 
 /// The lines of a file of commands, without comments.
@@ -308,4 +317,24 @@ fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
     }
     println!("compared {} commands", pair.compared);
     assert!(differences.is_empty(), "{}", differences.join("\n"));
+}
+
+#[test]
+fn every_command_is_compared_or_exempt() {
+    let random = [DATA, VALKEY_DATA, CONTROL]
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .chain(collections::templates());
+    let chosen = lines(include_str!("commands.txt")).flat_map(|line| line.split("; "));
+    let name = |command: &'static str| {
+        command.trim_start_matches("other ").trim_start_matches('!').split(' ').next()
+    };
+    let mut covered: BTreeSet<&str> = random.chain(chosen).filter_map(name).collect();
+    covered.extend(EXEMPT.iter().flat_map(|(_, names)| names.split(' ')));
+    let (_cluster, connect) = super::ordinary::start(1, "--durable=false");
+    let mut names: Vec<String> =
+        connect().call(&["command", "list"]).items.into_iter().map(|it| it.body).collect();
+    assert!(names.iter().any(|name| name == "get"));
+    names.retain(|name| !covered.contains(name.as_str()));
+    assert!(names.is_empty(), "add these commands to templates.txt, commands.txt or EXEMPT: {names:?}");
 }

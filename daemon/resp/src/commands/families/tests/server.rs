@@ -78,8 +78,13 @@ fn parse(command: &str) -> Result<Op, Reply> {
     let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
     let command = Command::of(&words)?;
     let Kind::Data(name) = command.kind else { panic!("{} uses no keys", command.name) };
-    let context =
-        Context { unix_ms: 0, value_limit: 1 << 20, database: Database::default(), has_collections: true };
+    let context = Context {
+        unix_ms: 0,
+        value_limit: 1 << 20,
+        database: Database::default(),
+        has_collections: true,
+        is_cluster: false,
+    };
     name.parse(command.name, &words, context)
 }
 

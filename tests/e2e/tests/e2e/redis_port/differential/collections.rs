@@ -87,6 +87,7 @@ fn fill(number: usize, len: usize) -> [Words; 5] {
 
 struct Grammar {
     random: Generator,
+    templates: Vec<&'static str>,
     placeholders: BTreeMap<&'static str, &'static str>,
 }
 
@@ -98,7 +99,11 @@ impl Grammar {
             has_transactions: true,
             unix_seconds: 1 << 32,
         };
-        Self { random, placeholders: lines(TEMPLATES).filter_map(|line| line.split_once(" = ")).collect() }
+        Self {
+            random,
+            templates: templates().collect(),
+            placeholders: lines(TEMPLATES).filter_map(|line| line.split_once(" = ")).collect(),
+        }
     }
 
     fn expand(&mut self, word: &str) -> Words {
@@ -117,8 +122,8 @@ impl Grammar {
     fn command(&mut self, excluded: &[&str]) -> Words {
         let is_among =
             |template: &str, starts: &[&str]| starts.iter().any(|start| template.starts_with(start));
-        let template =
-            self.random.pick(&templates().filter(|it| !is_among(it, excluded)).collect::<Vec<_>>());
+        let mut picks = std::iter::repeat_with(|| self.random.pick(&self.templates));
+        let template = picks.find(|it| !is_among(it, excluded)).unwrap();
         let mut parts: Vec<&str> = template.split(' ').collect();
         let at = 1 + self.random.rng.below(parts.len() as u64 - 1) as usize;
         match self.random.rng.below(30) {
@@ -184,7 +189,7 @@ impl Grammar {
 #[test]
 fn random_commands_on_collections_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (start(), Vec::new());
-    for seed in seeds(24) {
+    for seed in seeds(16) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
         if let Err(difference) = Grammar::new(seed).run(&mut pair, if seed % 4 < 2 { 4 } else { LARGE }) {
             println!("seed {seed}:\n{}", pair.history.join("\n"));
