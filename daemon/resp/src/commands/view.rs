@@ -11,7 +11,7 @@ mod stored;
 mod strings;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
@@ -61,11 +61,30 @@ struct Draft {
     stored: Arc<Stored>,
     metadata: Bytes,
     pending: [Pending; 2],
+    /// The result of [`Stored::implied_names`], once a command has needed it.
+    #[serde(skip)]
+    implied_names: OnceLock<Arc<BTreeMap<Bytes, Bytes>>>,
 }
 
 impl Draft {
     fn new(origin: Option<Bytes>, stored: Arc<Stored>, metadata: Bytes) -> Box<Self> {
-        Box::new(Self { origin, stored, metadata, pending: Default::default() })
+        Box::new(Self {
+            origin,
+            stored,
+            metadata,
+            pending: Default::default(),
+            implied_names: OnceLock::new(),
+        })
+    }
+
+    /// The stored state of a subkey, if it is known.
+    fn stored_row(&self, index: Index, subkey: &[u8]) -> Option<Option<&Bytes>> {
+        let known = self.stored.index(index).get(subkey);
+        if known.is_some() || (self.stored.kind, index) != (Type::SortedSet, Index::Names) {
+            return known;
+        }
+        // Schedulers list a sorted set's first member and then remove it by name, which would cost a pass per member.
+        self.implied_names.get_or_init(|| Arc::new(self.stored.implied_names())).get(subkey).map(Some)
     }
 
     fn rows(&self, index: Index) -> u64 {

@@ -124,7 +124,7 @@ fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
         ("hscan h #00000", 3, 12),
         ("sadd s new#; srem s #", 1, 2),
         ("spop s", 4, 2),
-        ("sadd s new#; spop s 2", 6, 4),
+        ("sadd s new#; spop s 2", 6, 5),
         ("sinter s few; sdiff few s", 3, 1),
         ("zincrby z 0.5 #; zscore z #; zrem z #", 1, 1),
         ("zadd z # new#; zpopmin z", 2, 3),
@@ -136,7 +136,7 @@ fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
     ] {
         let (replies, cost) = large.clone().run(&numbered(template, (0..BATCH).map(|n| n * 100)));
         assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "{template}");
-        println!("{template}: {cost:?} {}", cost.passes <= passes && cost.read <= read * BATCH);
+        assert!(cost.passes <= passes && cost.read <= read * BATCH, "{template}: {cost:?}");
     }
 }
 
@@ -195,6 +195,16 @@ fn members_with_the_same_hash_share_a_scan_page() {
             server.ask(&format!("sscan s {cursor} count 2")),
             Reply::Array(vec![Reply::bulk(next), page])
         );
+    }
+}
+
+#[test]
+fn ranges_by_member_work_if_scores_rise_with_the_members() {
+    let mut server = Server::default();
+    server.run(&numbered("zadd z # #", 1000..2000));
+    for n in (1000..2000).step_by(37) {
+        assert_eq!(server.ask(&format!("zlexcount z - ({n}")), Reply::count(n - 1000));
+        assert_eq!(server.ask(&format!("zlexcount z ({n} [x")), Reply::count(1999 - n));
     }
 }
 

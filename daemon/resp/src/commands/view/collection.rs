@@ -99,7 +99,7 @@ impl Collection<'_> {
         }
         *work += 1;
         let source = match cell.draft.as_deref() {
-            Some(Draft { origin: Some(origin), stored, .. }) => match stored.index(index).get(subkey) {
+            Some(draft @ Draft { origin: Some(origin), .. }) => match draft.stored_row(index, subkey) {
                 Some(known) => return known.cloned(),
                 None => origin,
             },

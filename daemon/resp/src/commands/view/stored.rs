@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
+use haystack_wire::layout::names;
+use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
@@ -88,6 +90,12 @@ impl Stored {
         let order = Some(self.index(Index::Order)).filter(|_| self.kind == Type::List)?;
         let rank = if end == End::Front { skip } else { order.len.checked_sub(skip + 1)? };
         order.known(&(rank..rank + 1)).first().map(|(_, row)| &row.value)
+    }
+
+    /// For a sorted set, the rows of [`Index::Names`] that belong to the known rows of [`Index::Order`].
+    pub(super) fn implied_names(&self) -> BTreeMap<Bytes, Bytes> {
+        let members = self.index(Index::Order).rows.iter().map(|(_, row)| Scored::from_order_row(row));
+        members.map(|scored| (names::subkey(&scored.member), scored.name_value())).collect()
     }
 
     /// Whether `select` asks for one row, which is known not to exist.

@@ -325,7 +325,8 @@ fn every_command_is_compared_or_exempt() {
         .into_iter()
         .flat_map(|list| list.split(','))
         .chain(collections::templates());
-    let chosen = lines(include_str!("commands.txt")).flat_map(|line| line.split("; "));
+    let files = [include_str!("commands.txt"), include_str!("differential/pubsub.txt")];
+    let chosen = files.into_iter().flat_map(lines).flat_map(|line| line.split("; "));
     let name = |command: &'static str| {
         command.trim_start_matches("other ").trim_start_matches('!').split(' ').next()
     };

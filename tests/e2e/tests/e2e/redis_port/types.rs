@@ -121,15 +121,20 @@ fn a_scan_returns_each_element_once_while_the_collection_changes() {
 }
 
 #[test]
-fn a_script_can_pop_more_random_members_than_it_has_passes() {
-    const SCRIPT: &str =
-        "local all = {} for i = 1, 1200 do all[i] = redis.call('spop', KEYS[1]) end return all";
+fn a_script_can_take_more_members_one_by_one_than_it_has_passes() {
     let (_cluster, connect) = start(1, "--durable=false");
     let redis = &mut connect();
     load(redis, "SADD s", "#", 20_000);
-    let reply = redis.call(&["EVAL", SCRIPT, "1", "s"]);
-    assert_eq!(BTreeSet::from_iter(&reply.items).len(), 1200, "{}", reply.line);
-    check(redis, "SCARD s", ":18800");
+    load(redis, "ZADD z", "# #", 2000);
+    for take in [
+        "redis.call('spop', 's')",
+        "redis.call('zrangebyscore', 'z', 0, 1500, 'limit', 0, 1)[1] redis.call('zrem', 'z', all[i])",
+    ] {
+        let script = format!("local all = {{}} for i = 1, 1200 do all[i] = {take} end return all");
+        let reply = redis.call(&["EVAL", &script, "2", "s", "z"]);
+        assert_eq!(BTreeSet::from_iter(&reply.items).len(), 1200, "{}", reply.line);
+    }
+    check(redis, "MULTI; SCARD s; ZCARD z; EXEC", "*2 :18800 :800");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::layout::sorted_set::{Scored, score_of, sortable};
+use haystack_wire::layout::sorted_set::{Scored, sortable};
 use haystack_wire::message::rows::{End, Index, Type};
 
 use super::members::{self, open};
@@ -17,6 +17,8 @@ use crate::protocol::words::lowercase;
 
 /// The rows that are read together with the rank of a range's start. This saves a pass if the range is short.
 const AHEAD_ROWS: u32 = 16;
+/// The members that a search by rank compares in each pass.
+const PROBES: u64 = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum By {
@@ -65,8 +67,11 @@ impl Cut {
             Self::End(End::Back) => return Ok(set.len()),
             Self::Score(score) => score.to_be_bytes().to_vec(),
             Self::Member { member, is_after } => {
-                // Redis defines such ranges only if all members have the same score.
-                let score = set.range(Index::Order, 0..1)?.first().map_or(0.0, |row| score_of(&row.subkey));
+                let ends = members_at(set, &[0, set.len().saturating_sub(1)])?;
+                let Some(score) = ends.first().map(|first| first.score) else { return Ok(0) };
+                if ends.iter().any(|end| end.score != score) {
+                    return count_leading(set, |other| other < member || *is_after && other == member);
+                }
                 let mut subkey = Vec::from(Scored { member: member.clone(), score }.order_row().subkey);
                 subkey.extend(is_after.then_some(0));
                 subkey
@@ -74,6 +79,26 @@ impl Cut {
         };
         set.rank(Index::Order, &subkey.into(), ahead)
     }
+}
+
+/// Reads the members with these ranks in one pass.
+fn members_at(set: &mut Collection<'_>, ranks: &[u64]) -> Result<Vec<Scored>, Reply> {
+    let rows: Vec<_> = ranks.iter().filter_map(|rank| set.row(Index::Order, *rank, 0).transpose()).collect();
+    rows.into_iter().map(|row| Ok(Scored::from_order_row(&row?))).collect()
+}
+
+/// The number of leading members for which `holds` is true. This finds a member's place if the scores differ but rise with
+/// the members, which works in Redis too.
+fn count_leading(set: &mut Collection<'_>, holds: impl Fn(&Bytes) -> bool) -> Result<u64, Reply> {
+    let (probes, mut unknown) = (set.elements_in(ranks::SMALL_READ_BYTES).clamp(2, PROBES), 0..set.len());
+    while !unknown.is_empty() {
+        let probed: Vec<u64> =
+            unknown.clone().step_by(ranks::count(&unknown).div_ceil(probes) as usize).collect();
+        let leading = members_at(set, &probed)?.iter().take_while(|scored| holds(&scored.member)).count();
+        unknown.start = probed[..leading].last().map_or(unknown.start, |rank| rank + 1);
+        unknown.end = probed.get(leading).copied().unwrap_or(unknown.end);
+    }
+    Ok(unknown.start)
 }
 
 enum Bounds {
