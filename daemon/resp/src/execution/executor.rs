@@ -266,9 +266,13 @@ impl Executor {
     }
 
     /// Runs a unit again that has had no effect.
-    fn retry(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
+    fn retry(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
         if self.cancelled.contains(&unit.owner) {
             self.finish(&unit, Err(Failure::cancelled()))
+        } else if !unit.found_hot_keys.is_empty() {
+            self.queues.leave(&unit);
+            (unit.hot_keys, unit.is_queued) = (std::mem::take(&mut unit.found_hot_keys), false);
+            self.enqueue(now, backend, unit)
         } else if unit.is_queued {
             self.queues.put_back(unit)
         } else {

@@ -37,8 +37,12 @@ pub(super) enum Supplement {
 
 impl Inputs {
     pub(super) fn new(units: &[Unit]) -> Self {
-        let mut needs = Needs::new();
+        let (mut needs, mut discovered) = (Needs::new(), BTreeSet::new());
         for unit in units {
+            for (key, need) in &unit.hot_keys {
+                needs.entry(key.clone()).or_default().merge(need.clone());
+                discovered.insert(key.clone());
+            }
             for watch in &unit.watches {
                 needs.entry(watch.key.clone()).or_default();
             }
@@ -50,7 +54,17 @@ impl Inputs {
                 });
             }
         }
-        Self { needs, ..Self::default() }
+        Self { needs, discovered, ..Self::default() }
+    }
+
+    /// Keeps only the keys for which the units have queued, unless there are none.
+    pub(super) fn forget_discovered(&mut self, units: &[Unit]) {
+        let queued = Self::new(units).needs;
+        if !queued.is_empty() {
+            self.needs.retain(|key, _| queued.contains_key(key));
+            self.seen.retain(|key, _| queued.contains_key(key));
+            self.discovered.retain(|key| queued.contains_key(key));
+        }
     }
 
     /// Starts an attempt with a read of all `needs`.
@@ -61,8 +75,8 @@ impl Inputs {
         }
         // A new listing could add keys that the turn does not cover, again and again. It is needed only if a declared
         // key has changed, since a client can use such a key to order its scripts.
-        for unit in units {
-            unit.for_each_key(|key, _| {
+        for step in units.iter().flat_map(|unit| &unit.steps) {
+            step.for_each_key(|key, _| {
                 if old[key].version() != self.seen[key].version() {
                     self.listings = Listings::default();
                 }

@@ -41,6 +41,12 @@ const PASSES_BEFORE_IMITATION: u32 = 4;
 const STRICT_PASSES_MAX: u32 = 32;
 /// Keys are predicted for this many scripts, since a job may end before later ones.
 const PREDICTED_CALLS_MAX: usize = 256;
+/// The most undeclared keys for which a unit queues.
+const HOT_KEYS_MAX: usize = 64;
+/// The number of a job's turns that omit its discovered keys.
+const NARROW_TURNS: u32 = 2;
+/// A job with more discovered keys keeps them for all its turns, since finding them again would take long.
+const FORGOTTEN_KEYS_MAX: usize = 1024;
 /// Each pass reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
 /// A job gives up its turn if a further read takes this much longer than usual.
@@ -126,6 +132,8 @@ pub(super) struct Job {
     pub(super) is_suspect: bool,
     /// Whether a suspicion has been lifted before.
     was_suspect: bool,
+    /// If the job has no declared keys, those that it missed first. Their names depend on no stored data.
+    first_missed: Needs,
     pub(super) conflicts: u64,
 }
 
@@ -175,7 +183,9 @@ impl Job {
     /// that waits for this turn.
     pub(super) fn yield_if_stalled(&mut self, cx: &mut Context<'_>) {
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
-        if matches!(self.phase, Phase::Supplementing(_)) && self.supplement_start + patience <= cx.now {
+        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_))
+            && self.supplement_start + patience <= cx.now
+        {
             self.release(cx);
         }
     }
@@ -187,6 +197,10 @@ impl Job {
     }
 
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        if self.units.len() > 1 {
+            // The mark must not expire while the keys are busy, since new units would then bypass their queues.
+            self.units[0].hot_keys.keys().for_each(|key| cx.mark_contended(key));
+        }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len())?;
         match self.inputs.needs.len() {
@@ -215,8 +229,30 @@ impl Job {
         Progress::Waits
     }
 
+    /// Whether the job's only unit may still start over in the queues of undeclared keys.
+    fn may_requeue(&self) -> bool {
+        self.turns == 0 && matches!(&self.units[..], [unit] if unit.is_queued && unit.hot_keys.is_empty())
+    }
+
+    /// Ends the job without effect. Its unit then shares jobs and turns with the other users of these keys.
+    fn requeue(&mut self, hot_keys: Needs) -> Progress {
+        self.units[0].found_hot_keys = hot_keys;
+        self.evaluation.results.clear();
+        Progress::Done
+    }
+
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         self.release(cx);
+        let first_missed = std::mem::take(&mut self.first_missed);
+        if !first_missed.is_empty() && self.may_requeue() {
+            first_missed.keys().for_each(|key| cx.mark_contended(key));
+            return self.requeue(first_missed);
+        }
+        // Discovered keys often derive from the changed key, such as the next ID from a counter. The current holder of
+        // the counter's turn needs them then, and reserving them here would make that holder fail.
+        if self.turns < NARROW_TURNS && (1..=FORGOTTEN_KEYS_MAX).contains(&self.inputs.discovered.len()) {
+            self.inputs.forget_discovered(&self.units);
+        }
         if cx.backend.mutation.is("TurnNotTaken") {
             return self.read(cx, Mode::Confirmed);
         }
@@ -372,7 +408,7 @@ impl Job {
             Err(Failure::too_large())
         } else if let Some(request) = request {
             cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
-            self.phase = Phase::Listing(lister);
+            (self.phase, self.supplement_start) = (Phase::Listing(lister), cx.now);
             Ok(Progress::Waits)
         } else if self.evaluation.view.misses.is_empty() {
             self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
@@ -397,6 +433,7 @@ impl Job {
     }
 
     fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        let may_requeue = self.may_requeue();
         let missed = &mut self.evaluation.view.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
         check_key_count(self.inputs.needs.len() + new_keys().count())?;
@@ -408,6 +445,16 @@ impl Job {
             .any(|doubted| new_keys().any(|key| group(key) == group(doubted)))
         {
             return Err(Failure::Unsettled);
+        }
+        if may_requeue && missed.len() <= HOT_KEYS_MAX {
+            let hot = new_keys().filter(|key| is_contended(cx.contended, cx.now, key));
+            let hot: Needs = hot.map(|key| (key.clone(), missed[key].clone())).collect();
+            if !hot.is_empty() {
+                return Ok(self.requeue(hot));
+            }
+            if self.inputs.needs.is_empty() && self.inputs.listings.is_empty() {
+                self.first_missed = missed.clone();
+            }
         }
         // More rows of the same versions belong to the same snapshot, whenever they are read.
         self.is_atomic &= new_keys().next().is_none();

@@ -15,7 +15,7 @@ use super::span::Span;
 use crate::commands::op::{Op, Plan, Read};
 use crate::commands::pubsub::{Publication, mailbox};
 use crate::commands::script::Call;
-use crate::commands::view::Need;
+use crate::commands::view::{Need, Needs};
 use crate::protocol::reply::Reply;
 
 /// A message of up to this size waits to share a commit with the messages of other connections.
@@ -57,6 +57,10 @@ pub(crate) struct Unit {
     pub(crate) must_queue: bool,
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
+    /// Contended keys that the unit uses without declaring them. It queues for them as for its declared keys.
+    pub(super) hot_keys: Needs,
+    /// The future `hot_keys`, until the unit has left its current queues.
+    pub(super) found_hot_keys: Needs,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
@@ -149,6 +153,8 @@ impl Unit {
             is_solo: false,
             must_queue: false,
             is_queued: false,
+            hot_keys: Needs::new(),
+            found_hot_keys: Needs::new(),
             guessed_failure: None,
             doubted: Vec::new(),
         }
@@ -158,6 +164,7 @@ impl Unit {
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         self.watches.iter().for_each(|watch| visit(&watch.key, false));
         self.steps.iter().for_each(|step| step.for_each_key(&mut visit));
+        self.hot_keys.iter().for_each(|(key, need)| visit(key, need.value));
         if let Some(mailbox) = self.shared_mailbox() {
             visit(mailbox, false);
         }
@@ -167,6 +174,7 @@ impl Unit {
     pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
         self.watches.iter().for_each(|watch| visit(&watch.key));
         self.steps.iter().for_each(|step| step.for_each_place(&mut visit));
+        self.hot_keys.keys().for_each(visit);
     }
 
     /// If the unit only publishes one short message, its mailbox. Such units queue for the mailbox as if it were a key, and
