@@ -93,6 +93,8 @@ mod tree;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
+
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{KEY_LIMIT, Refusal};
@@ -240,7 +242,7 @@ pub struct Store {
     subscriptions: Box<Subscriptions>,
     removals: Removals,
     /// The hashes of the recently edited collections, while the leader tracks them.
-    edits: Option<std::collections::BTreeSet<u64>>,
+    edits: Option<BTreeSet<u64>>,
     /// The log index of the last change in the watch history, and its ordinal within that entry. Only used while that
     /// entry is applied.
     last_change: (LogIndex, u16),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use haystack_core::mutation::Mutations;
 use haystack_resp::Reply;
+use haystack_wire::ids::GroupId;
 
 use super::{connect, scenario};
 use crate::check::{Check, Violation, ensure};
@@ -121,9 +122,7 @@ pub(crate) fn pops_of_unknown_outcome(seed: u64, mutations: Mutations) -> Check 
     // The first pop runs alone. The others then read the list, and send their commit.
     queues.await_commit()?;
     let appended = |sim: &Cluster| {
-        sim.world
-            .replica(sim.world.leading_host(), haystack_wire::ids::GroupId(1))
-            .map(|group| group.reserved_bytes())
+        sim.world.replica(sim.world.leading_host(), GroupId(1)).map(|group| group.reserved_bytes())
     };
     while appended(&queues.sim) == Some(0) {
         ensure!(queues.received.borrow().len() < 4, Live, "the shared commit was missed");
