@@ -156,6 +156,19 @@ fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
 }
 
 #[test]
+fn claims_in_a_backup_are_requeued_after_its_restore() {
+    let (dir, flags) = (tempfile::tempdir().unwrap(), [PATIENT, REDELIVER].concat());
+    let (file, source) = (dir.path().join("backup").display().to_string(), Store::start(&flags));
+    let mut client = source.raw(0);
+    assert_eq!(ask(&mut client, "SELECT 1;RPUSH q 1 2;BLPOP q 0;BLPOP q 0"), "*2 $1 q $1 2");
+    source.cluster.order(&["backup", &file]);
+    drop(source);
+    let target = Store::start(&flags);
+    target.cluster.order(&["restore", &file]);
+    assert_eq!(ask(&mut target.raw(0), "SELECT 1;BLMPOP 0 1 q LEFT COUNT 3"), "*2 $1 q *2 $1 1 $1 2");
+}
+
+#[test]
 fn redelivery_works_on_a_full_store() {
     let store = Store::start(&[PATIENT, REDELIVER, &["--memory-limit", "16MiB"]].concat());
     let (mut client, mut observer) = (store.raw(0), store.raw(1));
