@@ -20,7 +20,9 @@ impl Leader {
             expiry: Expiry::Keep,
             rows: Vec::new(),
         };
-        assert!(self.serves(&self.transact(seq, Transaction::single(key, Action::Edit(Box::new(edit))))));
+        assert!(
+            self.serves(&self.transact(seq, Transaction::single(key.into(), Action::Edit(Box::new(edit)))))
+        );
         self.store().get(key.as_bytes()).unwrap().version.index
     }
 
