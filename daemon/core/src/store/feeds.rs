@@ -11,13 +11,12 @@ use super::tables::{Table, leading_number};
 use super::tree::Record;
 use super::{RECORD_OVERHEAD, Store};
 
-/// How long an entry is kept, in microseconds: while the table is small, and in any case.
-const AGE_MAX: u64 = 30_000_000;
-const AGE_MIN: u64 = 2_000_000;
+/// Table sizes, each with the microseconds for which entries are kept while the table is no larger.
+const AGES: [(u64, u64); 2] = [(4 << 20, 30_000_000), (24 << 20, 2_000_000)];
+/// How long entries are kept in a larger table. A post waits about this long for room, well within a command's timeout.
+const AGE_MIN: u64 = 500_000;
 /// The times at which entries are dropped are rounded up to a multiple of their age divided by this, to save ticks.
 const AGE_STEPS: u64 = 8;
-/// The size up to which the table counts as small.
-const SMALL_TABLE_BYTES: u64 = 4 << 20;
 /// From this size on, posts wait for old entries to be dropped. Short posts get more room, so that long ones cannot
 /// starve them.
 const LONG_POSTS_BYTES_MAX: u64 = 32 << 20;
@@ -89,7 +88,7 @@ impl Store {
 
     /// The time at which each entry may be dropped, oldest first.
     pub(super) fn feed_deadlines(&self) -> impl Iterator<Item = u64> {
-        let age = if self.feed_bytes() > SMALL_TABLE_BYTES { AGE_MIN } else { AGE_MAX };
+        let age = AGES.iter().find(|(bytes, _)| self.feed_bytes() <= *bytes).map_or(AGE_MIN, |(_, age)| *age);
         let (step, rows) = (age / AGE_STEPS, self.table(Table::Feeds));
         let rows = (rows.len() > 0).then(|| rows.iter(None)).into_iter().flatten();
         rows.map(move |row| (leading_number(row.value) / step + 1).saturating_mul(step).saturating_add(age))

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
-use haystack_wire::codec::{Reader, put_varint};
+use haystack_wire::codec::{Reader, VARINT_MAX, put_varint};
 use haystack_wire::database::Database;
 use haystack_wire::message::data::{Action, EventKind, Feed, Transaction};
 use haystack_wire::time::earliest;
@@ -143,8 +143,7 @@ impl Default for Roster {
 impl Roster {
     pub(super) fn start(&mut self, now: Instant, backend: &mut Backend) {
         if self.own.gateway == 0 {
-            // The header holds variable-length integers, which have at most 62 bits.
-            self.own.gateway = backend.rng.below(1 << 62) | 1;
+            self.own.gateway = backend.rng.below(VARINT_MAX) | 1;
             self.own.daemon = *backend.audience.local().write().daemon.get_or_insert(self.own.gateway);
         }
         self.is_urgent |= !self.follower.is_running();

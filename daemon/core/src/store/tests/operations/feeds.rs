@@ -36,7 +36,7 @@ fn a_full_feed_delays_long_posts_and_takes_nothing_from_watchers_or_the_memory_l
     (0..32).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
     let is_admitted =
         |log: &Log, bytes| log.store.admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok();
-    log.call(SECOND, &Call::Tick { free: 100 });
+    log.call(SECOND / 2, &Call::Tick { free: 100 });
     assert!(!is_admitted(&log, 1 << 20) && is_admitted(&log, 100) && log.store.bytes() < 1 << 20);
     assert_eq!(log.store.coverage(&MESSAGES, messages, 0), Coverage::Complete);
 
