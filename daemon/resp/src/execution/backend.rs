@@ -167,6 +167,8 @@ pub(crate) struct Backend {
     pub(crate) has_collections: bool,
     flights: IdMap<OpId, Flight>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
+    /// The results of commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
+    posted: VecDeque<(Owner, Result<Answer, Failure>)>,
     doubts: Locked<Doubts>,
     pub(super) cursors: Locked<Cursors>,
 }
@@ -293,13 +295,14 @@ impl Backend {
             has_collections: true,
             flights: IdMap::default(),
             ended: VecDeque::new(),
+            posted: VecDeque::new(),
             doubts,
             cursors,
         }
     }
 
     pub(crate) fn has_results(&self) -> bool {
-        !self.ended.is_empty()
+        !self.ended.is_empty() || !self.posted.is_empty()
     }
 
     pub(crate) fn in_flight(&self) -> usize {
@@ -425,10 +428,10 @@ impl Backend {
                 Some(completion) => {
                     (completion.op, completion.group, completion.outcome.and_then(from_plain))
                 }
-                None => self
-                    .client
-                    .poll_data_completion()
-                    .map(|completion| (completion.op, completion.group, completion.outcome))?,
+                None => match self.client.poll_data_completion() {
+                    Some(completion) => (completion.op, completion.group, completion.outcome),
+                    None => return self.posted.pop_front(),
+                },
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
                 self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_)));
@@ -482,7 +485,8 @@ impl Backend {
             }
             (_, outcome) => outcome.map_err(Failure::definite),
         };
-        self.ended.push_back((owner, outcome));
+        let queue = if post.is_some() { &mut self.posted } else { &mut self.ended };
+        queue.push_back((owner, outcome));
     }
 
     fn remember(&mut self, Doubt { id, ticket }: Doubt, answer: Answer) -> Answer {
