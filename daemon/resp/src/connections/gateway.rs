@@ -404,7 +404,9 @@ impl Gateway {
                 connection.is_runnable = has_more;
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
-                    self.ready.push_back(id);
+                    let is_held = std::mem::take(&mut connection.subscriber.is_unannounced)
+                        && self.shared.pubsub.hold_output(now, id);
+                    self.ready.extend((!is_held).then_some(id));
                 } else if connection.may_delay_output() && connection.flush_at.is_none() {
                     connection.flush_at = Some(now + OUTPUT_DELAY_MAX);
                     self.delayed.push_back((now + OUTPUT_DELAY_MAX, id));

@@ -189,6 +189,7 @@ impl Connection {
         self.subscriber.is_provisional |= self.exec.is_some();
         if is_wanted {
             shared.stats.subscribers += u64::from(self.subscriber.topics().len() == 1);
+            self.subscriber.is_unannounced = true;
             shared.pubsub.subscribe(&shared.backend.audience, self.id, topic);
         } else {
             shared.stats.subscribers -= u64::from(!self.subscriber.is_subscribed());

@@ -16,6 +16,8 @@ pub(super) struct Subscriber {
     pub(super) is_provisional: bool,
     /// Whether the next request has already waited at its gate.
     pub(super) has_waited: bool,
+    /// Whether the unsent output confirms a subscription that other daemons do not know yet.
+    pub(super) is_unannounced: bool,
 }
 
 impl Subscriber {

@@ -27,6 +27,8 @@ use subscriptions::{PostId, Subscriptions};
 const LINGER_TIME: Duration = Duration::from_secs(300);
 /// How long a `PUBLISH` may wait for the gateway to start following its feeds.
 const PUBLISH_WAIT_MAX: Duration = Duration::from_millis(250);
+/// How long the confirmation of a subscription may wait for its announcement.
+const HOLD_TIME_MAX: Duration = Duration::from_millis(50);
 /// How often the times of waiting commands are checked.
 const WAIT_CHECK_PERIOD: Duration = Duration::from_millis(10);
 /// The subscriptions of closed connections that one loop iteration removes.
@@ -65,6 +67,8 @@ pub(crate) struct PubSub {
     /// How long a `SUBSCRIBE` waits for the mailboxes of other databases.
     patience: Duration,
     waiters: Vec<Waiter>,
+    /// The connections whose output is [held](Self::hold_output), each with its announcement and its deadline.
+    held: VecDeque<(ConnectionId, u64, Instant)>,
     /// The subscriptions of closed connections that remain to be removed.
     departed: VecDeque<(ConnectionId, BTreeSet<Topic>)>,
     /// Whether the current subscribers may miss a message, and must be disconnected.
@@ -84,6 +88,7 @@ impl PubSub {
             roster_until: Instant::ZERO,
             patience: timeout / 2,
             waiters: Vec::new(),
+            held: VecDeque::new(),
             departed: VecDeque::new(),
             has_gap: false,
         }
@@ -196,6 +201,21 @@ impl PubSub {
             true
         });
         self.roster.note_change(topic);
+    }
+
+    /// Returns whether a new subscriber's output should wait for [`Self::poll_held`], so that the other daemons count the
+    /// subscription once it is confirmed. The connection's commands keep running, and may end the wait early.
+    pub(crate) fn hold_output(&mut self, now: Instant, connection: ConnectionId) -> bool {
+        let sequence = self.roster.prompt_announcement(now);
+        self.held.extend(sequence.map(|sequence| (connection, sequence, now + HOLD_TIME_MAX)));
+        sequence.is_some()
+    }
+
+    /// A connection whose output is no longer held.
+    pub(crate) fn poll_held(&mut self, now: Instant) -> Option<ConnectionId> {
+        let released =
+            self.held.pop_front_if(|(_, sequence, until)| *until <= now || self.roster.has_echoed(*sequence));
+        released.map(|(connection, ..)| connection)
     }
 
     /// Removes a subscription that the connection has.
@@ -319,6 +339,7 @@ impl PubSub {
         earliest([
             setting,
             has_work.then_some(now),
+            self.held.front().map(|(.., until)| *until),
             (!self.waiters.is_empty()).then(|| now + WAIT_CHECK_PERIOD),
             earliest([self.messages.due, self.expiries.due]).filter(|_| self.subscriptions.has_room()),
             self.roster.poll_timeout(),

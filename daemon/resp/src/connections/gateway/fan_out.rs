@@ -20,6 +20,7 @@ impl Gateway {
             }
             self.evict_slow_subscribers();
             self.fan_out();
+            self.ready.extend(std::iter::from_fn(|| self.shared.pubsub.poll_held(now)));
             for (id, may_run) in self.shared.pubsub.take_released(now) {
                 self.update(id, |connection, shared| connection.handle_gate(shared, may_run));
             }

@@ -168,6 +168,11 @@ impl Roster {
         self.own.sequence + 1
     }
 
+    /// The sequence number of the next announcement, unless the pace delays it.
+    pub(super) fn prompt_announcement(&self, now: Instant) -> Option<u64> {
+        (!self.changed.is_empty() && self.paced_until <= now + PACE * BURST).then_some(self.own.sequence + 1)
+    }
+
     pub(super) const fn has_echoed(&self, sequence: u64) -> bool {
         self.echoed >= sequence
     }

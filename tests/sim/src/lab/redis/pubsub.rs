@@ -50,6 +50,7 @@ pub(crate) fn messages_through_failovers_and_splits(seed: u64, mutations: Mutati
     keep_links(sim, |from, to| from != leader && to != leader);
     sim.pass(3 * SECONDS)?;
     sim.heal(|_| true);
+    sim.pass(3 * SECONDS)?;
     split(sim)?;
     sim.pass(500 * MILLIS)?;
     sim.black_out();
