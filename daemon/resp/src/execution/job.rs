@@ -560,7 +560,12 @@ impl Job {
     fn predicted_keys(&self, cx: &Context<'_>) -> Needs {
         let map = cx.backend.client.map().filter(|_| self.units[0].guessed_failure.is_none());
         let calls = self.evaluation.scripts(&self.units).map(|(call, _)| call).take(PREDICTED_CALLS_MAX);
-        map.map(|map| cx.predictions.predict(cx.now, calls, &self.inputs, map)).unwrap_or_default()
+        map.map(|map| {
+            cx.predictions.predict(cx.now, calls, &self.inputs, |a, b| {
+                map.group_of(slot_of(a)) == map.group_of(slot_of(b))
+            })
+        })
+        .unwrap_or_default()
     }
 
     fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {

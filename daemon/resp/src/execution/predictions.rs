@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::{End, Select};
-use haystack_wire::slot::slot_of;
 
 use super::inputs::Inputs;
 use crate::commands::script::{Call, Hash};
@@ -101,7 +99,7 @@ impl Predictions {
         now: Instant,
         calls: impl Iterator<Item = &'a Call>,
         inputs: &Inputs,
-        map: &PartitionMap,
+        share_partition: impl Fn(&Bytes, &Bytes) -> bool,
     ) -> Needs {
         let mut needs = Needs::new();
         // Per end of a list: the last call that pops there, and the number of such calls before it.
@@ -118,8 +116,7 @@ impl Predictions {
                 let Some(part) = part.filter(|part| part.len() <= KEY_BYTES_MAX) else { continue };
                 let key = Bytes::from([&pattern.prefix[..], part, &pattern.suffix].concat());
                 // A key that the script may not need must not make it depend on another partition.
-                let is_near = map.group_of(slot_of(&key)) == map.group_of(slot_of(source));
-                if is_near && !inputs.seen.contains_key(&key) && call.may_use(&key) {
+                if share_partition(&key, source) && !inputs.seen.contains_key(&key) && call.may_use(&key) {
                     let need = needs.entry(key).or_default();
                     need.value |= pattern.needs_value;
                     need.select(Select::Preview, 1);
@@ -127,5 +124,68 @@ impl Predictions {
             }
         }
         needs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use haystack_wire::database::Database;
+    use haystack_wire::keys::Rights;
+    use haystack_wire::message::rows::{Excerpt, Found, Head, Index, Row, Type};
+
+    use super::*;
+    use crate::commands::context::Context;
+    use crate::commands::script::Scope;
+
+    /// A call that declares the list `q:wait` and this key, by a user who may use the prefix `q:`.
+    fn call(key: &'static str) -> Call {
+        let context = Context {
+            unix_ms: 0,
+            value_limit: 1,
+            database: Database::default(),
+            has_collections: true,
+            is_cluster: false,
+        };
+        Call {
+            source: Bytes::new(),
+            hash: Hash::of(b""),
+            only_loads: false,
+            keys: vec!["q:wait".into(), key.into()],
+            arguments: Vec::new(),
+            protocol: Default::default(),
+            scope: Scope::new(context, "worker", &["q:".into()], Rights::ALL),
+        }
+    }
+
+    fn waiting(ids: [&'static str; 3]) -> Inputs {
+        let head = Head { kind: Type::List, metadata: Bytes::new(), names: 0, order: 3, bytes: 0 };
+        let rows = ids.map(|id| Row { subkey: id.into(), value: id.into() }).into();
+        let excerpt =
+            Excerpt { key: 0, head, found: vec![Found::Rows { index: Index::Order, first: 0, rows }] };
+        let mut inputs = Inputs::default();
+        inputs.seen.entry("q:wait".into()).or_default().collection = Some(Arc::new(excerpt.into()));
+        inputs
+    }
+
+    #[test]
+    fn repeated_patterns_predict_permitted_nearby_keys_until_they_expire() {
+        let (now, mut predictions) = (Instant::ZERO, Predictions::default());
+        let predict = |predictions: &Predictions, now, is_near| -> Vec<Bytes> {
+            let calls = [call("q:5"), call("q:6")];
+            predictions
+                .predict(now, calls.iter(), &waiting(["7", "8", "9"]), |_, _| is_near)
+                .into_keys()
+                .collect()
+        };
+        let missed = ["q:1:lock", "q:4", "secret:4"].map(|key| (key.into(), Need::default())).into();
+        for _ in 0..2 {
+            assert!(predict(&predictions, now, true).is_empty());
+            predictions.learn(now, &call("q:1"), &waiting(["2", "3", "4"]), &missed);
+        }
+        assert_eq!(predict(&predictions, now, true), ["q:5:lock", "q:6:lock", "q:8", "q:9"]);
+        assert!(predict(&predictions, now, false).is_empty());
+        assert!(predict(&predictions, now + LIFETIME, true).is_empty());
     }
 }
