@@ -229,7 +229,7 @@ impl Connection {
         match popped {
             Some(popped) if has_left => {
                 shared.blocked.returns.put_back(shared.now, popped);
-                self.dismiss();
+                self.close(None);
             }
             popped => {
                 reply.inspect(|reply| self.reply(reply));
@@ -311,14 +311,6 @@ impl Connection {
         self.fail(shared, &Form::Single, failure);
     }
 
-    /// Refuses the command of a client that has left, and the rest of its pipeline.
-    fn dismiss(&mut self) {
-        if self.is_serving() {
-            self.reply(&Failure::cancelled().reply());
-            self.refuse_pipeline();
-        }
-    }
-
     /// Whether no client will read the reply. A tool such as `nc` closes its sending side at once, and still gets the
     /// result of a command that need not wait.
     fn has_left(&self, blocked: &Blocked) -> bool {
@@ -363,7 +355,8 @@ impl Connection {
         self.end_blocking(shared, blocked);
         match interruption {
             _ if doubt.is_some() => self.fail(shared, &Form::Single, &Failure::Uncertain(doubt)),
-            _ if has_left => self.dismiss(),
+            // As in Redis, there is no reply. Workers on ioredis stop by closing their sending side, and would report an error.
+            _ if has_left => self.close(None),
             Some(reply) => self.reply(&reply),
             // Workers reconnect after a close, whereas an error may end them. A pipeline must not be sent again, though.
             _ if self.is_lone_command() => self.close(None),

@@ -82,7 +82,7 @@ fn clients_are_served_in_order_and_their_pipelines_continue() {
     clients.iter_mut().for_each(|client| assert_eq!(read(client), "+OK"));
     let [leaver, served @ ..] = &mut clients;
     leaver.0.get_ref().shutdown(Shutdown::Write).unwrap();
-    assert!(read(leaver).starts_with("-TRYAGAIN"));
+    assert!(leaver.next().is_none());
     assert_eq!(ask(&mut store.raw(0), "RPUSH q other;SELECT 2;RPUSH q 0 1 2;BLPOP q 0.01"), "*-1");
     for (at, client) in served.iter_mut().enumerate() {
         assert_eq!([read(client), read(client)], [&format!("*2 $1 q $1 {at}"), "$5 after"]);
