@@ -12,7 +12,8 @@ import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
 
-HAYSTACKD, HAYSTACKCTL = (Path(os.environ["HAYSTACK_TARGET"], "debug", name) for name in ("haystackd", "haystackctl"))
+BINARIES = Path(os.environ.get("HAYSTACK_BINARIES") or Path(os.environ["HAYSTACK_TARGET"], "debug"))
+HAYSTACKD, HAYSTACKCTL = BINARIES / "haystackd", BINARIES / "haystackctl"
 HOST = "127.0.0.1"
 PATIENCE = 60
 BLOCK = 16
@@ -40,11 +41,11 @@ def background(*command, **options):
                 print(log.read(), end="")
 
 
-def until(condition):
+def until(condition, interval=0.01):
     deadline = time.monotonic() + PATIENCE
     while not condition():
         assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.01)
+        time.sleep(interval)
 
 
 def reserve_ports():

@@ -131,7 +131,7 @@ def test_django_cache(cluster, clients):
     assert clients[2].dbsize() == 0
 
 
-@pytest.mark.parametrize("strategy", ["fixed-window", "sliding-window-counter"])
+@pytest.mark.parametrize("strategy", ["fixed-window", "moving-window", "sliding-window-counter"])
 def test_limits(cluster, strategy):
     storages = [limits.storage.storage_from_string(f"redis://{HOST}:{port}") for port in cluster.ports]
     limiters = [limits.strategies.STRATEGIES[strategy](storage) for storage in storages]

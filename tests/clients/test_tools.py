@@ -21,7 +21,7 @@ def test_cli_commands(cluster):
     first, second, _ = cluster.ports
     assert cli(first, "mset", "a", "1", "b", "two words") == "OK"
     assert cli(second, "mget", "a", "b") == "1\ntwo words"
-    assert "unknown command" in cli(first, "-e", "hset", "h", "f", "v", status=1)
+    assert "unknown command" in cli(first, "-e", "pfadd", "h", "v", status=1)
     assert '"proto" => (integer) 3' in cli(first, "-3", "--no-raw", "hello")
     assert cli(first, "-3", "--no-raw", "get", "absent") == "(nil)"
     assert cli(first, input="multi\nincr a\ndel b\nexec\n").split() == ["OK", "QUEUED", "QUEUED", "2", "1"]
@@ -46,6 +46,13 @@ def test_benchmark(cluster, clients, flags):
     tests = [row[0] for row in csv.reader(output.splitlines()) if len(row) > 2]
     assert tests[1:] == ["PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "MSET (10 keys)"]
     assert sum(map(int, clients[0].mget(clients[0].keys("counter:*")))) == 400
+
+
+def test_benchmark_of_collections(cluster, clients):
+    output = run("redis-benchmark", "-p", cluster.ports[0], "-t", "lpush,rpush,lpop,hset,sadd,zadd", "-n", 400, "--csv")
+    assert len(output.splitlines()) == 7
+    assert [clients[1].type(key) for key in ("myhash", "myset", "myzset")] == [b"hash", b"set", b"zset"]
+    assert clients[2].llen("mylist") == 400
 
 
 def test_node_libraries(cluster):
