@@ -1,0 +1,33 @@
+// A producer or a worker for load.py. usage: node bullmq.js produce|work
+const { createInterface } = require("node:readline");
+const { setTimeout } = require("node:timers/promises");
+const { Queue, Worker } = require("bullmq");
+
+// With Sentinel, `failoverDetector` makes ioredis leave a deposed primary at once. Otherwise it has no effect.
+const connection = { ...JSON.parse(process.env.QUEUE_ADDRESS), failoverDetector: true };
+const report = (...words) => process.stdout.write(`${words.join(" ")}\n`);
+const log = (error) => process.stderr.write(`${new Date().toISOString()} ${error.message}\n`);
+
+function produce() {
+  const queue = new Queue("jobs", { connection });
+  createInterface(process.stdin).on("line", async (number) => {
+    try {
+      await queue.add("job", { number });
+      report("acknowledged", number);
+    } catch (error) {
+      log(error);
+      report("failed", await setTimeout(100, number));
+    }
+  });
+  return queue;
+}
+
+function work() {
+  // The shorter timers only shorten the run. By default, a job that two faults interrupt moves to the failed jobs.
+  const recovery = { lockDuration: 5000, stalledInterval: 2500, runRetryDelay: 1000, maxStalledCount: 100 };
+  const perform = async (job) => report("completed", await setTimeout(100, job.data.number));
+  return new Worker("jobs", perform, { connection, concurrency: 8, ...recovery });
+}
+
+const client = { produce, work }[process.argv[2]]();
+client.on("error", log).waitUntilReady().then(() => report("ready"));

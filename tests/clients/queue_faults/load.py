@@ -1,0 +1,146 @@
+"""Producers and workers, and the record of their jobs, which is kept outside the system under test.
+
+A producer reads job numbers, one per line, and prints "acknowledged NUMBER" or "failed NUMBER" for each. A worker
+prints "completed NUMBER" at the end of each job. Both print "ready" first, and find their server in QUEUE_ADDRESS.
+"""
+
+import itertools
+import json
+import os
+import subprocess
+import threading
+import time
+from collections import Counter
+from contextlib import ExitStack
+from typing import NamedTuple
+
+from daemons import background, until
+
+# Jobs offered per second. The workers complete at most 240, so that faults find jobs in the queue.
+RATE = 500
+# The number of unanswered jobs per producer.
+WINDOW = 8
+# Missing jobs count as lost once no job has completed for this long. It exceeds every delay of a redelivery.
+QUIET_SECONDS = 30
+
+
+class Library(NamedTuple):
+    producer: str
+    worker: str
+    # The keys that hold unfinished jobs. Faults hit the leader of the first key.
+    lists: list[str]
+    settings: dict
+
+
+LIBRARIES = {
+    "bullmq": Library(
+        "node queue_faults/bullmq.js produce",
+        "node queue_faults/bullmq.js work",
+        ["bull:jobs:wait", "bull:jobs:active"],
+        {},
+    ),
+    "sidekiq": Library(
+        "ruby queue_faults/sidekiq.rb",
+        "sidekiq --concurrency 8 --require ./queue_faults/sidekiq.rb",
+        ["queue:default"],
+        {"resp_redeliver": True},
+    ),
+}
+
+
+class Load:
+    """A context manager for a producer and a worker per address. They add jobs until `limit` are acknowledged."""
+
+    def __init__(self, library, addresses):
+        self.library, self.addresses, self.limit = library, addresses, 0
+        self.acknowledged, self.runs, self.errors = set(), Counter(), 0
+        self.processes, self.ready, self.unanswered = [], set(), {}
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+
+    def __enter__(self):
+        with ExitStack() as stack:
+            for address in self.addresses:
+                self.start(stack, self.library.worker, address)
+                self.unanswered[self.start(stack, self.library.producer, address)] = 0
+            self.await_condition(lambda: len(self.ready) == len(self.processes))
+            feeder = threading.Thread(target=self.feed)
+            feeder.start()
+            stack.callback(feeder.join)
+            stack.callback(self.stopped.set)
+            self.stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_):
+        self.stack.close()
+
+    def start(self, stack, command, address):
+        env, (reader, writer) = {**os.environ, "QUEUE_ADDRESS": json.dumps(address)}, os.pipe()
+        child = background(*command.split(), env=env, stdin=subprocess.PIPE, stdout=writer, bufsize=0)
+        process = stack.enter_context(child)
+        os.close(writer)
+        self.processes.append(process)
+        threading.Thread(target=self.record, args=(process, reader), daemon=True).start()
+        return process
+
+    def feed(self):
+        """A failed job is not repeated: a job with a new number takes its place."""
+        for number, producer in enumerate(itertools.cycle(self.unanswered)):
+            if self.stopped.wait(1 / RATE):
+                return
+            with self.lock:
+                offered = len(self.acknowledged) + sum(self.unanswered.values())
+                if offered < self.limit and self.unanswered[producer] < WINDOW:
+                    self.unanswered[producer] += 1
+                    producer.stdin.write(b"%d\n" % number)
+
+    def record(self, process, pipe):
+        with open(pipe) as lines:
+            for line in lines:
+                with self.lock:
+                    match line.split():
+                        case ["ready"]:
+                            self.ready.add(process)
+                        case ["acknowledged", number]:
+                            self.unanswered[process] -= 1
+                            self.acknowledged.add(number)
+                        case ["failed", _]:
+                            self.unanswered[process] -= 1
+                            self.errors += 1
+                        case ["completed", number]:
+                            self.runs[number] += 1
+                        case _:
+                            print(line, end="")
+
+    def check_processes(self):
+        for process in self.processes:
+            assert process.poll() is None, f"`{' '.join(process.args)}` has exited"
+
+    def await_condition(self, condition):
+        until(lambda: self.check_processes() or condition())
+
+    def await_acknowledged(self, count):
+        while (before := len(self.acknowledged)) < count:
+            self.await_condition(lambda: len(self.acknowledged) > before)
+
+    def drain(self):
+        """Waits until all acknowledged jobs have completed, or the workers have become idle."""
+        previous, deadline = None, None
+        while (counts := self.counts())["Lost"]:
+            self.check_processes()
+            if counts != previous:
+                previous, deadline = counts, time.monotonic() + QUIET_SECONDS
+            elif time.monotonic() > deadline:
+                print("lost jobs:", *sorted(self.acknowledged.difference(self.runs), key=int))
+                return
+            time.sleep(0.2)
+
+    def counts(self):
+        with self.lock:
+            lost = len(self.acknowledged.difference(self.runs))
+            return {
+                "Acknowledged": len(self.acknowledged),
+                "Completed": len(self.acknowledged) - lost,
+                "Lost": lost,
+                "Duplicated": sum(runs > 1 for runs in self.runs.values()),
+                "Enqueue errors": self.errors,
+            }
