@@ -234,3 +234,17 @@ fn data_commands_name_collections_and_keep_databases_apart() {
     assert_eq!(watch.until("put").concat().trim(), "put\tlarge-set");
     assert_eq!(ok(&cluster, "delete --prefix= --yes --db 2"), "2\n");
 }
+
+#[test]
+fn stray_text_around_typed_records_is_named() {
+    let (cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
+    let indented = format!("{:#}", json!([{ "key": "k", "type": "zset", "elements": [["m", 1.5]] }]));
+    let file = dir.path().join("records.json");
+    for (text, status, phrase) in [
+        (format!("// comment\n{SAMPLE}"), 0, "loaded as keys"),
+        (indented.replace('}', "},"), 2, "trailing comma"),
+    ] {
+        fs::write(&file, text).unwrap();
+        fails(&cluster, &format!("load {}", file.display()), status, phrase);
+    }
+}

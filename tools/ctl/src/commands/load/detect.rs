@@ -101,6 +101,13 @@ impl<'a> Sample<'a> {
             && pairs.iter().filter(|[_, value]| value.contains(&b'/')).count() * 2 <= pairs.len()
     }
 
+    /// Whether a file that is named as JSON has records, and other lines that a dump would hold as keys without values.
+    pub(super) fn has_stray_text(&self, file: &Path) -> bool {
+        is_json_extension(&extension(file))
+            && (1..self.lines.len()).contains(&self.count(looks_like_json))
+            && self.count(is_pair) == 0
+    }
+
     fn is_etcd(&self) -> bool {
         [r#"{"header":{"#, r#"{"kvs":["#, r#"{"count":"#].iter().any(|start| self.opens_with(start))
     }
@@ -147,6 +154,10 @@ pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String>
 fn extension(file: &Path) -> String {
     let name = file.to_string_lossy().to_ascii_lowercase();
     Path::new(name.trim_end_matches(".gz")).extension().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+fn is_json_extension(extension: &str) -> bool {
+    matches!(extension, "json" | "jsonl" | "ndjson")
 }
 
 fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
@@ -208,14 +219,18 @@ fn detect(sample: &Sample<'_>, extension: &str) -> Result<Format, String> {
 
 /// Detects which JSON format the sample has, if any.
 fn detect_json(sample: &Sample<'_>, extension: &str) -> Option<Result<Format, String>> {
-    let is_named_json = matches!(extension, "json" | "jsonl" | "ndjson");
+    let is_named_json = is_json_extension(extension);
     let is_named_dump = matches!(extension, "tsv" | "dump");
     let unfinished = sample.json_is_unfinished();
     let is_object = |line: &[u8]| looks_like_json(line.trim_ascii());
     let is_record = |line: &[u8]| lines::parse_json(line).is_ok();
+    // In an indented document, a score is the only value that begins a line without punctuation.
+    let is_score = |line: &[u8]| line.starts_with(b" ") && serde_json::from_slice::<f64>(line).is_ok();
     let has_plain_keys = unfinished.is_none()
         && sample.may_be_dump()
-        && !sample.all(|line| line.trim_ascii().first().is_some_and(|byte| b"[]{}\",/".contains(byte)));
+        && !sample.all(|line| {
+            is_score(line) || line.trim_ascii().first().is_some_and(|byte| b"[]{}\",/".contains(byte))
+        });
     let first = sample.lines.first()?;
 
     if sample.opens_with("[") && !has_plain_keys {

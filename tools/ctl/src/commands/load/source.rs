@@ -6,7 +6,7 @@ use flate2::read::MultiGzDecoder;
 use haystack_input::text::{ByteOrder, Utf16Reader};
 
 use super::consul;
-use super::detect::{self, Parser, Sample};
+use super::detect::{self, Parser, Sample, Syntax};
 use super::json::Schema;
 use crate::cli::{Format, Load};
 use crate::context::say;
@@ -80,6 +80,15 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
             say(
                 "warning: the input looks like the default output of `etcdctl get`, but its values are loaded as keys \
                  too; export it with `-w json`",
+            );
+        }
+        Parser::Lines { syntax: Syntax::Tsv, .. }
+            if args.format == Format::Auto
+                && Sample::new(start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start), is_complete)
+                    .has_stray_text(&args.file) =>
+        {
+            say(
+                "warning: lines that are not JSON are loaded as keys, as in a dump; --format jsonl rejects them",
             );
         }
         _ => {}
