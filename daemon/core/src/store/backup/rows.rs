@@ -58,7 +58,8 @@ impl Backup {
         while let Some((subkey, row)) = rows.next() {
             buffer.spent += BYTES_PER_SKIP;
             if self.includes(&row) || is_unfrozen {
-                buffer.spent += row.size();
+                // The collection's ID is not counted, so that a restored cluster divides its dump into the same parts.
+                buffer.spent += subkey.len() + row.value.len();
                 page.rows.push(Row { subkey: buffer.copy(subkey), value: buffer.value(&row) });
             }
             if buffer.is_full() {
