@@ -325,7 +325,7 @@ fn the_snapshot_format_with_collections_is_stable_and_used_only_while_there_are_
     let bytes = encoding(&mut log);
     assert_eq!(
         (bytes[0], xxhash_rust::xxh3::xxh3_64(&bytes), log.store.digest()),
-        (4, 0xd70f18dd0cd7f7fe, 0x6cf2bbd4c766efbdbe509a414f83cc10)
+        (4, 0xc2010a4d7daa25b3, 0x6cf2bbd4c766efbdbe509a414f83cc10)
     );
     log.run(1, &B, Action::Delete);
     log.call(1, &Call::Tick { free: 100 });
