@@ -32,6 +32,8 @@ pub(super) struct Evaluation {
     pub(super) lookups: Lookups,
     /// The view's count of writes when the current step began.
     writes_before: u64,
+    /// The error of a transaction or script that has both written and exceeded a limit on rows.
+    refusal: Option<String>,
 }
 
 impl Evaluation {
@@ -63,10 +65,15 @@ impl Evaluation {
     /// Evaluates steps until a script must run. Returns whether all units are finished.
     pub(super) fn advance(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, Failure> {
         while let Some(unit) = units.get(self.results.len()) {
-            if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX {
+            if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX || self.refusal.is_some() {
                 // A guess may have caused this. If not, the next pass fails.
                 self.view.misses.has_interrupted = true;
-                return if self.view.misses.is_empty() { Err(Failure::too_large()) } else { Ok(true) };
+                let failure = self.refusal.take().map_or_else(Failure::too_large, |text| {
+                    Failure::Refused(Reply::error(format!(
+                        "{text}. The whole transaction or script had no effect"
+                    )))
+                });
+                return if self.view.misses.is_empty() { Err(failure) } else { Ok(true) };
             }
             if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
                 break;
@@ -106,6 +113,11 @@ impl Evaluation {
         }
         self.reply_bytes += reply.size();
         self.replies.push(reply);
+        if self.view.limit_error.is_some() && (unit.is_pipeline || self.replies.len() == unit.steps.len()) {
+            let is_partial =
+                has_written || !unit.is_pipeline && self.writers.last() == Some(&self.results.len());
+            self.refusal = self.view.limit_error.take().filter(|_| is_partial);
+        }
     }
 
     fn end_unit(&mut self) {

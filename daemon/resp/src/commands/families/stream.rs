@@ -15,7 +15,7 @@ use crate::commands::context::integer;
 use crate::commands::family::Access::{Read, Write};
 use crate::commands::family::Prefetch::{self, Head, Preview};
 use crate::commands::family::{Definition, Keys, Request, command};
-use crate::commands::view::{Collection, View};
+use crate::commands::view::{Collection, View, over_limit};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::reply::{OK, Reply, SYNTAX, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -72,9 +72,7 @@ fn entries_reply<'a>(rows: impl IntoIterator<Item = &'a Row>, bytes: &mut usize)
     for entry in rows.into_iter().map(entry_reply) {
         *bytes += entry.size();
         if *bytes > RESULT_BYTES_MAX {
-            return Err(Reply::error(format!(
-                "ERR the entries exceed {RESULT_BYTES_MAX} bytes; use a lower COUNT"
-            )));
+            return Err(over_limit(&format!("return more than {RESULT_BYTES_MAX} bytes; use a lower COUNT")));
         }
         entries.push(entry);
     }

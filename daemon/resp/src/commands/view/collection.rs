@@ -16,6 +16,9 @@ use super::{Draft, Need, View, Write};
 use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
+/// The start of every error from [`over_limit`].
+pub(super) const OVER_LIMIT: &str = "ERR the command would ";
+
 /// A key that holds a collection of one type, or nothing. The first write creates the collection.
 pub(crate) struct Collection<'a> {
     pub(super) view: &'a mut View,
@@ -23,13 +26,19 @@ pub(crate) struct Collection<'a> {
     pub(super) kind: Type,
 }
 
+/// The error of a command that exceeds a limit on rows. Redis would have run the command, so no application expects its
+/// other writes to apply without it. This error therefore fails a whole transaction or script that writes.
+pub(crate) fn over_limit(excess: &str) -> Reply {
+    Reply::error(format!("{OVER_LIMIT}{excess}"))
+}
+
 /// Refuses a command that would change this many rows, before it reads or changes any.
 pub(crate) fn check_edited_rows(count: u64) -> Result<(), Reply> {
     if count <= EDITED_ROWS_MAX as u64 {
         return Ok(());
     }
-    Err(Reply::error(format!(
-        "ERR the command would change too many elements: the maximum is {EDITED_ROWS_MAX}, or {} of a sorted set; change \
+    Err(over_limit(&format!(
+        "change too many elements: the maximum is {EDITED_ROWS_MAX}, or {} of a sorted set; change \
          them in parts, or delete the whole key",
         EDITED_ROWS_MAX / 2
     )))
@@ -40,8 +49,8 @@ pub(crate) fn check_read_rows(count: u64) -> Result<(), Reply> {
     if count <= READ_ROWS_MAX {
         return Ok(());
     }
-    Err(Reply::error(format!(
-        "ERR the command would read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; use \
+    Err(over_limit(&format!(
+        "read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; use \
          smaller ranges or counts, or HSCAN, SSCAN or ZSCAN"
     )))
 }

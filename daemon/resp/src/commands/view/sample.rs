@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use haystack_wire::message::rows::{End, Row, Select};
 
-use super::collection::{Collection, check_read_rows, row_bytes};
+use super::collection::{Collection, check_read_rows, over_limit, row_bytes};
 use super::{Draft, random};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::reply::Reply;
@@ -31,8 +31,8 @@ impl Collection<'_> {
         };
         let bytes = row_bytes(&rows);
         if bytes > RESULT_BYTES_MAX as u64 {
-            return Err(Reply::error(format!(
-                "ERR the reply would exceed {RESULT_BYTES_MAX} bytes; use a smaller count"
+            return Err(over_limit(&format!(
+                "return more than {RESULT_BYTES_MAX} bytes; use a smaller count"
             )));
         }
         self.view.spend(count, bytes).map(|()| rows)

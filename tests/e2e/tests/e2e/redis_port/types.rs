@@ -37,6 +37,22 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
     let writes = "LTRIM l 0 100000; RPOP l 70000; ZPOPMIN z 40000; ZREMRANGEBYSCORE z 0 35000; ZRANGESTORE kept z 0 -1; \
                   COPY l kept REPLACE; RENAME z kept";
     check_refused(redis, writes, "too many elements");
+    // Applications drain a key by reading and deleting it. The deletion must not apply without the read.
+    for commands in [
+        "MULTI; LRANGE l 0 -1; DEL l; EXEC",
+        "MULTI; DEL kept; ZRANGESTORE kept z 0 -1; EXEC",
+        "MULTI; SRANDMEMBER s -300000; EVAL redis.call('del','s') 0; EXEC",
+        "EVAL redis.pcall('lrange','l',0,-1)redis.call('del','l') 0",
+        "SET other 1; EVAL redis.call('del','kept')redis.call('rename','z','kept') 0",
+    ] {
+        let reply = run(&mut connect(), commands).line;
+        assert!(
+            reply.starts_with("-ERR the command would") && reply.ends_with("no effect"),
+            "{commands}: {reply}"
+        );
+    }
+    check(redis, "INCR {l}n; LRANGE l 0 -1; INCR {l}n; MGET {l}n other", "*2 $1 2 $1 1");
+    assert_eq!(run(&mut connect(), "MULTI; LRANGE l 0 -1; LLEN l; EXEC").items[1].line, ":210000");
     check(redis, "MULTI; LLEN l; ZCARD z; GET kept; EXEC", "*3 :210000 :70000 $1 1");
 
     check(redis, "LREM l -1 209990; LINSERT l AFTER 500 new; LPOS l new", ":501");
