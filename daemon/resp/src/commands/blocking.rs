@@ -14,7 +14,7 @@ use haystack_wire::message::rows::{End, Type};
 
 use super::claims::{Element, Source, store_claims};
 use super::context::timeout;
-use super::family::{Internal, Request};
+use super::family::{Internal, Keys, Request};
 use super::op::Op;
 use super::view::View;
 use crate::locked::Locked;
@@ -102,8 +102,12 @@ impl Blocking {
     /// A pop that uses only its key with this index.
     pub(crate) fn narrowed(&self, at: usize) -> Self {
         let mut words = self.request.words.clone();
-        words[self.names.clone()].fill(self.request.words[self.names.start + at].clone());
-        Self { request: Arc::new(self.with_words(&words)), ..self.clone() }
+        let first = self.names.start;
+        words.splice(self.names.clone(), [self.request.words[first + at].clone()]);
+        if let Keys::Counted(count) = self.request.definition.keys {
+            words[count] = "1".into();
+        }
+        Self { request: Arc::new(self.with_words(&words)), names: first..first + 1, ..self.clone() }
     }
 
     fn matches(&self, view: &View, key: &Bytes) -> bool {
@@ -222,5 +226,30 @@ impl Internal for Attempt {
         }
         // The job counts this copy of the reply towards its memory limit.
         Ok(findings.reply.clone().unwrap_or(Reply::Nil))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::context::Context;
+    use crate::commands::table::{Command, Kind};
+
+    #[test]
+    fn a_narrowed_pop_names_its_key_only_once() {
+        let words = |text: &'static str| text.split(' ').map(Bytes::from).collect::<Vec<_>>();
+        for (full, expected) in
+            [("blpop a b c 0", "blpop b 0"), ("bzmpop 0 3 a b c max count 2", "bzmpop 0 1 b max count 2")]
+        {
+            let context = Context { has_collections: true, ..Context::default() };
+            let command = Command::of(&words(full)).unwrap();
+            let Kind::Data(name) = command.kind else { panic!("{full}") };
+            let Ok(Op::Family(request)) = name.parse(command.name, &words(full), context) else {
+                panic!("{full}")
+            };
+            let narrowed = Blocking::of(&request).unwrap().narrowed(1);
+            assert_eq!(narrowed.request.words, words(expected));
+            assert_eq!(narrowed.keys(), ["b"]);
+        }
     }
 }

@@ -39,7 +39,7 @@ fn set_timer(shared: &mut Shared, blocked: &mut Blocked, at: Option<Instant>) {
 /// Takes responsibility for the elements that an attempt has removed from the key with this index.
 fn take_popped(shared: &mut Shared, blocked: &Blocked, (at, elements): (usize, Vec<Element>)) -> Popped {
     let queue = &blocked.command.keys()[at];
-    let Some(first) = blocked.first_claim else { return Popped::Unclaimed(queue.clone(), elements) };
+    let Some(first) = blocked.first_claim else { return Popped::unclaimed(queue, elements) };
     let key = claim_key(shared.blocked.claimant, queue);
     shared.blocked.returns.hold(shared.now, &key);
     Popped::Claimed(key, first..first + elements.len() as u64)

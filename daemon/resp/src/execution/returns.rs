@@ -39,6 +39,12 @@ pub(crate) enum Popped {
 }
 
 impl Popped {
+    /// Copies the key and the elements, which would otherwise keep a whole request and response alive.
+    pub(crate) fn unclaimed(queue: &[u8], mut elements: Vec<Element>) -> Self {
+        elements.iter_mut().for_each(|element| element.value = Bytes::copy_from_slice(&element.value));
+        Self::Unclaimed(Bytes::copy_from_slice(queue), elements)
+    }
+
     pub(crate) fn bytes(&self) -> usize {
         size_of::<Self>()
             + match self {
@@ -139,12 +145,10 @@ impl Returns {
 
     /// Returns elements to their queue, in their old order.
     pub(crate) fn put_back(&mut self, now: Instant, popped: Popped) {
-        // A copy does not keep the whole response alive from which the element was read.
-        let copied = |element: Element| {
-            Task::PutBack(Element { value: Bytes::copy_from_slice(&element.value), ..element })
-        };
         let (key, has_claims, tasks): (_, _, Vec<_>) = match popped {
-            Popped::Unclaimed(key, elements) => (key, false, elements.into_iter().map(copied).collect()),
+            Popped::Unclaimed(key, elements) => {
+                (key, false, elements.into_iter().map(Task::PutBack).collect())
+            }
             Popped::Claimed(key, claims) => (key, true, claims.map(Task::Requeue).collect()),
         };
         self.bytes += tasks.iter().map(bytes_of).sum::<usize>();
@@ -260,4 +264,18 @@ fn counts_of(done: &Done) -> Option<(u64, u64)> {
     let [Reply::Array(counts)] = &replies[..] else { return None };
     let [Reply::Integer(returned), Reply::Integer(remaining)] = counts[..] else { return None };
     Some((returned.cast_unsigned(), remaining.cast_unsigned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::claims::Source;
+
+    #[test]
+    fn an_undelivered_element_does_not_keep_its_response_alive() {
+        let response = Bytes::from(vec![0; 1 << 20]);
+        let element = Element { source: Source::SortedSet(0.0), ttl_ms: None, value: response.slice(..1) };
+        let _popped = Popped::unclaimed(b"queue", vec![element]);
+        assert!(response.is_unique());
+    }
 }
