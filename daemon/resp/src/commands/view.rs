@@ -220,6 +220,11 @@ const fn random(state: &mut u64, bound: u64) -> u64 {
     (((mixed ^ mixed >> 31) as u128 * bound as u128) >> 64) as u64
 }
 
+/// The work of looking up a long key, which each use of one of its rows repeats.
+const fn key_work(key: &[u8]) -> u64 {
+    key.len() as u64 / (8 * BYTES_PER_WORK)
+}
+
 fn exhausted() -> Reply {
     Reply::error("ERR the transaction or script reads or writes too much data")
 }
@@ -369,7 +374,7 @@ impl View {
     /// Every change goes through here. It may come from an untrusted interpreter, or follow a wrong guess.
     fn apply(&mut self, key: &Bytes, write: Write) {
         self.written_bytes += write.bytes();
-        (self.writes, self.work) = (self.writes + 1, self.work + 1);
+        (self.writes, self.work) = (self.writes + 1, self.work + 1 + key_work(key));
         if self.is_exhausted() {
             return;
         }

@@ -140,7 +140,8 @@ impl Connection {
         if is_wanted {
             self.check_room(shared, &topics)?;
         } else if topics.is_empty() {
-            topics.extend(self.subscriber.topics().iter().filter(|topic| topic.kind == kind).cloned());
+            let from_first = self.subscriber.topics().range(Topic::new(kind, b"")..);
+            topics.extend(from_first.take_while(|topic| topic.kind == kind).cloned());
         }
         let mut confirmations = Vec::new();
         if topics.is_empty() {

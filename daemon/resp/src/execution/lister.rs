@@ -25,8 +25,8 @@ const PAGES_AHEAD: usize = 3;
 pub(super) struct Lister {
     waiting: BTreeSet<Listing>,
     current: Option<(Listing, Walk)>,
-    /// How many pages to read after the current one.
-    pages_ahead: usize,
+    /// How many pages to read after the current one, once the scan is known to have more.
+    pages_ahead: Option<usize>,
 }
 
 /// The words are checked again, since they may come from an untrusted interpreter.
@@ -60,7 +60,7 @@ fn listed(reply: &Reply) -> Result<Listed, Failure> {
 
 impl Lister {
     pub(super) const fn new(waiting: BTreeSet<Listing>) -> Self {
-        Self { waiting, current: None, pages_ahead: 0 }
+        Self { waiting, current: None, pages_ahead: None }
     }
 
     /// The memory of the unfinished listing.
@@ -91,7 +91,7 @@ impl Lister {
                 Some(next_page) => next_page,
                 None => {
                     let Some(listing) = self.waiting.pop_first() else { return Ok(None) };
-                    self.pages_ahead = PAGES_AHEAD * results.pages_like(&listing);
+                    self.pages_ahead = None;
                     listing
                 }
             };
@@ -111,13 +111,13 @@ impl Lister {
         let Some((listing, walk)) = self.current.take() else { return Ok(None) };
         let result = listed(&walk.finish(&mut backend.cursors.write()))?;
         let next = match &result {
-            Listed::Page { cursor, .. }
-                if cursor != "0" && self.pages_ahead > 0 && results.bytes < RESULT_BYTES_MAX / 2 =>
-            {
-                self.pages_ahead -= 1;
+            Listed::Page { cursor, .. } if cursor != "0" && results.bytes < RESULT_BYTES_MAX / 2 => {
+                // Counting visits all results, so it must not happen for listings that end without a request.
+                let ahead = self.pages_ahead.unwrap_or_else(|| PAGES_AHEAD * results.pages_like(&listing));
+                self.pages_ahead = ahead.checked_sub(1);
                 let mut next = listing.clone();
                 next.words[1] = cursor.clone();
-                Some(next)
+                (ahead > 0).then_some(next)
             }
             _ => None,
         };

@@ -12,7 +12,7 @@ use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row, Select, Typ
 
 use super::pending::RowChange;
 use super::stored::FACT_OVERHEAD;
-use super::{Draft, Need, View, Write};
+use super::{Draft, Need, View, Write, key_work};
 use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
@@ -101,6 +101,10 @@ impl Collection<'_> {
     /// The value of a row.
     pub(crate) fn get(&mut self, index: Index, subkey: &Bytes) -> Option<Bytes> {
         let View { cells, misses, work, .. } = &mut *self.view;
+        *work += key_work(&self.key);
+        if *work > super::WORK_MAX {
+            return None;
+        }
         let cell = cells.get(&self.key)?;
         if let Some(changed) = cell.draft.as_ref().and_then(|draft| draft.pending[index as usize].get(subkey))
         {
@@ -115,9 +119,7 @@ impl Collection<'_> {
             _ if cell.is_guess => &self.key,
             _ => return None,
         };
-        if *work <= super::WORK_MAX {
-            misses.of(source).select(Select::Row { index, subkey: subkey.clone() }, 0);
-        }
+        misses.of(source).select(Select::Row { index, subkey: subkey.clone() }, 0);
         None
     }
 
@@ -136,11 +138,15 @@ impl Collection<'_> {
 
     /// Prepares an index for reads by rank.
     pub(super) fn place(&mut self, index: Index) -> Result<(), Reply> {
-        let Some(draft) = self.view.draft_mut(&self.key) else { return Ok(()) };
-        let unplaced = draft.pending[index as usize].place(draft.stored.index(index));
+        self.view.spend(key_work(&self.key), 0)?;
+        let View { cells, work, .. } = &mut *self.view;
+        let Some(draft) = cells.get_mut(&self.key).and_then(|cell| cell.draft.as_deref_mut()) else {
+            return Ok(());
+        };
+        let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work);
         let selects: Vec<_> =
             unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
-        self.view.work += selects.len() as u64;
+        self.view.spend(0, 0)?;
         if selects.is_empty() { Ok(()) } else { Err(self.interrupt(selects)) }
     }
 
@@ -192,7 +198,7 @@ impl Collection<'_> {
     }
 
     fn write(&mut self, write: Write) {
-        if !self.exists() {
+        if !self.view.is_exhausted() && !self.exists() {
             self.clear();
         }
         self.view.apply(&self.key, write);

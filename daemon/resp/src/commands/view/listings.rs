@@ -14,6 +14,9 @@ use crate::commands::glob;
 use crate::protocol::reply::Reply;
 use crate::protocol::words::{lowercase, size_of_words};
 
+/// Visiting a key costs as much as comparing this many bytes.
+const KEY_STEPS: usize = 128;
+
 /// A command that lists keys, and the keys that its caller may see.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Listing {
@@ -119,7 +122,7 @@ impl View {
         let (pattern, database) = (pattern.map_or(&b"*"[..], |pattern| pattern), listing.database);
         let start = database.key(&glob::prefix(pattern).into());
         let cells = || self.cells.range(start.clone()..).take_while(|(key, _)| key.starts_with(&start));
-        let steps: usize = cells().map(|(key, _)| key.len() * pattern.len()).sum();
+        let steps: usize = cells().map(|(key, _)| KEY_STEPS + key.len() * pattern.len().max(1)).sum();
         self.spend(0, steps as u64)?;
         let (mut created, mut deleted) = (BTreeSet::new(), 0);
         // A stored key may have changed its type. If it has not, the scan returns it twice, which is allowed.

@@ -11,11 +11,13 @@ use bytes::Bytes;
 use haystack_wire::message::rows::{End, Row};
 use serde::{Deserialize, Serialize};
 
-use super::random;
-use super::stored::StoredIndex;
+use super::stored::{StoredIndex, count_leading};
+use super::{WORK_MAX, random};
 
 /// How often a draw may hit removed rows before it picks among the remaining rows directly.
 const REDRAWS_MAX: usize = 16;
+/// Shifting this many items of a queue counts as the work of one row.
+const SHIFTS_PER_WORK: u64 = 1024;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct RowChange {
@@ -40,14 +42,21 @@ pub(super) struct Pending {
     removed: VecDeque<u64>,
 }
 
-/// The number of leading positions below `len` for which `holds` is true. It must be false for all later positions.
-fn count_leading(len: usize, holds: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
-    while low < high {
-        let middle = low.midpoint(high);
-        if holds(middle) { low = middle + 1 } else { high = middle }
+/// Inserts an item into a sorted queue or removes one, given the result of a search. Returns the work of shifting the
+/// other items, or `None` if the item to insert is unknown.
+fn set_presence<T>(
+    queue: &mut VecDeque<T>,
+    found: Result<usize, usize>,
+    is_present: bool,
+    item: Option<T>,
+) -> Option<u64> {
+    let (Ok(at) | Err(at)) = found;
+    match (found, is_present) {
+        (Err(_), true) => queue.insert(at, item?),
+        (Ok(_), false) => drop(queue.remove(at)),
+        _ => return Some(0),
     }
-    low
+    Some(at.min(queue.len() - at) as u64 / SHIFTS_PER_WORK)
 }
 
 // The subtractions saturate, because changes that follow a wrong guess can contradict the stored rows.
@@ -77,17 +86,22 @@ impl Pending {
     }
 
     /// Places all changes whose stored ranks are known, and returns the subkeys of the others. The methods below require
-    /// that there are none.
-    pub(super) fn place(&mut self, stored: &StoredIndex) -> &[Bytes] {
+    /// that there are none. It adds to the view's `work`, and stops at the limit.
+    pub(super) fn place(&mut self, stored: &StoredIndex, work: &mut u64) -> &[Bytes] {
         let mut unplaced = std::mem::take(&mut self.unplaced);
         // In this order, the insertions into the queues move few elements.
         unplaced.sort();
-        unplaced.retain(|subkey| self.place_one(stored, subkey).is_none());
+        unplaced.retain(|subkey| {
+            let cost = if *work > WORK_MAX { None } else { self.place_one(stored, subkey) };
+            *work += cost.unwrap_or(1);
+            cost.is_none()
+        });
         self.unplaced = unplaced;
         &self.unplaced
     }
 
-    fn place_one(&mut self, stored: &StoredIndex, subkey: &Bytes) -> Option<()> {
+    /// Returns the work done, or `None` if the stored rank is unknown.
+    fn place_one(&mut self, stored: &StoredIndex, subkey: &Bytes) -> Option<u64> {
         let RowChange { value, existed, beyond } = &self.changes[subkey];
         let rank = match beyond {
             Some(End::Front) => Some(0),
@@ -95,19 +109,12 @@ impl Pending {
             None => stored.rank(subkey),
         };
         if *existed {
-            match (self.removed.binary_search(&rank?), value) {
-                (Err(at), None) => self.removed.insert(at, rank?),
-                (Ok(at), Some(_)) => drop(self.removed.remove(at)),
-                _ => {}
-            }
+            let found = self.removed.binary_search(&rank?);
+            set_presence(&mut self.removed, found, value.is_none(), rank)
         } else {
-            match (self.added.binary_search_by(|(added, _)| added.cmp(subkey)), value) {
-                (Err(at), Some(_)) => self.added.insert(at, (subkey.clone(), rank?)),
-                (Ok(at), None) => drop(self.added.remove(at)),
-                _ => {}
-            }
+            let found = self.added.binary_search_by(|(added, _)| added.cmp(subkey));
+            set_presence(&mut self.added, found, value.is_some(), rank.map(|rank| (subkey.clone(), rank)))
         }
-        Some(())
     }
 
     /// The number of stored rows below a stored rank that are not removed.
@@ -140,7 +147,7 @@ impl Pending {
             let mut ranks = std::iter::repeat_with(|| random(&mut seed, stored.len)).take(REDRAWS_MAX);
             let rank = ranks.find(|rank| self.removed.binary_search(rank).is_err());
             let rank = rank.unwrap_or_else(|| self.survivor(choice));
-            let Some(row) = stored.range(&(rank..rank + 1)).and_then(|mut rows| rows.next()) else {
+            let Some([(_, row)]) = stored.range(&(rank..rank + 1)) else {
                 return Some(Err(rank));
             };
             (&row.subkey, Some(&row.value))
@@ -164,7 +171,9 @@ impl Pending {
             let needed = self.survivor(survivors.start).min(stored.len)
                 ..(self.survivor(survivors.end - 1) + 1).min(stored.len);
             let known = stored.range(&needed).ok_or_else(|| needed.clone())?;
-            rows.extend(known.filter_map(|row| current(&row.subkey, Some(&row.value))));
+            // Any number of removed rows may lie between the survivors, so they are not visited.
+            let surviving = survivors.filter_map(|at| known.get((self.survivor(at) - needed.start) as usize));
+            rows.extend(surviving.filter_map(|(_, row)| current(&row.subkey, Some(&row.value))));
         }
         if !added.is_empty() {
             rows.extend(self.added.range(added).filter_map(|(subkey, _)| current(subkey, None)));

@@ -104,6 +104,16 @@ impl Stored {
     }
 }
 
+/// The number of leading positions below `len` for which `holds` is true. It must be false for all later positions.
+pub(super) fn count_leading(len: usize, holds: impl Fn(usize) -> bool) -> usize {
+    let (mut low, mut high) = (0, len);
+    while low < high {
+        let middle = low.midpoint(high);
+        if holds(middle) { low = middle + 1 } else { high = middle }
+    }
+    low
+}
+
 impl StoredIndex {
     fn sort(&mut self) {
         self.rows.sort_by_key(|(rank, _)| *rank);
@@ -143,17 +153,20 @@ impl StoredIndex {
     }
 
     /// The rows with these ranks, if all are known.
-    pub(super) fn range(&self, ranks: &Range<u64>) -> Option<impl Iterator<Item = &Row> + use<'_>> {
+    pub(super) fn range(&self, ranks: &Range<u64>) -> Option<&[(u64, Row)]> {
         let known = self.known(ranks);
-        (known.len() as u64 == ranks.end - ranks.start).then(|| known.iter().map(|(_, row)| row))
+        (known.len() as u64 == ranks.end - ranks.start).then_some(known)
     }
 
     /// The read that completes a range, and whether it continues a walk from an end or from known rows. Only such a read
     /// benefits from reading ahead.
     pub(super) fn missing(&self, index: Index, ranks: &Range<u64>) -> (Select, bool) {
-        let known = self.known(ranks).iter().map(|(rank, _)| *rank);
-        let start = ranks.start + known.clone().zip(ranks.clone()).take_while(|(a, b)| a == b).count() as u64;
-        let end = ranks.end - known.rev().zip(ranks.clone().rev()).take_while(|(a, b)| a == b).count() as u64;
+        let known = self.known(ranks);
+        let start =
+            ranks.start + count_leading(known.len(), |at| known[at].0 == ranks.start + at as u64) as u64;
+        let end = ranks.end
+            - count_leading(known.len(), |at| known[known.len() - 1 - at].0 == ranks.end - 1 - at as u64)
+                as u64;
         let follows = start == 0 || !self.known(&(start - 1..start)).is_empty();
         let precedes = end == self.len || !self.known(&(end..end + 1)).is_empty();
         let (from, skip) =

@@ -190,3 +190,26 @@ fn omitted_features_are_named_in_their_errors() {
     check_refused(redis, "JSON.GET a; FT.SEARCH a b; MODULE LIST", "does not support modules");
     check_refused(redis, "GEOSEARCHSTORE a b", "does not support geospatial indexes");
 }
+
+/// Unless these transactions are refused or take linear time, each stalls the gateway beyond any timeout.
+#[test]
+fn no_transaction_causes_quadratic_work() {
+    let (_cluster, connect) = start(1, "--durable=false");
+    let redis = &mut connect();
+    let exec = |redis: &mut Raw, commands: String| run(redis, &format!("MULTI; {commands} EXEC"));
+    load(redis, "RPUSH l", "x", 30_000);
+    check(redis, "LPUSH l a; RPUSH l b", ":30002");
+    let reorder = |prefix| format!("SADD s {}; SRANDMEMBER s;", each(60_000, &format!("{prefix}#")));
+    for commands in [
+        format!("EXISTS {}; {}", each(2000, "#"), each(2000, "DBSIZE;")),
+        format!("{} {} DEL s;", reorder('a'), reorder('b')),
+        each(2, &format!("COPY l {} REPLACE;", "k".repeat(65_000))),
+    ] {
+        let reply = exec(redis, commands).line;
+        assert!(reply.contains("too much data"), "{reply}");
+    }
+
+    let replies = exec(redis, format!("LREM l 0 x; {}", each(20_000, "LRANGE l 0 1;")));
+    assert_eq!(replies.items[20_000].to_string(), "*2 $1 a $1 b");
+    assert_eq!(exec(redis, each(30_000, "SCAN x#;")).items[29_999].line, "-ERR invalid cursor");
+}
