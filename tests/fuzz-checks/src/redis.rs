@@ -3,10 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use haystack_resp::script::Scope;
-use haystack_resp::{Config, Gateway, Parsed, Parser, Port, Protocol, ProtocolError};
+use haystack_resp::{Config, ConnectionId, Gateway, Parsed, Parser, Port, Protocol, ProtocolError, Reply};
 use haystack_wire::Instant;
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
-use serde_json::json;
 
 const UNIX_MS: u64 = 1_800_000_000_000;
 const VALUE_LIMIT: usize = 256;
@@ -65,32 +65,42 @@ fn count_replies(mut output: &[u8]) -> Option<usize> {
     (nested == 0).then_some(replies)
 }
 
-/// A script scope with three keys: `a` is absent, `b` holds a number, and `c` has a time to live.
-fn scope() -> Scope {
-    let cell = |entry| json!({ "entry": entry, "is_written": false, "keeps_deadline": true });
-    let cells = json!({
-        "a": cell(json!(null)),
-        "b": cell(json!({ "value": "10", "token": 1 })),
-        "c": cell(json!({ "value": "text", "ttl_ms": 5_000, "token": 2 })),
-    });
-    let scope = json!({
-        "view": { "cells": cells, "written_bytes": 0, "writes": 0, "lacks_token": false },
-        "context": { "unix_ms": UNIX_MS, "value_limit": VALUE_LIMIT },
-        "may_read": true,
-        "may_write": true,
-        "is_read_only": false,
-    });
-    serde_json::from_value(scope).expect("these are the fields of a scope")
-}
-
-/// Sends `data` over one connection to a gateway whose cluster never answers, and returns all of the gateway's output.
-fn converse(data: &[u8]) -> Vec<u8> {
-    let (address, mut now) = (SocketAddr::from((Ipv4Addr::LOCALHOST, 7400)), Instant::ZERO);
+/// Opens a connection to a new gateway whose cluster never answers.
+fn connect(port: Port, level: u32) -> (Gateway, ConnectionId) {
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 7400));
     let config = Config { value_limit: VALUE_LIMIT, ..Config::default() };
     let client = haystack_client::core::Config::new(vec![address]);
-    let mut gateway = Gateway::new(config, client, now, Rng::from_u64(1)).expect("there is an address");
-    let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
+    let mut gateway =
+        Gateway::new(config, client, Instant::ZERO, Rng::from_u64(1)).expect("there is an address");
+    gateway.set_level(level);
     let id = gateway.handle_connect(port, address, address).expect("there is room");
+    (gateway, id)
+}
+
+/// The scope of a script that has written two keys: `b` holds a number, and `c` has a time to live. The script guesses
+/// that all other keys are absent.
+fn scope() -> Scope {
+    let (mut gateway, id) = connect(Port::Standalone, LEVEL_COLLECTIONS);
+    gateway.handle_input(id, b"EVAL return 0\r\n");
+    gateway.run(Instant::ZERO, UNIX_MS);
+    let (_, batch) = gateway.poll_scripts().expect("a script without keys needs no read");
+    let mut scope = None;
+    batch.run(|call| {
+        scope = Some(call.scope);
+        Some(Err("the scope was taken".to_owned()))
+    });
+    let mut scope = scope.expect("the batch has a script");
+    for line in ["SET b 10", "SET c text PX 5000"] {
+        let words: Vec<_> = line.split(' ').map(bytes::Bytes::from).collect();
+        assert_eq!(scope.call(&words), Reply::Status("OK".into()));
+    }
+    scope
+}
+
+/// Sends `data` over one connection, and returns all of the gateway's output.
+fn converse(data: &[u8], level: u32) -> Vec<u8> {
+    let port = if data.len().is_multiple_of(2) { Port::Standalone } else { Port::Cluster };
+    let ((mut gateway, id), mut now) = (connect(port, level), Instant::ZERO);
     let (mut pieces, mut output, mut datagram) = (data.chunks(61).chain([&[][..]]), Vec::new(), Vec::new());
     for _ in 0..TURNS_MAX {
         match pieces.next() {
@@ -135,17 +145,20 @@ pub fn gateway(data: &[u8]) {
             assert_eq!(count_replies(&output), Some(1), "{reply:?}");
         }
     }
-    // `CLIENT REPLY` silences replies, and unsubscribing from several channels has one reply for each.
-    let is_irregular = |word: Vec<u8>| word == b"reply" || word.ends_with(b"unsubscribe");
+    // `CLIENT REPLY` silences replies, and a change of several subscriptions has one reply for each.
+    let is_irregular = |word: Vec<u8>| word == b"reply" || word.ends_with(b"subscribe");
     let has_irregular =
         |words: &[bytes::Bytes]| words.iter().take(2).map(|word| word.to_ascii_lowercase()).any(is_irregular);
-    if requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words))) {
-        return drop(converse(data));
+    let is_exempt =
+        requests.iter().any(|request| matches!(request, Parsed::Request(words) if has_irregular(words)));
+    for level in [LEVEL_COLLECTIONS - 1, LEVEL_COLLECTIONS] {
+        let (output, expected) = (converse(data, level), requests.len() + usize::from(error.is_some()));
+        assert!(
+            is_exempt
+                || count_replies(&output)
+                    .is_some_and(|count| count == expected || may_quit && count < expected),
+            "{expected} requests at level {level} got {}",
+            output.escape_ascii()
+        );
     }
-    let (output, expected) = (converse(data), requests.len() + usize::from(error.is_some()));
-    assert!(
-        count_replies(&output).is_some_and(|count| count == expected || may_quit && count < expected),
-        "{expected} requests got {}",
-        output.escape_ascii()
-    );
 }
