@@ -269,6 +269,14 @@ mutations! {
         TurnReplacesValidation,
         /// A job posts its messages separately, before it knows whether its commit succeeds.
         PublishBeforeCommit,
+        /// A job commits a pass that has wrongly guessed data to be absent.
+        GuessCommitted,
+        /// A commit does not check the versions of the keys that its commands missed at first.
+        DiscoveredKeyUnchecked,
+        /// A repeated request for a turn joins the end of the leader's queue.
+        RetryLosesPlace,
+        /// A job keeps its turn while its read of a discovered key waits for a lock.
+        TurnKeptWhileStalled,
     }
 }
 

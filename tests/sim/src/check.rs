@@ -61,6 +61,12 @@ pub enum Property {
     Lock,
     /// A backup matches the cluster's state at one instant, and contains no partial transaction.
     Cut,
+    /// Commands on collections reply as a plain model does.
+    Model,
+    /// Acknowledged jobs remain or are delivered, in order, and only redelivery repeats them.
+    Queue,
+    /// Subscribers see only committed messages, once and without gaps.
+    Messages,
     /// After healing the cluster makes progress.
     Live,
     /// Commands on healthy partitions succeed under bounded contention. Unlike `Live`, this counts in mutation runs.
@@ -107,6 +113,9 @@ impl fmt::Display for Property {
             Self::Watch => "WATCH",
             Self::Lock => "LOCK",
             Self::Cut => "CUT",
+            Self::Model => "MODEL",
+            Self::Queue => "QUEUE",
+            Self::Messages => "PUBSUB",
             Self::Live => "LIVE",
             Self::Progress => "PROGRESS",
             Self::Settle => "SETTLE",

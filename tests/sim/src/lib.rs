@@ -44,6 +44,7 @@ pub use lab::wipe::{Survivors, Wipe};
 pub use report::Report;
 pub use run::run;
 pub use scenario::Profile;
+pub use scenario::gateways::redis_workloads;
 pub use scenario::operations::workloads;
 pub use scenario::options::{AtMost, Options, Size, faults};
 pub use shrink::shrink;

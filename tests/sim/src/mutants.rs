@@ -9,7 +9,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use haystack_core::mutation::Mutation;
-use haystack_sim::{Schedule, workloads};
+use haystack_sim::{Schedule, redis_workloads, workloads};
 
 /// The default number of whole-cluster seeds per mutation. Half as many consensus storms run in addition.
 const SEEDS: u64 = 20;
@@ -25,9 +25,10 @@ const TARGETED: &str = "100";
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
-        Mutation::TurnNotTaken | Mutation::PartitionsNotProbed => {
-            Some("random faults may make any command fail")
-        }
+        Mutation::TurnNotTaken
+        | Mutation::PartitionsNotProbed
+        | Mutation::RetryLosesPlace
+        | Mutation::TurnKeptWhileStalled => Some("random faults may make any command fail"),
         _ => None,
     }
 }
@@ -44,6 +45,19 @@ const fn workload_for(mutation: Mutation) -> Option<&'static str> {
         Mutation::ExecutedTwice => Some("counters"),
         Mutation::WriteIgnoresLock => Some("bank"),
         _ => None,
+    }
+}
+
+/// For a mutation of the gateway or of rows, the Redis workload under which it must be caught.
+fn redis_workload_for(mutation: Mutation) -> &'static str {
+    match mutation {
+        Mutation::GuessCommitted => "models",
+        Mutation::DiscoveredKeyUnchecked | Mutation::TurnReplacesValidation => "dependencies",
+        Mutation::PopRepeated | Mutation::ClaimClearedEarly => "queues",
+        Mutation::WaitIgnoresState => "wakeups",
+        Mutation::PublishBeforeCommit => "messages",
+        _ if Mutation::ROWS.contains(&mutation) => "models",
+        _ => "strings",
     }
 }
 
@@ -107,11 +121,14 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }),
         None if Mutation::PLACEMENT.contains(&mutation) => None,
-        // Few seeds stall a gateway during its turn, so the search would be slow.
-        None if mutation == Mutation::TurnReplacesValidation => None,
-        None if Mutation::GATEWAY.contains(&mutation) => {
-            run(&name, &["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"])
-                .map(|found| Report { subject: format!("redis {}", found.subject), ..found })
+        None if Mutation::GATEWAY.contains(&mutation) || Mutation::ROWS.contains(&mutation) => {
+            let workload = redis_workload_for(mutation);
+            let mut args = vec!["--redis", "--from", &from, "--seeds", TARGETED, "--jobs", "1"];
+            args.extend(
+                redis_workloads().filter(|other| *other != workload).flat_map(|other| ["--without", other]),
+            );
+            run(&name, &args)
+                .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }
         None if Mutation::SPLITS.contains(&mutation) => None,
         None if Mutation::BACKUPS.contains(&mutation) || Mutation::LARGE.contains(&mutation) => None,
@@ -176,7 +193,7 @@ fn reported(said: &str, live: bool) -> Option<Report> {
 
 fn print(rows: &[Row], seeds: u64) {
     println!(
-        "{:<24} {:<18} {:<10} {:>6} {:>8}  {:<48} {:<10}",
+        "{:<24} {:<22} {:<10} {:>6} {:>8}  {:<48} {:<10}",
         "mutation", "by", "property", "seeds", "time", "by", "property"
     );
     for row in rows {
@@ -186,7 +203,7 @@ fn print(rows: &[Row], seeds: u64) {
         let (seeds, took) =
             row.by_seed.as_ref().map_or((0, Duration::ZERO), |found| (found.seeds, found.took));
         let took = took.as_secs_f64();
-        println!("{name:<24} {seed:<18} {first:<10} {seeds:>6} {took:>6.1} s  {schedule:<48} {second:<10}");
+        println!("{name:<24} {seed:<22} {first:<10} {seeds:>6} {took:>6.1} s  {schedule:<48} {second:<10}");
     }
     for row in rows {
         if row.by_seed.is_none() && row.by_schedule.is_none() {

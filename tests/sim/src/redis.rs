@@ -1,11 +1,18 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
 pub(crate) mod connection;
+mod dependencies;
 mod driver;
 pub(crate) mod events;
 mod ledger;
+mod messages;
+mod models;
+mod queues;
 pub(crate) mod replies;
+mod roles;
 mod sequences;
+mod units;
+mod wakeups;
 pub(crate) mod workloads;
 
 use crate::scenario::gateways::Gateways;

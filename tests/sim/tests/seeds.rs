@@ -67,9 +67,21 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         assert!(soak.violations.is_empty(), "{:?}", soak.violations);
         reached.merge(&soak.coverage);
     }
-    for name in
-        ["settled", "unavailable", "uncertain", "conflicts", "scripts_aborted", "scans", "watch_events"]
-    {
+    for name in [
+        "settled",
+        "unavailable",
+        "uncertain",
+        "conflicts",
+        "scripts_aborted",
+        "scans",
+        "watch_events",
+        "model_writes",
+        "model_large_reads",
+        "dependent_units",
+        "jobs_delivered",
+        "waiters_woken",
+        "messages_received",
+    ] {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
     }
 }

@@ -22,6 +22,7 @@ use super::blocked::Blocked;
 use super::context::Context;
 use super::reads::{Read, Reads, Target};
 use super::{Machine, Out, ReplyTo};
+use crate::mutation::mutated;
 use crate::store::Store;
 use claims::{Claims, Rank};
 use ended::Ended;
@@ -223,6 +224,9 @@ impl Turns {
 
     /// Queues a `Take`. Its read round runs while it waits, so that passing a turn on costs no round trip.
     pub(super) fn take(&mut self, cx: &mut Context<'_>, reads: &mut Reads, turn: u64, attempt: Attempt) {
+        if mutated!(cx.replica, RetryLosesPlace) {
+            self.remove(cx, WriterId::Turn(turn));
+        }
         let (Work::Take { keys, .. }, Some(store)) = (&attempt.work, cx.replica.store()) else {
             return attempt.refuse(cx);
         };

@@ -487,7 +487,8 @@ impl Executor {
             return;
         }
         self.next_sweep = now + SWEEP_PERIOD;
-        for job in self.jobs.values_mut() {
+        let may_yield = !backend.mutation.is("TurnKeptWhileStalled");
+        for job in self.jobs.values_mut().filter(|_| may_yield) {
             job.yield_if_stalled(&mut Context {
                 now,
                 backend,

@@ -1,7 +1,7 @@
 //! A deliberately simple model of a partition's state machine, against which the store is checked.
 
 mod calls;
-mod collections;
+pub(crate) mod collections;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -34,6 +34,9 @@ struct Seen {
     fingerprint: Option<Fingerprint>,
 }
 
+/// Visiting all rows is slow, so a replica's collections are checked once per view and per this many entries.
+const ROW_CHECK_PERIOD: u64 = 64;
+
 /// The state that a replica's checks depend on. The checks are skipped while it is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Fingerprint {
@@ -220,10 +223,12 @@ impl Seen {
                 "{who} of group {id} applied {} and now only {applied}",
                 self.applied
             );
+            let checks_rows =
+                self.entered || applied.0 / ROW_CHECK_PERIOD != self.applied.0 / ROW_CHECK_PERIOD;
             self.applied = applied;
             if let Some(reference) = references.get(id) {
                 reference.has_state(who, view, applied, group.machine().digest())?;
-                if let Some(store) = group.store() {
+                if let Some(store) = group.store().filter(|_| checks_rows) {
                     reference.model.check_collections(who, store, applied)?;
                 }
             }

@@ -19,7 +19,7 @@ use crate::disk::Files;
 use crate::monitor::media::{check_notices, replay_medium};
 use crate::operations::{User, spawn_workloads};
 use crate::redis::{self, Driver};
-use crate::scenario::gateways::Gateways;
+use crate::scenario::gateways::{Gateways, Workload};
 use crate::scenario::shape::Provisioning;
 use crate::scenario::{Contacts, MILLIS};
 use crate::world::World;
@@ -135,7 +135,7 @@ fn new_actor(sim: &mut Cluster, host: usize, now: u64, rng: Rng) -> Actor {
         let user = actor.user.insert(User::new(world.dice.fork(), mix, Rc::clone(&world.record.observed)));
         if host != world.auditor() {
             spawn_workloads(user, mix, host, number == 0);
-            if world.scenario.redis.is_some_and(|gateways| gateways.connections > 0) {
+            if world.scenario.redis.is_some_and(|gateways| gateways.runs(Workload::Strings)) {
                 user.spawn(true, |io| redis::events::watch(io, host));
             }
         }
@@ -235,6 +235,6 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, rng: Rng) -> 
         gateway.mutate(format!("{mutation:?}"));
     }
     let mut driver = Driver::new(gateway, settings, world.dice.fork(), Rc::clone(&world.record.redis));
-    (0..settings.connections).for_each(|_| driver.connect(redis::workloads::work));
+    driver.start_clients();
     driver
 }

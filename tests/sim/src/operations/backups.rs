@@ -9,19 +9,21 @@ use bytes::Bytes;
 use haystack_client::Error;
 use haystack_client::core::data::{Answer, Backup, BackupError, BackupOutput, Request, Tag};
 use haystack_wire::Instant;
+use haystack_wire::layout::part::Part;
 use haystack_wire::message::backup::BackupRequest;
-use haystack_wire::message::data::{Item, Listed, UNCOMMITTED};
+use haystack_wire::message::data::{Change, Item, Listed, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 
 use super::bank;
 use super::counters::number_in;
 use super::io::{Driver, Io, Machine};
 use crate::check::model::Commit;
+use crate::check::model::collections::take_edited;
 use crate::check::{Check, Violation, ensure};
 use crate::scenario::{MILLIS, SECONDS};
 
 /// A complete backup.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct File {
     start: u64,
     /// When the client began to read pages. The backup must show the state at some instant between `start` and this
@@ -30,6 +32,24 @@ pub(crate) struct File {
     /// The number of attempts that reached the page-reading phase.
     pub(crate) attempts: u32,
     items: BTreeMap<Bytes, Item>,
+    /// The parts of each collection, joined into one.
+    collections: BTreeMap<Bytes, Part>,
+}
+
+impl File {
+    fn add_item(&mut self, Listed { key, item }: Listed) -> Check {
+        ensure!(self.items.insert(key.clone(), item).is_none(), Cut, "a backup has {key:?} twice");
+        Ok(())
+    }
+
+    fn add_part(&mut self, listed: Listed, part: Part) -> Check {
+        let (key, is_last) = (&listed.key, part.is_last);
+        let mut rows = self.collections.remove(key).map(|earlier| earlier.rows).unwrap_or_default();
+        ensure!(part.offset == rows.len() as u64, Cut, "a backup has the parts of {key:?} out of order");
+        rows.extend(part.rows);
+        self.collections.insert(key.clone(), Part { offset: 0, rows, ..part });
+        if is_last { self.add_item(listed) } else { Ok(()) }
+    }
 }
 
 type Filter = Box<dyn Fn(&BackupRequest) -> bool>;
@@ -107,32 +127,32 @@ pub(crate) async fn take(
 ) -> Result<Result<(), BackupError>, Violation> {
     let backup = Backup::new(io.unique() << 32, page_bytes);
     let mut driver = Driver::new(Gated { backup, gate, doomed: BTreeMap::new(), polled: io.local() });
-    let mut file = File { start: io.now(), fixed: 0, attempts: 0, items: BTreeMap::new() };
+    let mut file = File { start: io.now(), ..File::default() };
     let result = loop {
         match driver.machine.backup.poll_output() {
             None => driver.step(io, u64::MAX).await,
             Some(BackupOutput::Begin) => {
-                (file.fixed, file.attempts, file.items) = (io.now(), file.attempts + 1, BTreeMap::new())
+                file = File {
+                    start: file.start,
+                    fixed: io.now(),
+                    attempts: file.attempts + 1,
+                    ..File::default()
+                };
             }
             Some(BackupOutput::Entries(entries)) => {
-                for Listed { key, item } in entries {
-                    io.observed().count("backup_updates_resolved", (item.version == UNCOMMITTED).into());
-                    ensure!(
-                        file.items.insert(key.clone(), item).is_none(),
-                        Cut,
-                        "a backup has {key:?} twice"
-                    );
+                for listed in entries {
+                    io.observed()
+                        .count("backup_updates_resolved", (listed.item.version == UNCOMMITTED).into());
+                    file.add_item(listed)?;
                 }
                 io.sleep(if io.is_active() { pause } else { 0 }).await;
             }
             Some(BackupOutput::Parts(parts)) => {
-                for (Listed { key, item }, _) in parts.into_iter().filter(|(_, part)| part.is_last) {
-                    ensure!(
-                        file.items.insert(key.clone(), item).is_none(),
-                        Cut,
-                        "a backup has {key:?} twice"
-                    );
+                for (listed, part) in parts {
+                    io.observed().count("backup_later_parts", (part.offset > 0).into());
+                    file.add_part(listed, part)?;
                 }
+                io.sleep(if io.is_active() { pause / 4 } else { 0 }).await;
             }
             Some(BackupOutput::Complete(_)) => {
                 io.count("backups");
@@ -179,14 +199,23 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
     // Each item carries the TTL of its last write, an upper bound on the remaining TTL in the backup.
     let mut state: BTreeMap<&Bytes, Option<Item>> = BTreeMap::new();
     let mut different: BTreeSet<&Bytes> = file.items.keys().collect();
-    let mut candidates = Vec::new();
+    let (mut candidates, mut collections) = (Vec::new(), BTreeMap::new());
     for Commit { time, changes } in commits.iter().take_while(|commit| commit.time <= file.fixed) {
         if *time >= file.start
             && candidates.last().is_none_or(|best: &BTreeSet<_>| different.len() < best.len())
         {
             candidates.push(different.clone());
         }
+        let edited = take_edited(&mut collections, changes);
+        collections.extend(edited);
         for (key, change) in changes {
+            if matches!(change, Change::Put { .. } | Change::Delete) {
+                collections.remove(key);
+            }
+            let has_same_rows = match (file.collections.get(key), collections.get(key)) {
+                (Some(saved), Some(collection)) => collection.is_saved_as(saved),
+                (saved, collection) => saved.is_none() && collection.is_none(),
+            };
             let item = state.entry(key).or_default();
             *item = change.applied_to(item.take());
             let is_same = match (file.items.get(key), item) {
@@ -197,7 +226,7 @@ fn fewest_differences<'a>(file: &'a File, commits: &'a [Commit]) -> BTreeSet<&'a
                 }
                 (saved, item) => saved.is_none() && item.is_none(),
             };
-            _ = if is_same { different.remove(key) } else { different.insert(key) };
+            _ = if is_same && has_same_rows { different.remove(key) } else { different.insert(key) };
         }
     }
     candidates.pop().filter(|best| best.len() < different.len()).unwrap_or(different)

@@ -72,14 +72,18 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
 
 /// Waits until every watcher has reported all changes in the reference logs.
 pub(crate) fn await_watchers(sim: &mut Cluster) -> Check {
-    let check_watches = |world: &World| {
+    await_check(sim, |world| {
         watches::check(&world.record.observed.borrow().watches, &world.record.references, true)
-    };
+    })
+}
+
+/// Repeats a check every second until it passes, or the time for catching up is over.
+fn await_check(sim: &mut Cluster, check: impl Fn(&World) -> Check) -> Check {
     let until = sim.world.now() + IDLE_WITHIN;
-    while check_watches(&sim.world).is_err() && sim.world.now() < until {
+    while check(&sim.world).is_err() && sim.world.now() < until {
         sim.pass(SECONDS)?;
     }
-    check_watches(&sim.world)
+    check(&sim.world)
 }
 
 /// Checks the history that the `--operations` workloads have recorded so far.
@@ -95,7 +99,7 @@ pub(crate) fn await_gateways(sim: &mut Cluster, what: &str) -> Check {
     })
 }
 
-fn for_each_gateway(sim: &mut Cluster, visit: impl Fn(&mut Driver) -> Check) -> Check {
+pub(crate) fn for_each_gateway(sim: &mut Cluster, mut visit: impl FnMut(&mut Driver) -> Check) -> Check {
     for at in sim.world.gateway_hosts() {
         sim.world.schedule_turn(at);
         if let Process::Gateway(driver) = &mut sim.world.hosts[at].process {
@@ -106,18 +110,25 @@ fn for_each_gateway(sim: &mut Cluster, visit: impl Fn(&mut Driver) -> Check) -> 
 }
 
 /// Checks that every gateway serves after healing, sees a correct final state, and frees its buffers. Also
-/// checks that the watcher has seen every write.
-pub(super) fn settle_gateways(sim: &mut Cluster) -> Check {
+/// checks that the watcher has seen every write, and the subscribers every message.
+pub(crate) fn settle_gateways(sim: &mut Cluster) -> Check {
     if !are_all_live(&sim.world) {
         return Ok(());
     }
-    await_gateways(sim, "Redis commands")?;
     await_unlocked(sim)?;
+    let stranded = |world: &World| world.record.redis.borrow().waiters.stranded();
+    let are_served = sim.run_until(SLACK, |world| stranded(world).is_none())?;
+    ensure!(are_served, Progress, "a client stays blocked after {:?}", stranded(&sim.world));
+    await_gateways(sim, "Redis commands")?;
+    sim.require(IDLE_WITHIN, "all backups end", are_users_idle)?;
+    await_unlocked(sim)?;
+    let mut is_first = true;
     for_each_gateway(sim, |driver| {
-        driver.connect(redis::workloads::audit);
+        driver.start_audits(std::mem::take(&mut is_first));
         Ok(())
     })?;
     await_gateways(sim, "the gateways' audits")?;
+    await_check(sim, |world| world.record.redis.borrow().messages.check())?;
     await_watchers(sim)?;
     for watch in &sim.world.record.observed.borrow().watches {
         redis::events::check(&mut sim.world.record.redis.borrow_mut(), watch)?;

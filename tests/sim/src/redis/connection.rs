@@ -3,7 +3,7 @@
 use std::cell::{RefCell, RefMut};
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::Poll;
 
 use bytes::Bytes;
@@ -29,6 +29,8 @@ pub(super) struct Socket {
     pub(super) replies: Vec<Reply>,
     /// Once the connection has subscribed, the channels and payloads of the messages that it has received.
     pub(super) messages: Option<Vec<(Bytes, Bytes)>>,
+    /// When the connection was closed, or its gateway died.
+    pub(super) closed: Option<u64>,
 }
 
 pub(crate) struct Connection {
@@ -36,6 +38,13 @@ pub(crate) struct Connection {
     pub(super) settings: Gateways,
     pub(super) socket: Rc<RefCell<Socket>>,
     pub(super) ledger: Rc<RefCell<Ledger>>,
+    /// Has an owner for as long as the gateway's process lives.
+    pub(super) gateway: Weak<()>,
+}
+
+/// Whether a command may wait for longer than the gateway's timeout.
+pub(super) fn may_block(command: &[String]) -> bool {
+    ["BL", "BR", "BZ", "XREAD"].iter().any(|start| command[0].starts_with(start))
 }
 
 /// Splits a line into a command's arguments.
@@ -90,7 +99,15 @@ impl Connection {
 
     /// Sleeps for the think time, and returns whether the workload should continue.
     pub(crate) async fn think(&mut self) -> bool {
-        let until = self.socket.borrow().now + 1 + self.dice.wait(self.settings.think);
+        let (now, think) = (self.now(), self.settings.think);
+        let until = now + 1 + self.dice.wait(think);
+        let is_aligned = self.settings.has_bursts && self.dice.coin();
+        self.sleep(if is_aligned { until.next_multiple_of(think) } else { until } - now).await
+    }
+
+    /// Sleeps, and returns whether the workload should continue.
+    pub(super) async fn sleep(&self, nanos: u64) -> bool {
+        let until = self.now() + nanos;
         poll_fn(|_| {
             let mut socket = self.socket.borrow_mut();
             socket.wakes = until;
@@ -102,7 +119,10 @@ impl Connection {
     /// Sends commands and waits for their replies. Half of the pipelines end with an `ECHO` of a random marker, which
     /// reveals a missing or extra reply.
     pub(crate) async fn pipeline(&mut self, mut commands: Vec<Command>) -> Result<Vec<Reply>, Violation> {
-        let may_echo = self.socket.borrow().messages.is_none();
+        let (start, blocks) = (self.now(), commands.iter().any(|command| may_block(command)));
+        let bound = self.settings.latency_max.map(|nanos| (nanos, commands.clone()));
+        // An `ECHO` after a blocking pop could clear the pop's claim before the task has seen the element.
+        let may_echo = self.socket.borrow().messages.is_none() && !blocks;
         let mark = (self.dice.coin() && may_echo).then(|| self.dice.u64().to_string());
         commands.extend(mark.iter().map(|mark| command(&format!("ECHO {mark}"))));
         let (mut bytes, mut ends) = (Vec::new(), Vec::new());
@@ -134,6 +154,12 @@ impl Connection {
                 *reply = first.clone();
             }
         }
+        if let Some((nanos, commands)) = bound {
+            let (took, error) =
+                (self.now() - start, replies.iter().find(|reply| matches!(reply, Reply::Error(_))));
+            ensure!(error.is_none(), Progress, "{error:?} in a healthy cluster, for {commands:?}");
+            ensure!(blocks || took <= nanos, Progress, "{took} ns in a healthy cluster, for {commands:?}");
+        }
         if let Some(mark) = mark {
             let last = replies.pop();
             ensure!(last == Some(Reply::Bulk(mark.into())), Integrity, "ECHO was answered with {last:?}");
@@ -144,6 +170,21 @@ impl Connection {
     /// Sends a pipeline and returns its last reply.
     pub(crate) async fn ask(&mut self, commands: Vec<Command>) -> Result<Reply, Violation> {
         Ok(self.pipeline(commands).await?.pop().expect("there is a command"))
+    }
+
+    /// Waits until the cluster's feature level allows collections, and selects a database.
+    pub(super) async fn select(&mut self, database: u8) -> Result<(), Violation> {
+        let commands = vec![command("SELECT 1"), command(&format!("SELECT {database}"))];
+        while self.pipeline(commands.clone()).await?.iter().any(|reply| matches!(reply, Reply::Error(_))) {
+            self.think().await;
+        }
+        Ok(())
+    }
+
+    /// Selects the database of the run's shared collections, and returns the prefix of their keys.
+    pub(super) async fn enter_key_space(&mut self) -> Result<&'static str, Violation> {
+        let (database, prefix) = self.settings.key_space;
+        self.select(database).await.map(|()| prefix)
     }
 
     /// Subscribes to a pattern, and returns the reply.

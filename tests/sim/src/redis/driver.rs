@@ -4,7 +4,6 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -15,8 +14,9 @@ use haystack_resp::{ConnectionId, Gateway, Port, Reply};
 use haystack_script::Interpreter;
 use haystack_wire::Instant;
 
-use super::connection::{Connection, Socket, decode};
-use super::{Gateways, Ledger, workloads};
+use super::connection::{Connection, Socket, decode, may_block};
+use super::roles::{self, Role, Task};
+use super::{Gateways, Ledger};
 use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
@@ -37,16 +37,22 @@ const PARTIAL_BATCHES: Ppm = 300_000;
 /// The probability that the client disconnects after a chunk of input.
 const DISCONNECTS: Ppm = 2_000;
 
-type Task = Pin<Box<dyn Future<Output = Check>>>;
-
 struct Link {
     task: Option<Task>,
+    /// The role of the connection that replaces this one after a disconnect.
+    role: Option<Role>,
     socket: Rc<RefCell<Socket>>,
     /// The time at which the client's next chunk of input arrives.
     sends_at: u64,
     received: Vec<u8>,
     /// When the oldest unanswered command reached the head of the pipeline.
     turn: Option<Instant>,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        self.socket.borrow_mut().closed = Some(crate::clock::time());
+    }
 }
 
 pub(crate) struct Driver {
@@ -60,24 +66,56 @@ pub(crate) struct Driver {
     scripts: Vec<(u64, BatchId, Batch)>,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
+    /// The owner of [`Connection::gateway`].
+    life: Rc<()>,
 }
 
 impl std::fmt::Debug for Driver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.links.values().map(|link| &link.socket)).finish()
+        f.debug_list()
+            .entries(self.links.values().filter(|link| link.task.is_some()).map(|link| &link.socket))
+            .finish()
     }
-}
-
-/// Whether a command may wait for longer than the gateway's timeout.
-fn may_block(command: &[String]) -> bool {
-    ["BL", "BR", "BZ", "XREAD"].iter().any(|start| command[0].starts_with(start))
 }
 
 impl Driver {
     pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
         let interpreter = Interpreter::new().expect("there is memory");
         let (links, scripts) = (BTreeMap::new(), Vec::new());
-        Self { gateway, settings, dice, ledger, links, interpreter, scripts, alarm: None }
+        Self {
+            gateway,
+            settings,
+            dice,
+            ledger,
+            links,
+            interpreter,
+            scripts,
+            alarm: None,
+            life: Rc::default(),
+        }
+    }
+
+    /// Opens the connections of the enabled workloads.
+    pub(crate) fn start_clients(&mut self) {
+        let mut clients: Vec<Role> = roles::clients(&self.settings).collect();
+        self.dice.shuffle(&mut clients);
+        clients.into_iter().for_each(|role| self.start(role));
+    }
+
+    pub(crate) fn start_audits(&mut self, is_first: bool) {
+        roles::audits(&self.settings, is_first).for_each(|role| self.connect(role));
+    }
+
+    fn start(&mut self, role: Role) {
+        self.ledger.borrow_mut().count("connections");
+        self.open(Some(role), role);
+    }
+
+    fn reconnect(&mut self, id: ConnectionId) {
+        self.gateway.handle_disconnect(id);
+        if let Some(role) = self.links.remove(&id).and_then(|link| link.role) {
+            self.start(role);
+        }
     }
 
     /// Opens a connection, whose task starts in the next loop iteration.
@@ -85,6 +123,10 @@ impl Driver {
         &mut self,
         task: impl FnOnce(Connection) -> F,
     ) {
+        self.open(None, |io| Box::pin(task(io)));
+    }
+
+    fn open(&mut self, role: Option<Role>, task: impl FnOnce(Connection) -> Task) {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 6379));
         let id = self.gateway.handle_connect(Port::Standalone, address, address).expect("there is room");
         let (socket, ledger) = (Rc::default(), Rc::clone(&self.ledger));
@@ -93,10 +135,10 @@ impl Driver {
             settings: self.settings,
             socket: Rc::clone(&socket),
             ledger,
+            gateway: Rc::downgrade(&self.life),
         };
-        let task: Task = Box::pin(task(connection));
-        self.links
-            .insert(id, Link { task: Some(task), socket, sends_at: 0, received: Vec::new(), turn: None });
+        let task = Some(task(connection));
+        self.links.insert(id, Link { task, role, socket, sends_at: 0, received: Vec::new(), turn: None });
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -177,15 +219,21 @@ impl Driver {
         // Disconnect the oldest connection rather than the one that just sent, so that the disconnect can hit a command
         // in progress.
         if leaver.is_some()
-            && let Some((id, _)) = self.links.pop_first()
+            && let Some(id) = self.links.keys().next()
         {
-            self.gateway.handle_disconnect(id);
-            self.connect(workloads::work);
+            self.reconnect(*id);
         }
     }
 
     fn receive(&mut self, id: ConnectionId) -> Check {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
+        // A gateway closes a subscriber for which it may have missed messages.
+        if self.gateway.is_finished(id) && self.settings.has_faults && link.socket.borrow().messages.is_some()
+        {
+            self.ledger.borrow_mut().count("subscribers_closed");
+            self.reconnect(id);
+            return Ok(());
+        }
         ensure!(!self.gateway.is_finished(id), Integrity, "a gateway closed {:?}", link.socket);
         while let output @ [_, ..] = self.gateway.output(id) {
             let len = 1 + self.dice.index(output.len());

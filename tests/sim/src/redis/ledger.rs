@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::{dependencies, messages, models, queues, wakeups};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
@@ -68,6 +69,11 @@ pub(crate) struct Ledger {
     /// Keys that exist and are never deleted.
     pub(super) stable: BTreeSet<String>,
     pub(super) scans: Vec<Scan>,
+    pub(super) models: models::History,
+    pub(super) dependencies: dependencies::History,
+    pub(super) queues: queues::History,
+    pub(crate) waiters: wakeups::Waiters,
+    pub(crate) messages: messages::History,
     counts: BTreeMap<&'static str, u64>,
 }
 
@@ -110,8 +116,8 @@ pub(super) fn check_sequence_value(
 }
 
 impl Ledger {
-    pub(crate) const fn is_used(&self) -> bool {
-        !self.sequences.is_empty()
+    pub(crate) fn is_used(&self) -> bool {
+        !self.counts.is_empty()
     }
 
     pub(super) fn count(&mut self, name: &'static str) {
@@ -119,12 +125,19 @@ impl Ledger {
     }
 
     pub(crate) fn report(&self, coverage: &mut Coverage) {
+        coverage.add("redis", "messages_received", self.messages.received());
         coverage.add_all("redis", self.counts.iter().map(|(name, count)| (*name, *count)));
+    }
+
+    pub(crate) fn check(&self) -> Check {
+        self.check_sequences()?;
+        self.models.check()?;
+        self.dependencies.check()
     }
 
     /// Checks that a read that sees a connection's write also sees that connection's earlier acknowledged writes, and
     /// that no read sees a failed write.
-    pub(crate) fn check(&self) -> Check {
+    fn check_sequences(&self) -> Check {
         for look @ SequenceRead { sequence, after, values } in &self.looks {
             let writes = &self.sequences[*sequence];
             let newest = values.iter().map(|value| *value as usize).fold(*after, usize::max);

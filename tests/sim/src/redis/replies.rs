@@ -37,3 +37,8 @@ pub(crate) fn numbers(reply: &Reply) -> Result<Option<Vec<i64>>, Violation> {
         _ => Err(unexpected(reply)),
     }
 }
+
+/// The elements of an array, which are positions in one of the ledger's lists.
+pub(super) fn ids(reply: &Reply) -> Result<Vec<usize>, Violation> {
+    Ok(numbers(reply)?.ok_or_else(|| unexpected(reply))?.into_iter().map(|id| id as usize).collect())
+}

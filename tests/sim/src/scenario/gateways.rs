@@ -3,19 +3,53 @@
 use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
+use haystack_wire::link;
 
-use super::operations::{Mix, prepare_cluster};
+use super::operations::{self, Mix, prepare_cluster};
 use super::{MILLIS, SECONDS, Scenario};
+
+/// The databases and key prefixes that put collections into many partitions, under one hash tag, or into a pinned database.
+pub(crate) const KEY_SPACES: [(u8, &str); 3] = [(0, "c/"), (0, "{c}/"), (3, "c/")];
+
+/// A group of keys with its own connections and checker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Workload {
+    Strings,
+    Models,
+    Dependencies,
+    Queues,
+    Wakeups,
+    Messages,
+}
+
+impl Workload {
+    /// All workloads, with the names that `--without` takes.
+    pub(crate) const ALL: [(Self, &str); 6] = [
+        (Self::Strings, "strings"),
+        (Self::Models, "models"),
+        (Self::Dependencies, "dependencies"),
+        (Self::Queues, "queues"),
+        (Self::Wakeups, "wakeups"),
+        (Self::Messages, "messages"),
+    ];
+}
+
+/// The names of the Redis workloads.
+pub fn redis_workloads() -> impl Iterator<Item = &'static str> {
+    Workload::ALL.into_iter().map(|(_, name)| name)
+}
 
 /// The gateway parameters of one run.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Gateways {
-    /// Connections per gateway.
+    /// Which of [`Workload::ALL`] every gateway runs.
+    pub(crate) workloads: [bool; Workload::ALL.len()],
+    /// Connections per gateway for strings. The other workloads open fewer.
     pub(crate) connections: u64,
     pub(crate) timeout: Duration,
     /// A connection's mean think time, in nanoseconds.
     pub(crate) think: u64,
-    /// The relative frequency of each workload.
+    /// The relative frequency of each kind of command on strings.
     pub(crate) weights: [u32; 5],
     /// The share of pipelines during which the gateway crashes, stalls or is cut off.
     pub(crate) interrupts: Ppm,
@@ -27,6 +61,24 @@ pub(crate) struct Gateways {
     pub(crate) batches: bool,
     /// Whether blocking pops store claims.
     pub(crate) redelivers: bool,
+    /// Whether sessions expire so soon that the outcome of a write can become unknowable.
+    pub(crate) forgets_outcomes: bool,
+    /// Whether half of the pauses end at a multiple of the think time, so that commands often conflict or share a job.
+    pub(crate) has_bursts: bool,
+    /// One of [`KEY_SPACES`].
+    pub(crate) key_space: (u8, &'static str),
+    /// If set, no command may fail, and only blocking commands may take more nanoseconds than this.
+    pub(crate) latency_max: Option<u64>,
+}
+
+impl Gateways {
+    pub(crate) const fn runs(&self, workload: Workload) -> bool {
+        self.workloads[workload as usize]
+    }
+
+    pub(crate) fn enabled(self) -> impl Iterator<Item = Workload> {
+        Workload::ALL.into_iter().map(|(workload, _)| workload).filter(move |workload| self.runs(*workload))
+    }
 }
 
 /// Turns all clients but the first into Redis gateways. The first one watches some of their keys.
@@ -50,7 +102,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         // A pipeline must end within seconds even if its commands run one by one.
         pipeline_max: 10 * SECONDS / (20 * MILLIS + 8 * scenario.network.link_delay.1.as_nanos() as u64),
         batches: true,
-        redelivers: false,
+        ..Gateways::default()
     });
     scenario.operations = Some(Mix {
         patience: scenario.load.patience,
@@ -59,4 +111,25 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         ..Mix::default()
     });
     prepare_cluster(dice, scenario, enabled);
+    choose_workloads(dice, scenario, enabled);
+}
+
+fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
+    let (Some(gateways), Some(mix)) = (&mut scenario.redis, &mut scenario.operations) else { return };
+    // A full store can delay pushes, and the return of popped elements, for ever.
+    let needs_room = |workload| matches!(workload, Workload::Queues | Workload::Wakeups);
+    let is_drawn = Workload::ALL.map(|(workload, name)| {
+        (dice.chance(600_000), enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))
+    });
+    let is_idle = !is_drawn.contains(&(true, true));
+    gateways.workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
+    (gateways.redelivers, gateways.has_bursts) = (dice.coin(), dice.coin());
+    gateways.key_space = KEY_SPACES[dice.index(KEY_SPACES.len())];
+    gateways.forgets_outcomes = scenario.session_ttl < Duration::from_secs(300);
+    mix.workloads[operations::Workload::Backups as usize] = dice.coin() && enabled("backups");
+    mix.think = SECONDS;
+    // The rows of a large collection do not fit in the small link windows of some seeds.
+    if gateways.runs(Workload::Models) {
+        scenario.links.classes = link::Limits::default().classes;
+    }
 }

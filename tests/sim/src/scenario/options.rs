@@ -6,6 +6,7 @@ use std::time::Duration;
 use haystack_core::mutation::Mutations;
 
 use super::faults::Fault;
+use super::gateways::redis_workloads;
 use super::operations::workloads;
 use super::{MILLIS, Profile, Scenario};
 
@@ -66,7 +67,7 @@ pub fn faults() -> impl Iterator<Item = &'static str> {
         "bulk",
         "reference",
     ];
-    Fault::ALL.iter().map(|fault| fault.name()).chain(network).chain(workloads())
+    Fault::ALL.iter().map(|fault| fault.name()).chain(network).chain(workloads()).chain(redis_workloads())
 }
 
 macro_rules! sizes {

@@ -1,12 +1,14 @@
 //! Models a collection as a plain map that its key owns, without IDs, counts or garbage.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use haystack_core::store::Store;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::Change;
-use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
+use haystack_wire::message::rows::{Base, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
 use super::Model;
@@ -30,35 +32,48 @@ impl Collection {
             rows: Index::ALL.into_iter().flat_map(rows).collect(),
         })
     }
+
+    /// Whether a backup has exactly this collection.
+    pub(crate) fn is_saved_as(&self, saved: &Part) -> bool {
+        let rows = self.rows.range((self.kind.main_index(), Bytes::new())..);
+        (self.kind, &self.metadata) == (saved.kind, &saved.metadata)
+            && rows
+                .map(|((_, subkey), value)| (subkey, value))
+                .eq(saved.rows.iter().map(|row| (&row.subkey, &row.value)))
+    }
 }
 
-impl Model {
-    /// Applies a transaction's changes to this partition. Every edit starts from the state before the transaction.
-    pub(super) fn change_all(&mut self, index: u64, changes: &[(&Bytes, Change)]) {
-        let edited = changes.iter().filter_map(|(key, change)| {
-            let Change::Edit(edit) = change else { return None };
-            Some((Bytes::clone(key), self.edited(key, edit)))
-        });
-        let edited: Vec<_> = edited.collect();
-        changes.iter().for_each(|(key, change)| self.change(index, key, change));
-        self.collections.extend(edited);
-    }
-
-    fn edited(&self, key: &Bytes, edit: &Edit) -> Collection {
+/// Removes the collections from which a transaction's edits start, and returns the edited collections.
+pub(crate) fn take_edited(
+    collections: &mut BTreeMap<Bytes, Collection>,
+    changes: &[(impl Borrow<Bytes>, Change)],
+) -> Vec<(Bytes, Collection)> {
+    let mut edited = Vec::new();
+    for (key, change) in changes {
+        let (key, Change::Edit(edit)): (&Bytes, _) = (key.borrow(), change) else { continue };
         let base = match &edit.base {
             Base::Empty => None,
-            Base::Own => self.collections.get(key),
-            Base::Moved(source) => self.collections.get(source),
+            Base::Own => collections.remove(key),
+            Base::Moved(source) => collections.remove(source),
         };
-        let mut rows =
-            base.filter(|base| base.kind == edit.kind).map(|base| base.rows.clone()).unwrap_or_default();
+        let mut rows = base.filter(|base| base.kind == edit.kind).map(|base| base.rows).unwrap_or_default();
         for RowState { index, subkey, value } in edit.rows.iter().cloned() {
             match value {
                 Some(value) => rows.insert((index, subkey), value),
                 None => rows.remove(&(index, subkey)),
             };
         }
-        Collection { kind: edit.kind, metadata: edit.metadata.clone(), rows }
+        edited.push((key.clone(), Collection { kind: edit.kind, metadata: edit.metadata.clone(), rows }));
+    }
+    edited
+}
+
+impl Model {
+    /// Applies a transaction's changes to this partition. Every edit starts from the state before the transaction.
+    pub(super) fn change_all(&mut self, index: u64, changes: &[(&Bytes, Change)]) {
+        let edited = take_edited(&mut self.collections, changes);
+        changes.iter().for_each(|(key, change)| self.change(index, key, change));
+        self.collections.extend(edited);
     }
 
     /// Checks that each of a replica's rows has an owner or is garbage. If the replica has applied the whole log, also

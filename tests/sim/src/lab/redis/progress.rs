@@ -15,10 +15,13 @@ use crate::lab;
 use crate::lab::operations::{spawn, while_stalled};
 use crate::operations::calls::{self, op};
 use crate::operations::io::Io;
-use crate::phases::workloads::{are_users_idle, await_gateways, await_unlocked, check_operations};
+use crate::phases::workloads::{
+    are_users_idle, await_gateways, await_unlocked, check_operations, for_each_gateway, settle_gateways,
+};
 use crate::redis::connection::{Command, Connection, command, script, transaction};
 use crate::redis::replies::{number, numbers};
 use crate::redis::workloads::{ACCOUNTS, INCREMENT, TRANSFER};
+use crate::scenario::gateways::{Gateways, KEY_SPACES};
 use crate::scenario::operations::Workload;
 use crate::scenario::{MILLIS, SECONDS};
 
@@ -90,6 +93,71 @@ async fn use_bank(mut io: Connection) -> Check {
         };
         succeed(&mut io, commands).await?;
     }
+    Ok(())
+}
+
+/// The workloads on collections run without faults. Every command must succeed in a bounded time.
+pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) -> Check {
+    let mut sim = lab::start(seed, scenario(seed, if seed < 6 { 8 } else { 1 }, mutations), mutations)?;
+    for_each_gateway(&mut sim, |driver| {
+        driver.settings = Gateways {
+            workloads: [false, true, true, true, true, true],
+            connections: 6,
+            think: 20 * MILLIS,
+            key_space: KEY_SPACES[seed as usize % KEY_SPACES.len()],
+            latency_max: Some(SECONDS),
+            ..driver.settings
+        };
+        driver.start_clients();
+        Ok(())
+    })?;
+    sim.pass(2 * SECONDS)?;
+    sim.heal(|_| false);
+    sim.world.stop_clients();
+    sim.pass(SECONDS)?;
+    let stranded = sim.world.record.redis.borrow().waiters.stranded();
+    ensure!(stranded.is_none(), Progress, "a client stays blocked after {stranded:?}");
+    settle_gateways(&mut sim)?;
+    sim.world.record.redis.borrow().check()
+}
+
+/// So many native transactions queue for two keys that a gateway must repeat its request for a turn while it waits.
+pub(crate) fn a_turn_behind_a_long_queue(seed: u64, mutations: Mutations) -> Check {
+    share_two_keys(seed, mutations, 64, &script("EVAL", TRANSFER, "2 a b -1 1"))
+}
+
+/// Scripts take a turn on `a` and then discover `b`, while native transactions lock `b` and then wait for `a`.
+pub(crate) fn a_discovered_key_that_is_locked(seed: u64, mutations: Mutations) -> Check {
+    share_two_keys(
+        seed,
+        mutations,
+        2,
+        &script("EVAL", "redis.call('DECR', KEYS[1]) redis.call('INCR', 'b')", "1 a"),
+    )
+}
+
+/// Native tasks and a Redis command transfer between two partitions. Nothing may fail, and no turn may time out.
+fn share_two_keys(seed: u64, mutations: Mutations, native_tasks: usize, transfer: &Command) -> Check {
+    let mut sim = lab::start(seed, scenario(seed, 2, mutations), mutations)?;
+    for (at, transfer) in vec![transfer.clone(); 2 * GATEWAYS].into_iter().enumerate() {
+        connect(&mut sim, at, |mut io| async move {
+            while io.think().await {
+                succeed(&mut io, vec![transfer.clone()]).await?;
+            }
+            Ok(())
+        });
+    }
+    for _ in 0..native_tasks {
+        spawn(&mut sim, 0, |mut io| async move {
+            while io.is_active() {
+                add_natively(&mut io, &[("a", NATIVE_AMOUNT), ("b", -NATIVE_AMOUNT)]).await?;
+            }
+            Ok(())
+        });
+    }
+    run_clients(&mut sim)?;
+    let timeouts: u64 = sim.world.stores().map(|store| store.stats().turns_timed_out).sum();
+    ensure!(timeouts == 0, Progress, "{timeouts} turns timed out without any fault");
     Ok(())
 }
 

@@ -1,0 +1,44 @@
+//! The connections that each workload opens.
+
+use std::pin::Pin;
+
+use super::connection::Connection;
+use super::{Gateways, dependencies, messages, models, queues, wakeups, workloads};
+use crate::check::Check;
+use crate::scenario::gateways::Workload;
+
+pub(super) type Task = Pin<Box<dyn Future<Output = Check>>>;
+
+/// Creates a connection's task.
+pub(super) type Role = fn(Connection) -> Task;
+
+macro_rules! roles {
+    ($($task:path),*) => { vec![$((|io| Box::pin($task(io))) as Role),*] };
+}
+
+/// The clients of one gateway.
+pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<> {
+    let connections = settings.connections as usize;
+    settings.enabled().flat_map(move |workload| match workload {
+        Workload::Strings => roles![workloads::work].repeat(connections),
+        Workload::Models => roles![models::work].repeat(connections.div_ceil(2)),
+        Workload::Dependencies => roles![dependencies::work].repeat(connections.div_ceil(2)),
+        Workload::Queues => {
+            roles![queues::consume, queues::produce, queues::consume].repeat(connections.div_ceil(4))
+        }
+        Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
+        Workload::Messages => roles![messages::subscribe, messages::publish],
+    })
+}
+
+/// The connections that read the final state. Only the strings are read through every gateway.
+pub(super) fn audits(settings: &Gateways, is_first: bool) -> impl Iterator<Item = Role> + use<> {
+    settings.enabled().flat_map(move |workload| match workload {
+        Workload::Strings => roles![workloads::audit],
+        Workload::Models if is_first => roles![models::audit],
+        Workload::Dependencies if is_first => roles![dependencies::audit],
+        Workload::Queues if is_first => roles![queues::audit],
+        Workload::Messages if is_first => roles![messages::audit],
+        _ => Vec::new(),
+    })
+}
