@@ -13,6 +13,8 @@ const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 pub(super) struct Arrival {
     /// The earliest time at which the client may have finished sending.
     pub(super) sent_at: Instant,
+    /// When the next command began to wait for the blocked clients that the previous command has woken.
+    pub(super) held_since: Option<Instant>,
     /// Whether any command of the pipeline has been answered.
     pub(super) has_replies: bool,
     pub(super) has_timed_out: bool,

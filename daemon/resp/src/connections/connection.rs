@@ -200,11 +200,11 @@ impl Connection {
         self.refused_below = if self.parser.buffered() == 0 { self.parser.position() } else { u64::MAX };
     }
 
-    /// Sets the deadline of a command that starts now.
+    /// Sets the deadline of a command that starts now. The time for which it was held counts, as it does for the client.
     pub(super) fn start_timeout(&mut self, shared: &Shared) {
-        self.started = shared.now;
+        self.started = self.arrival.held_since.unwrap_or(shared.now);
         self.deadline =
-            self.session.library().deadline(shared.config.timeout, self.arrival.sent_at, shared.now);
+            self.session.library().deadline(shared.config.timeout, self.arrival.sent_at, self.started);
     }
 
     pub(super) fn output(&self) -> &[u8] {
@@ -365,8 +365,20 @@ impl Connection {
         if self.arrival.stamp(shared.now) && matches!(self.awaited, Some(Awaited::Unit(_))) {
             shared.executor.cancel(shared.now, &mut shared.backend, self.id);
         }
+        if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {
+            if self.has_input() || !self.run.is_empty() {
+                self.arrival.held_since.get_or_insert(shared.now);
+            }
+            return false;
+        }
+        let has_more = self.begin_commands(shared);
+        self.arrival.held_since = None;
+        has_more
+    }
+
+    fn begin_commands(&mut self, shared: &mut Shared) -> bool {
         for _ in 0..COMMANDS_BUDGET {
-            if self.awaited.is_some() || shared.executor.waiters.holds(self.id) {
+            if self.awaited.is_some() {
                 return false;
             }
             if self.run.is_empty() {

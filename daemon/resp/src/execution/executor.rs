@@ -392,7 +392,12 @@ impl Executor {
             self.lookups = self.lookups.plus(lookups);
         }
         if failure.is_none() {
-            self.waiters.handle_commit(now, &view, writers.iter().map(|at| units[*at].owner));
+            self.waiters.handle_commit(
+                now,
+                units[0].deadline,
+                &view,
+                writers.iter().map(|at| units[*at].owner),
+            );
         }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
         for (at, mut unit) in units.into_iter().enumerate() {

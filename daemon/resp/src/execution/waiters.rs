@@ -165,6 +165,7 @@ impl Waiters {
     pub(super) fn handle_commit(
         &mut self,
         now: Instant,
+        deadline: Instant,
         view: &View,
         owners: impl Iterator<Item = ConnectionId>,
     ) {
@@ -192,7 +193,9 @@ impl Waiters {
         }
         if !writers.is_empty() {
             self.held.extend(&writers);
-            self.holds.push(Hold { writers, lines, last_arrival: self.last_arrival, until: now + HOLD_MAX });
+            // The hold counts towards the next command's timeout, so it must leave most of a short timeout.
+            let until = now + HOLD_MAX.min(deadline.saturating_since(now) / 3);
+            self.holds.push(Hold { writers, lines, last_arrival: self.last_arrival, until });
         }
     }
 
@@ -217,7 +220,7 @@ impl Waiters {
         earliest([
             (!self.changed.is_empty()).then_some(now),
             self.failed.as_ref().map(|(at, _)| *at),
-            self.holds.first().map(|hold| hold.until),
+            self.holds.iter().map(|hold| hold.until).min(),
         ])
     }
 

@@ -1,6 +1,6 @@
 //! Blocking pops must deliver every element, whatever happens to leaders and gateways.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use haystack_core::mutation::Mutations;
@@ -111,7 +111,27 @@ pub(crate) fn blocked_clients_under_changing_leaders(seed: u64, mutations: Mutat
 
     split(&mut queues.sim)?;
     queues.send(PRODUCERS, &["RPUSH a 3", "RPUSH b 4"])?;
-    queues.expect(1, &["3", "4"])
+    queues.expect(1, &["3", "4"])?;
+    cut_off_after_a_push(queues)
+}
+
+/// A pusher's next command waits for a woken client that cannot be served. The driver checks that this wait does not
+/// extend the command's timeout.
+fn cut_off_after_a_push(mut queues: Queues) -> Check {
+    queues.send(CONSUMERS, &["BLPOP a 0"])?;
+    let has_pushed = Rc::new(Cell::new(false));
+    let flag = Rc::clone(&has_pushed);
+    connect(&mut queues.sim, CONSUMERS, |mut io| async move {
+        io.ask(vec![command("RPUSH a 5")]).await?;
+        flag.set(true);
+        io.ask(vec![command("SET warm 2")]).await.map(drop)
+    });
+    while !has_pushed.get() {
+        queues.sim.pass(10 * MICROS)?;
+    }
+    let gateway = queues.sim.world.gateway_hosts().start + CONSUMERS;
+    queues.sim.world.daemons().for_each(|daemon| queues.sim.world.net.cut(daemon, gateway));
+    queues.expect(2, &[])
 }
 
 /// Three pops share a commit, whose reply does not reach their gateway until long after their timeout.
