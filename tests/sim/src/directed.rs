@@ -95,7 +95,7 @@ impl Schedule {
         ClaimClearedEarly => over_seeds(blocking::claims_of_a_dead_gateway),
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
-        GuessCommitted => over_seeds(progress::collections_in_a_healthy_cluster),
+        GuessCommitted => in_both_modes(progress::collections_in_a_healthy_cluster),
         RetryLosesPlace => in_both_modes(progress::a_turn_behind_a_long_queue),
         TurnKeptWhileStalled => over_seeds(progress::a_discovered_key_that_is_locked),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),

@@ -98,7 +98,7 @@ async fn use_bank(mut io: Connection) -> Check {
 
 /// The workloads on collections run without faults. Every command must succeed in a bounded time.
 pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) -> Check {
-    let mut sim = lab::start(seed, scenario(seed, if seed < 6 { 8 } else { 1 }, mutations), mutations)?;
+    let mut sim = lab::start(seed, scenario(seed, 8, mutations), mutations)?;
     for_each_gateway(&mut sim, |driver| {
         driver.settings = Gateways {
             workloads: [false, true, true, true, true, true],
@@ -111,7 +111,7 @@ pub(crate) fn collections_in_a_healthy_cluster(seed: u64, mutations: Mutations) 
         driver.start_clients();
         Ok(())
     })?;
-    sim.pass(2 * SECONDS)?;
+    sim.pass(1_500 * MILLIS)?;
     sim.heal(|_| false);
     sim.world.stop_clients();
     sim.pass(SECONDS)?;
