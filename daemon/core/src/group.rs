@@ -194,7 +194,8 @@ impl Group {
     }
 
     /// A replica as it was before a restart.
-    pub fn resume(config: &Config, me: NodeId, image: Image, now: Instant, rng: Rng) -> Self {
+    pub fn resume(config: &Config, me: NodeId, mut image: Image, now: Instant, rng: Rng) -> Self {
+        image.log.decide_earlier_views(image.view.start, image.view.chain);
         let limits = image.machine.store().map(Store::limits).copied().unwrap_or_default();
         let mut group = Self::new(config, me, image.view, limits, now, rng);
         group.replica.broadcast.resume(image.log);

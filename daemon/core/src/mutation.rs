@@ -137,6 +137,8 @@ mutations! {
         ViewUnlogged,
         /// A split is logged without the child's replica.
         SplitUnlogged,
+        /// A split is logged as decided while the replica is still preparing it, so a replay drops the child's keys.
+        SplitLoggedEarly,
         /// Tombstones are not logged.
         TombstoneUnlogged,
         /// A forced recovery is announced before it is on disk.

@@ -70,6 +70,7 @@ impl Schedule {
         CopyUnpaced => in_both_modes(large::a_repair_under_saturating_writes),
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
+        SplitLoggedEarly => once(large::a_straggler_that_loses_power),
         ClockFromUptime => over_seeds(operations::an_expiry_under_changing_leaders),
         ReadIgnoresLock => with_seed_0(operations::a_read_between_commit_and_finish),
         ExpiredWithoutTick => over_seeds(operations::an_expiry_before_a_blackout),

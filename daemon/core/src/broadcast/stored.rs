@@ -68,6 +68,13 @@ impl StoredLog {
         self.decided = self.decided.max(index.min(self.log.len()));
     }
 
+    /// Marks the entries below a view's `start` as decided, if the log has that view's `chain` hash there.
+    pub fn decide_earlier_views(&mut self, start: LogIndex, chain: u64) {
+        if self.log.chain(start) == Some(chain) {
+            self.decide(start);
+        }
+    }
+
     /// The decided entries that are not applied.
     pub fn unapplied(&self) -> impl Iterator<Item = (LogIndex, Entry<&[u8]>)> {
         (self.applied.0..self.decided.0)

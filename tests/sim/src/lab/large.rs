@@ -136,6 +136,47 @@ pub(crate) fn a_split_with_a_straggler(seed: u64, mutations: Mutations) -> Check
     finish(&mut sim)
 }
 
+/// A follower loses power after it has entered the view that follows a split, but before it has split its own store.
+pub(crate) fn a_straggler_that_loses_power(mutations: Mutations) -> Check {
+    let mut sim = start(1, 3, 500, mutations)?;
+    let straggler = follower(&sim.world);
+    submit_order(&mut sim, &Order::Split { group: GROUP })?;
+    sim.world.kill(straggler);
+    await_splits(&mut sim, 2)?;
+    let restart_until = |sim: &mut Cluster, is_reached: &dyn Fn(&Group) -> bool| -> Check {
+        let deadline = sim.world.now() + 20 * SECONDS;
+        sim.world.start_at(straggler, sim.world.now());
+        while !sim.world.replica(straggler, GROUP).is_some_and(is_reached) {
+            ensure!(
+                sim.world.now() < deadline,
+                Live,
+                "the straggler misses the awaited state: {}",
+                sim.world
+            );
+            sim.pass(MILLIS)?;
+        }
+        Ok(())
+    };
+    let keys = |world: &World| -> u64 {
+        [GROUP, GroupId(2)]
+            .iter()
+            .filter_map(|id| world.replica(straggler, *id)?.store())
+            .map(Store::len)
+            .sum()
+    };
+    restart_until(&mut sim, &|own| {
+        let log = own.broadcast();
+        log.applied() < log.view_start() && log.view_start() <= log.decided()
+    })?;
+    sim.pass(15 * MILLIS)?;
+    let before = keys(&sim.world);
+    sim.cut_power(&[straggler]);
+    restart_until(&mut sim, &|_| true)?;
+    let after = keys(&sim.world);
+    ensure!(after > before * 2 / 3, Durable, "the straggler restarts with {after} of its {before} keys");
+    finish(&mut sim)
+}
+
 /// Runs until `count` replicas have split their stores, and checks the size of every step.
 fn await_splits(sim: &mut Cluster, count: u64) -> Check {
     let work = |world: &World| {

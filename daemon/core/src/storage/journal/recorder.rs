@@ -326,11 +326,16 @@ impl Recorder {
     /// at `first`.
     fn push_entries(&mut self, group: &Group, stream: u64, mut first: LogIndex) {
         let log = group.broadcast();
+        // A replay performs every decided split of an earlier view, and drops the half whose replica was not logged. A
+        // stop-sign must therefore not be logged as decided before this replica has applied it.
+        let may_split = log.applied() < log.view_start() || log.stop_index().is_some();
+        let decided =
+            if may_split && !mutated!(self, SplitLoggedEarly) { log.applied() } else { log.decided() };
         loop {
             let (entries, chain) =
                 (log.chunk(first), log.chain(first).expect("compaction stops at the unlogged entries"));
             let next = first + entries.len() as u64;
-            self.push(Record::Append { stream, first, chain, decided: log.decided(), entries });
+            self.push(Record::Append { stream, first, chain, decided, entries });
             if next == log.len() {
                 return;
             }
