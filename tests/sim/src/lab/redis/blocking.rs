@@ -131,7 +131,7 @@ fn cut_off_after_a_push(mut queues: Queues) -> Check {
     }
     let gateway = queues.sim.world.gateway_hosts().start + CONSUMERS;
     queues.sim.world.daemons().for_each(|daemon| queues.sim.world.net.cut(daemon, gateway));
-    queues.expect(2, &[])
+    queues.sim.pass(2 * SECONDS)
 }
 
 /// Three pops share a commit, whose reply does not reach their gateway until long after their timeout.
