@@ -265,7 +265,8 @@ impl Connection {
     /// Frees the buffers. A client that reads still gets the reply to its running command, and the reason.
     pub(super) fn evict(&mut self, shared: &mut Shared) {
         shared.stats.evicted += 1;
-        if self.output.capacity() >= EVICTABLE_BYTES_MIN {
+        // Only dropping the connection frees its output and its undelivered elements at once.
+        if self.output.capacity() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
             self.drop_output(Life::Dropped);
         } else {
             self.close(Some(Reply::error(

@@ -528,6 +528,24 @@ mod tests {
     use crate::commands::table::Command;
     use crate::connections::awaited::Form;
     use crate::execution::backend::{Doubt, Failure};
+    use crate::execution::returns::Popped;
+
+    /// Otherwise `enforce_memory_limit` would evict the same connection forever.
+    #[test]
+    fn eviction_frees_a_connection_that_holds_only_claims() {
+        let (now, address) = (Instant::ZERO, SocketAddr::from(([127, 0, 0, 1], 7400)));
+        let client = core::Config::new(vec![address]);
+        let mut gateway = Gateway::new(Config::default(), client, now, Rng::from_u64(1)).unwrap();
+        let id = gateway.handle_connect(Port::Standalone, address, address).unwrap();
+        gateway.update(id, |connection, shared| {
+            let key = vec![0; 60_000].into();
+            shared.blocked.returns.hold(now, &key);
+            connection.deliveries.push(1, Popped::Claimed(key, 0..1));
+        });
+        assert!(gateway.connections[&id].evictable_bytes() > 0);
+        gateway.update(id, Connection::evict);
+        assert_eq!(gateway.connections[&id].evictable_bytes(), 0);
+    }
 
     #[test]
     fn client_that_fetches_the_topology_from_a_lagging_gateway_still_counts_as_outdated() {
