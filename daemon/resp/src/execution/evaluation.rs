@@ -57,9 +57,9 @@ impl Evaluation {
         self.seed ^ ((unit as u64) << 20 | step as u64)
     }
 
-    /// An upper bound on the memory of the writes and replies.
+    /// An upper bound on the memory of the writes, misses and replies.
     pub(super) const fn bytes(&self) -> usize {
-        self.view.written_bytes() + self.reply_bytes
+        self.view.written_bytes() + self.view.misses.bytes() + self.reply_bytes
     }
 
     /// Evaluates steps until a script must run. Returns whether all units are finished.
@@ -171,5 +171,22 @@ impl Evaluation {
         };
         self.end_step(&units[self.results.len()], reply);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::message::rows::{Index, Select, Type};
+
+    use super::*;
+
+    #[test]
+    fn the_misses_of_commands_and_scripts_count_as_memory() {
+        let (mut command, mut script) = (Evaluation::default(), Evaluation::default());
+        let mut set = command.view.collection("set".into(), Type::Set).unwrap();
+        assert!((0..1000).all(|n| set.get(Index::Names, &n.to_string().into()).is_none()));
+        assert!(command.bytes() >= 1000 * size_of::<Select>());
+        script.view.replay(command.view.take_effects());
+        assert!(script.bytes() >= 1000 * size_of::<Select>());
     }
 }

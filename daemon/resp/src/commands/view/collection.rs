@@ -132,7 +132,9 @@ impl Collection<'_> {
     /// Records misses that interrupt the command.
     pub(super) fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
         let need = self.need();
+        let before = need.selects.len();
         selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
+        self.view.misses.count += (need.selects.len() - before) as u64;
         self.view.interrupt()
     }
 

@@ -84,6 +84,7 @@ impl View {
             let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
             // The script may have guessed about a key that this view has but did not lend.
             self.misses.has_interrupted |= need.is_guess && !cell.is_guess;
+            self.misses.count += need.selects.len() as u64;
             self.misses.of(&key).merge(need);
         }
         writes.into_iter().for_each(|(key, write)| self.apply(&key, write));

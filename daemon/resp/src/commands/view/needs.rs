@@ -10,6 +10,8 @@ use super::Listing;
 
 /// The most rows by which one repeated read extends the read-ahead.
 const POP_ROWS_MAX: u64 = 16;
+/// The approximate memory of one miss, including its copy in the round that reads it.
+const MISS_BYTES: usize = 128;
 
 /// The parts of one key to read. Its version, expiry and type are always read.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -71,6 +73,10 @@ pub(crate) struct Misses {
 impl Misses {
     pub(crate) fn is_empty(&self) -> bool {
         self.needs.is_empty() && self.listings.is_empty()
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        self.count as usize * MISS_BYTES
     }
 
     pub(super) fn list(&mut self, listing: Listing) {
