@@ -119,7 +119,8 @@ fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(
     // A full store can delay pushes, and the return of popped elements, for ever.
     let needs_room = |workload| matches!(workload, Workload::Queues | Workload::Wakeups);
     let is_drawn = Workload::ALL.map(|(workload, name)| {
-        (dice.chance(600_000), enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))
+        let is_drawn = dice.chance(600_000) || workload == Workload::Strings;
+        (is_drawn, enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))
     });
     let is_idle = !is_drawn.contains(&(true, true));
     gateways.workloads = is_drawn.map(|(is_drawn, is_enabled)| (is_drawn || is_idle) && is_enabled);
