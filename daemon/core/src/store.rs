@@ -98,7 +98,7 @@ use std::collections::BTreeSet;
 use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{KEY_LIMIT, Refusal};
-use haystack_wire::slot::slot_of;
+use haystack_wire::slot::{SLOTS, slot_of};
 
 use crate::mutation::Mutations;
 use crate::stats::counters;
@@ -378,6 +378,11 @@ impl Store {
     /// [`Refusal::WrongGroup`] with epoch 0 if the group does not own it; the caller fills in the epoch.
     pub fn owned_slot(&self, key: &[u8]) -> Result<Slot, Refusal> {
         self.owned(slot_of(key))
+    }
+
+    /// Like [`Self::owned_slot`], but a partition with all slots need not hash the key.
+    pub(crate) fn check_owned(&self, key: &[u8]) -> Result<(), Refusal> {
+        if self.last.0 - self.first.0 == SLOTS - 1 { Ok(()) } else { self.owned_slot(key).map(drop) }
     }
 
     fn owned(&self, slot: Slot) -> Result<Slot, Refusal> {

@@ -84,7 +84,7 @@ impl Group {
             && self.replica.applying != Applying::Paused
             && !self.is_halted()
         {
-            if let Err(refusal) = store.owned_slot(key) {
+            if let Err(refusal) = store.check_owned(key) {
                 return self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink);
             }
             let outcome = Outcome::Stale {

@@ -204,7 +204,7 @@ impl Requests {
         else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
-        if let Some(refusal) = request.keys().find_map(|key| store.owned_slot(key).err()) {
+        if let Some(refusal) = request.keys().find_map(|key| store.check_owned(key).err()) {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {

@@ -28,7 +28,7 @@ impl From<Refusal> for Unserved {
 
 /// Checks that a key can be read at `time`. A key of another group is refused instead of being reported as absent.
 fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
-    store.owned_slot(key)?;
+    store.check_owned(key)?;
     store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
 }
 

@@ -377,7 +377,7 @@ impl Store {
     }
 
     pub(super) fn owns_all<'k>(&self, mut keys: impl Iterator<Item = &'k Bytes>) -> Result<(), Refusal> {
-        keys.try_for_each(|key| self.owned_slot(key).map(drop))
+        keys.try_for_each(|key| self.check_owned(key))
     }
 
     /// Checks that the partition has exactly these slots. A request for the wider range before a split would silently

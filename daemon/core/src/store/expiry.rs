@@ -34,11 +34,12 @@ impl Store {
     }
 
     /// Whether any state depends on the clock's progress, or waits for ticks to free it.
+    #[inline]
     pub fn is_timed(&self) -> bool {
         self.clock != 0
             && (!self.subscriptions.is_empty()
                 || Table::TIMED.iter().any(|table| self.table(*table).len() > 0)
-                || self.garbage() > 0
+                || self.has_collections() && self.garbage() > 0
                 || self.table(Table::Feeds).len() > 0)
     }
 

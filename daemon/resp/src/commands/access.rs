@@ -14,7 +14,7 @@ pub(crate) fn check_key(user: &str, prefixes: &[Bytes], context: Context, name: 
         format!("ERR the key has {} bytes; the maximum is {limit}", name.len())
     } else if let Some(reserved) = reserved_prefix(name, context.has_collections) {
         format!("NOPERM keys that begin with {reserved} are reserved")
-    } else if !prefixes.iter().any(|prefix| name.starts_with(prefix)) {
+    } else if !prefixes.iter().any(|prefix| prefix.is_empty() || name.starts_with(prefix)) {
         format!("NOPERM User {user} has no permissions to access the '{}' key", echoed(name))
     } else {
         return Ok(());

@@ -222,10 +222,15 @@ impl Connection {
 
     /// Does what the end of a command, or of the connection, means for its subscriptions.
     #[inline]
+    #[inline]
     pub(super) fn tend_subscriber(&mut self, shared: &mut Shared) {
-        if !self.subscriber.is_subscribed() && !self.subscriber.is_provisional {
-            return;
+        if self.subscriber.is_subscribed() || self.subscriber.is_provisional {
+            self.update_subscriber(shared);
         }
+    }
+
+    #[inline(never)]
+    fn update_subscriber(&mut self, shared: &mut Shared) {
         if self.is_serving() && !matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
             if self.subscriber.is_provisional {
                 self.close(Some(Reply::error(

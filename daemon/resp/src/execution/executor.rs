@@ -425,6 +425,7 @@ impl Executor {
 
     /// The next scripts to run.
     pub(crate) fn poll_scripts(&mut self, unix_ms: u64) -> Option<(BatchId, Batch)> {
+        self.calls.front()?;
         let (mut batch, mut parts) = (Batch::default(), Vec::new());
         while batch.has_room()
             && let Some(id) = self.calls.pop_front()

@@ -216,6 +216,11 @@ impl Waiters {
         }
     }
 
+    /// Whether [`Self::poll_timeout`] would return nothing.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.changed.is_empty() && self.failed.is_none() && self.holds.is_empty()
+    }
+
     pub(crate) fn poll_timeout(&self, now: Instant) -> Option<Instant> {
         earliest([
             (!self.changed.is_empty()).then_some(now),

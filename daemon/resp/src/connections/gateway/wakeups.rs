@@ -16,8 +16,16 @@ impl Gateway {
         !self.connections.is_empty() || !self.shared.blocked.returns.is_idle()
     }
 
+    #[inline]
     pub(super) fn next_wakeup(&self, now: Instant) -> Option<Instant> {
         let Shared { executor, blocked, .. } = &self.shared;
+        if executor.waiters.is_idle()
+            && blocked.timers.is_empty()
+            && blocked.returns.poll_timeout().is_none()
+            && blocked.orphans.is_none()
+        {
+            return None;
+        }
         earliest([
             executor.waiters.poll_timeout(now),
             blocked.timers.first().map(|(at, _)| *at),
