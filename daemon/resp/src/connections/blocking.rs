@@ -322,7 +322,6 @@ impl Connection {
 
     /// Ends the command if it must not wait any longer, and settles popped elements. This runs after every event.
     #[inline]
-    #[inline]
     pub(super) fn review_blocking(&mut self, shared: &mut Shared) {
         if let Some(blocked) = self.take_blocked() {
             self.review(shared, blocked);

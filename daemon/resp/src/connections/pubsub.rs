@@ -222,7 +222,6 @@ impl Connection {
 
     /// Does what the end of a command, or of the connection, means for its subscriptions.
     #[inline]
-    #[inline]
     pub(super) fn tend_subscriber(&mut self, shared: &mut Shared) {
         if self.subscriber.is_subscribed() || self.subscriber.is_provisional {
             self.update_subscriber(shared);

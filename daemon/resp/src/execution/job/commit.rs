@@ -1,0 +1,168 @@
+//! Ends a job: commits its writes and messages, or validates its reads.
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
+use haystack_wire::message::rows::EDITED_ROWS_MAX;
+use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::slot::slot_of;
+
+use super::{Context, Job, Phase, Progress};
+use crate::commands::pubsub::{add_post, database_of_mailbox};
+use crate::commands::view::Need;
+use crate::execution::backend::{Failure, Owner, Reader};
+use crate::execution::snapshot::{Mode, Round, Seen};
+
+impl Job {
+    /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
+    pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        let (seen, view) = (&self.inputs.seen, &self.evaluation.view);
+        if !view.misses.is_empty() {
+            return self.supplement(cx);
+        }
+        if view.lacks_token && self.is_merged() {
+            return Err(Failure::Unmergeable);
+        }
+        if self.inputs.outbox.count_receivers(&view.outbox, |channel| cx.backend.audience.receivers(channel))
+        {
+            self.evaluation.repeat(&self.inputs, false);
+            return self.evaluate(cx);
+        }
+        let publishes = !view.outbox.publications.is_empty();
+        let then = view.changes(|key| seen[key].item.is_some());
+        if then.is_empty() && !publishes && self.is_atomic {
+            return Ok(Progress::Done);
+        }
+        if then.is_empty() && !publishes {
+            let keys: Vec<_> =
+                seen.keys().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
+            self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
+            return Ok(Progress::Waits);
+        }
+        let rows =
+            then.iter().map(|op| if let Action::Edit(edit) = &op.action { edit.rows.len() } else { 0 });
+        if rows.sum::<usize>() > EDITED_ROWS_MAX {
+            return Err(Failure::too_large());
+        }
+        let mut conditions = self.inputs.conditions();
+        if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
+            conditions.clear();
+        } else if cx.backend.mutation.is("DiscoveredKeyUnchecked") {
+            conditions.retain(|condition| !self.inputs.discovered.contains(&condition.key));
+        }
+        let transaction = Transaction { conditions, then, otherwise: Vec::new() };
+        if publishes {
+            self.commit_and_post(cx, transaction)
+        } else {
+            Ok(self.submit(cx, Phase::Committing, transaction))
+        }
+    }
+
+    fn commit_and_post(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut transaction: Transaction,
+    ) -> Result<Progress, Failure> {
+        if self.units.iter().flat_map(|unit| &unit.doubted).any(|key| database_of_mailbox(key).is_some()) {
+            return Err(Failure::Unsettled);
+        }
+        add_post(&mut transaction, &self.evaluation.view.outbox.publications).map_err(Failure::Refused)?;
+        if cx.backend.mutation.is("PublishBeforeCommit")
+            && let Some(Op { key, action }) = transaction.then.pop()
+        {
+            let request = Request::Transaction(Transaction::single(key, action));
+            let _ = cx.backend.client.submit_data(cx.now, request, self.deadline.attempt);
+        }
+        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        if let Some((mailbox, ..)) = transaction.post()
+            && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
+            && self.inputs.needs.keys().any(|key| group(key) != Some(home))
+        {
+            let keys = vec![Wanted { key: mailbox.clone(), needs_value: false }];
+            self.phase = Phase::Probing(self.round(cx, Mode::Confirmed, keys), transaction);
+            return Ok(Progress::Waits);
+        }
+        Ok(self.submit(cx, Phase::Committing, transaction))
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        cx: &mut Context<'_>,
+        phase: Phase,
+        transaction: Transaction,
+    ) -> Progress {
+        let options = CommitOptions {
+            turn: self.turn,
+            is_merged: self.evaluation.writers.len() > 1,
+            // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
+            is_draining: self.evaluation.writers.len() == 1
+                && transaction.then.iter().any(|op| self.inputs.is_drained_by(op)),
+            ..CommitOptions::default()
+        };
+        cx.backend.commit(cx.now, Owner::Part(Reader::Job(self.id), 0), transaction, options, self.deadline);
+        self.phase = phase;
+        Progress::Waits
+    }
+
+    pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, answer: Answer) -> Result<Progress, Failure> {
+        match answer {
+            Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
+            Answer::Executed { verdict, .. } => {
+                // The commit has ended the turn in every partition.
+                self.turn = None;
+                if matches!(verdict, Verdict::Then(_)) {
+                    return Ok(Progress::Done);
+                }
+                self.conflicts += 1;
+                Ok(self.take_turn(cx))
+            }
+            _ => Err(Failure::Uncertain(None)),
+        }
+    }
+
+    pub(super) fn on_validated(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
+        if !round.is_complete() {
+            self.phase = Phase::Validating(round);
+            Ok(Progress::Waits)
+        } else if !self.note_changes(cx, &round) {
+            Ok(Progress::Done)
+        } else if self.units[0].is_queued && (self.has_turn() || cx.backend.has_old_leaders(cx.now)) {
+            // Even during a turn, keys expire and an absent key appears changed if it shares a bucket with a deleted one.
+            let read = |(key, need): (&Bytes, &Need)| Op {
+                key: key.clone(),
+                action: if need.value { Action::Get } else { Action::Inspect },
+            };
+            let reads =
+                Transaction { then: self.inputs.needs.iter().map(read).collect(), ..Transaction::default() };
+            Ok(self.submit(cx, Phase::Locking, reads))
+        } else {
+            self.on_changed(cx)
+        }
+    }
+
+    pub(super) fn on_locked_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        answer: Answer,
+    ) -> Result<Progress, Failure> {
+        let results = match answer {
+            Answer::Executed { verdict: Verdict::Then(results), .. }
+                if results.len() == self.inputs.needs.len() =>
+            {
+                results
+            }
+            // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still succeed.
+            _ => return Ok(self.take_turn(cx)),
+        };
+        let refreshed = |(old, result): (&Seen, _)| {
+            old.refreshed(
+                if let OpResult::Got(item) = result { item } else { None },
+                !cx.backend.has_old_leaders(cx.now),
+            )
+        };
+        let seen: Option<Vec<Seen>> = self.inputs.seen.values().zip(results).map(refreshed).collect();
+        let Some(seen) = seen else { return Ok(self.take_turn(cx)) };
+        self.read_bytes = seen.iter().map(Seen::bytes).sum();
+        self.begin_evaluation(cx, seen, true)
+    }
+}

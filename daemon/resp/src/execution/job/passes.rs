@@ -1,0 +1,262 @@
+//! Evaluates a job in passes: runs its scripts, and reads what each pass has missed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::Select;
+use haystack_wire::slot::slot_of;
+
+use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
+use crate::commands::script::{Batch, Call, Guessing, Outcome};
+use crate::commands::view::Needs;
+use crate::execution::backend::{Failure, Owner, Reader};
+use crate::execution::evaluation::Evaluation;
+use crate::execution::inputs::Supplement;
+use crate::execution::lister::Lister;
+use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::execution::unit::{Step, Unit};
+use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
+use crate::protocol::reply::Reply;
+
+/// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
+const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
+/// After this many passes, a job commits the commands that miss no data, so that they do not wait for the others.
+const SHARED_PASSES_MAX: u32 = 6;
+/// After this many passes, scripts [imitate](Guessing::Imitation) earlier replies.
+const PASSES_BEFORE_IMITATION: u32 = 4;
+/// The passes that a unit gets without guesses, after it has read too much with them.
+const STRICT_PASSES_MAX: u32 = 32;
+/// Keys are predicted for this many scripts, since a job may end before later ones.
+const PREDICTED_CALLS_MAX: usize = 256;
+/// The most undeclared keys for which a unit queues.
+const HOT_KEYS_MAX: usize = 64;
+/// Each pass reads ahead four times as far as the one before, up to this many rows.
+const AHEAD_ROWS_MAX: u32 = 4096;
+
+impl Job {
+    pub(super) fn begin_evaluation(
+        &mut self,
+        cx: &mut Context<'_>,
+        seen: Vec<Seen>,
+        is_atomic: bool,
+    ) -> Result<Progress, Failure> {
+        self.inputs.reset(&self.units, seen);
+        self.inputs.outbox.classes = cx.backend.audience.classes();
+        self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
+        (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
+        let predicted = self.predicted_keys(cx);
+        if predicted.is_empty() || predicted.len() + self.inputs.needs.len() > KEYS_MAX {
+            return self.evaluate(cx);
+        }
+        let misses = &mut self.evaluation.view.misses;
+        (misses.needs, misses.has_interrupted) = (predicted, true);
+        self.read_missed(cx)
+    }
+
+    /// The undeclared keys that the job's first scripts will probably use.
+    fn predicted_keys(&self, cx: &Context<'_>) -> Needs {
+        let map = cx.backend.client.map().filter(|_| self.units[0].guessed_failure.is_none());
+        let calls = self.evaluation.scripts(&self.units).map(|(call, _)| call).take(PREDICTED_CALLS_MAX);
+        map.map(|map| {
+            cx.predictions.predict(cx.now, calls, &self.inputs, |a, b| {
+                map.group_of(slot_of(a)) == map.group_of(slot_of(b))
+            })
+        })
+        .unwrap_or_default()
+    }
+
+    pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.evaluation_start = cx.now;
+        if self.evaluation.advance(&self.units, &self.inputs)? {
+            self.conclude(cx)
+        } else {
+            Ok(Progress::Calls)
+        }
+    }
+
+    /// Adds the scripts that the job waits for to an interpreter's batch, and returns how many it added.
+    pub(in crate::execution) fn add_scripts(&mut self, batch: &mut Batch, unix_ms: u64) -> usize {
+        // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
+        let unix_ms = *self.unix_ms.get_or_insert(unix_ms);
+        let guessing = match self.passes {
+            _ if self.is_suspect || self.units[0].guessed_failure.is_some() => Guessing::Never,
+            ..PASSES_BEFORE_IMITATION => Guessing::Absence,
+            _ => Guessing::Imitation,
+        };
+        let prepared = |(call, seed): (&Call, u64)| {
+            let mut call = call.clone();
+            (call.scope.context.unix_ms, call.scope.seed, call.scope.guessing) = (unix_ms, seed, guessing);
+            call
+        };
+        let (view, limit) = (&self.evaluation.view, if self.is_suspect { 1 } else { usize::MAX });
+        let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
+        batch.add(view, undeclared, self.evaluation.scripts(&self.units).take(limit).map(prepared))
+    }
+
+    /// Takes the outcomes of the first of those scripts. The interpreter may have stopped before the others.
+    pub(in crate::execution) fn handle_scripts(
+        &mut self,
+        cx: &mut Context<'_>,
+        outcomes: Vec<Result<Outcome, String>>,
+    ) -> Result<Progress, Failure> {
+        let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
+        if let (Some(Ok(first)), Some(Step::Script(call))) = (outcomes.first(), self.units[0].steps.first())
+            && self.evaluation.position() == (0, 0)
+        {
+            cx.predictions.learn(cx.now, call, &self.inputs, first.effects.missed());
+        }
+        for outcome in outcomes {
+            if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
+                return Ok(Progress::Calls);
+            }
+            self.is_suspect &= outcome.is_ok();
+            self.evaluation.handle_script(&self.units, outcome)?;
+            if self.evaluation.advance(&self.units, &self.inputs)? {
+                return self.conclude(cx);
+            }
+        }
+        if may_stop && self.evaluation.stop_early(&self.units) {
+            self.conclude(cx)
+        } else {
+            Ok(Progress::Calls)
+        }
+    }
+
+    /// Reads what the finished pass has missed.
+    pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.passes += 1;
+        if self.passes > PASSES_MAX {
+            return Err(Failure::Refused(Reply::error(format!(
+                "ERR the transaction or script needs more than {PASSES_MAX} rounds of reads that depend on each other; \
+                 declare its keys, or split it"
+            ))));
+        }
+        if let Some(failure) =
+            self.units[0].guessed_failure.clone().filter(|_| self.passes > STRICT_PASSES_MAX)
+        {
+            return Err(*failure);
+        }
+        // Without guesses, each key takes a pass. The job gets a second chance, since another job's script or a single
+        // wrong guess may have caused the suspicion.
+        if self.is_suspect {
+            self.is_suspect = std::mem::replace(&mut self.was_suspect, true);
+        }
+        let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
+        if listings.is_empty() {
+            self.read_missed(cx)
+        } else if self.units.iter().any(|unit| !unit.doubted.is_empty()) {
+            Err(Failure::Unsettled)
+        } else {
+            self.is_atomic &= self.inputs.needs.is_empty();
+            self.list(cx, Box::new(Lister::new(listings)))
+        }
+    }
+
+    /// Sends the lister's next request, or continues the job once all listings are read.
+    pub(super) fn list(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut lister: Box<Lister>,
+    ) -> Result<Progress, Failure> {
+        let before = self.inputs.listings.bytes;
+        let request = lister.next_request(cx.backend, &mut self.inputs.listings)?;
+        self.read_bytes += self.inputs.listings.bytes - before;
+        if self.read_bytes + lister.bytes() > RESULT_BYTES_MAX {
+            Err(Failure::too_large())
+        } else if let Some(request) = request {
+            cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+            (self.phase, self.supplement_start) = (Phase::Listing(lister), cx.now);
+            Ok(Progress::Waits)
+        } else if self.evaluation.view.misses.is_empty() {
+            self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+            self.evaluate(cx)
+        } else {
+            self.read_missed(cx)
+        }
+    }
+
+    /// Runs a script again in a new job if it has exceeded a limit, since guesses make it read keys that it may not need.
+    pub(super) fn retry_without_guesses(&mut self, failure: Failure) -> Result<Progress, Failure> {
+        match (&mut self.units[..], &failure) {
+            ([unit @ Unit { guessed_failure: None, is_pipeline: false, .. }], Failure::Refused(_))
+                if unit.steps.iter().any(|step| matches!(step, Step::Script(_))) =>
+            {
+                (unit.guessed_failure, unit.is_solo) = (Some(Box::new(failure)), true);
+                self.evaluation.results.clear();
+                Ok(Progress::Done)
+            }
+            _ => Err(failure),
+        }
+    }
+
+    fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        let may_requeue = self.may_requeue();
+        let missed = &mut self.evaluation.view.misses.needs;
+        let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
+        check_key_count(self.inputs.needs.len() + new_keys().count())?;
+        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        if self
+            .units
+            .iter()
+            .flat_map(|unit| &unit.doubted)
+            .any(|doubted| new_keys().any(|key| group(key) == group(doubted)))
+        {
+            return Err(Failure::Unsettled);
+        }
+        if may_requeue && missed.len() <= HOT_KEYS_MAX {
+            let hot = new_keys().filter(|key| is_contended(cx.contended, cx.now, key));
+            let hot: Needs = hot.map(|key| (key.clone(), missed[key].clone())).collect();
+            if !hot.is_empty() {
+                return Ok(self.requeue(hot));
+            }
+            if self.inputs.needs.is_empty() && self.inputs.listings.is_empty() {
+                self.first_missed = missed.clone();
+            }
+        }
+        // More rows of the same versions belong to the same snapshot, whenever they are read.
+        self.is_atomic &= new_keys().next().is_none();
+        for (select, ahead) in missed.values_mut().flat_map(|need| &mut need.selects) {
+            if *ahead > 0 && matches!(select, Select::Range { .. }) {
+                *ahead = 4_u32.saturating_pow(self.passes).min(AHEAD_ROWS_MAX).max(*ahead);
+            }
+        }
+        let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { Mode::Peek };
+        self.supplement_start = cx.now;
+        self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
+        Ok(Progress::Waits)
+    }
+
+    pub(super) fn on_supplemented(
+        &mut self,
+        cx: &mut Context<'_>,
+        round: Round,
+    ) -> Result<Progress, Failure> {
+        self.read_bytes = self.inputs.bytes() + round.bytes;
+        if self.read_bytes > RESULT_BYTES_MAX {
+            return Err(Failure::too_large());
+        }
+        if !round.is_complete() {
+            self.phase = Phase::Supplementing(round);
+            return Ok(Progress::Waits);
+        }
+        let misses = std::mem::take(&mut self.evaluation.view.misses);
+        if misses.has_interrupted {
+            // The view shares the rows read so far, which would have to be copied before more are added.
+            self.evaluation.view = Default::default();
+        }
+        match self.inputs.supplement(&misses, round.seen) {
+            Supplement::Confirms => self.conclude(cx),
+            Supplement::Extends if !misses.has_interrupted && cx.backend.mutation.is("GuessCommitted") => {
+                self.conclude(cx)
+            }
+            Supplement::Extends => {
+                self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
+                self.evaluate(cx)
+            }
+            Supplement::Conflicts(key) => {
+                cx.mark_contended(&key);
+                self.on_changed(cx)
+            }
+        }
+    }
+}
