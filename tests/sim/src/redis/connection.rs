@@ -198,11 +198,13 @@ impl Connection {
         self.socket.borrow_mut().messages.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Repeats a command while it gets `TRYAGAIN`.
+    /// Repeats a command while it gets `TRYAGAIN` or `OOM`. A full disk refuses even `HAYSTACK.RESOLVE`.
     pub(super) async fn retry(&mut self, command: Command) -> Result<Reply, Violation> {
         loop {
             match self.ask(vec![command.clone()]).await? {
-                Reply::Error(text) if text.starts_with("TRYAGAIN") => self.think().await,
+                Reply::Error(text) if text.starts_with("TRYAGAIN") || text.starts_with("OOM") => {
+                    self.think().await
+                }
                 reply => return Ok(reply),
             };
         }

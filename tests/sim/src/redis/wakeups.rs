@@ -47,7 +47,7 @@ pub(super) async fn wait(mut io: Connection) -> Check {
         io.ledger().waiters.owed.push(write.clone());
         match io.ask(vec![command(&blocking.replace("key", &key))]).await? {
             Reply::Array(_) | Reply::Bulk(_) => io.ledger().count("waiters_woken"),
-            Reply::Error(text) if text.contains("has not joined a cluster") => {}
+            Reply::Error(text) if text.starts_with("OOM") || text.contains("has not joined a cluster") => {}
             reply if io.settings.forgets_outcomes && fate(&reply)? == WriteOutcome::Unknown => {}
             reply => return Err(unexpected(&reply)),
         }
