@@ -138,6 +138,9 @@ pub fn gateway(data: &[u8]) {
         let Parsed::Request(words) = request else { continue };
         may_quit |= words[0].eq_ignore_ascii_case(b"quit")
             || words.get(1).is_some_and(|word| word.eq_ignore_ascii_case(b"kill"));
+        // A blocked client whose input has ended is closed without a reply.
+        let name = words[0].to_ascii_lowercase();
+        may_quit |= ["bl", "br", "bz", "xread"].iter().any(|start| name.starts_with(start.as_bytes()));
         let reply = scope.call(words);
         for protocol in [Protocol::V2, Protocol::V3] {
             let mut output = Vec::new();
