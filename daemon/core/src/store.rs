@@ -213,6 +213,8 @@ counters! {
     recoveries,
     /// Expired keys freed.
     keys_expired,
+    /// Rows of collections that were set, removed or freed.
+    rows_changed,
     /// Turns on contended keys that were granted here.
     turns_granted,
     /// Turns whose holder neither committed nor released them in time.

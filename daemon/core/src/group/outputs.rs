@@ -19,6 +19,8 @@ use crate::directory::machine::{DirectoryCommand, Rejection};
 
 /// A follower applies at most this many entries at once. Only a long Sync decides more.
 pub(super) const APPLIED_MAX: u64 = 32 * 1024;
+/// A follower also pauses once the entries have changed this many rows, since one entry can change thousands.
+const APPLIED_ROWS_MAX: u64 = 32 * 1024;
 
 impl Group {
     /// Like [`Self::pump`], but applies every decided entry, however long that takes.
@@ -130,7 +132,8 @@ impl Group {
     pub(super) fn apply(&mut self, now: Instant, upto: LogIndex, sink: &mut Sink) {
         let mut index = self.replica.broadcast.applied();
         let mut prefetched = index;
-        let pause_at = index + APPLIED_MAX;
+        let mut pause_at = index + APPLIED_MAX;
+        let rows_end = self.store().map_or(0, |store| store.stats().rows_changed) + APPLIED_ROWS_MAX;
         while index < upto && !self.is_halted() {
             let awaits_split = index < self.replica.broadcast.view_start()
                 && self
@@ -155,6 +158,9 @@ impl Group {
             match (entry.kind, &mut self.replica.machine) {
                 (EntryKind::Command, Machine::Data(store)) => {
                     let outcome = store.apply(index, entry.body);
+                    if store.stats().rows_changed >= rows_end {
+                        pause_at = index + 1;
+                    }
                     if matches!(outcome, Outcome::Refused(Refusal::Malformed)) {
                         self.replica.halt(now, index, sink);
                         break;

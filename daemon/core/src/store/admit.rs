@@ -153,6 +153,7 @@ impl Store {
             sets: Some(value.map_or(0, |value| value.len() as u64)),
             opens: false,
             posts: 0,
+            rows: 0,
         }))
     }
 

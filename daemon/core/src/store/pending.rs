@@ -25,6 +25,8 @@ pub struct Admission {
     pub opens: bool,
     /// Bytes of the command's post, which are not part of `growth`.
     pub posts: u32,
+    /// The rows of this partition's collections that the command may change.
+    pub rows: u32,
 }
 
 /// The [`Admission`]s of the leader's appended but unapplied entries.
@@ -38,6 +40,8 @@ pub struct Pending {
     pub sessions: u64,
     /// Bytes of the pending entries' posts.
     pub posts: u64,
+    /// The rows that the pending entries may change.
+    pub rows: u64,
     /// The pending entries' admissions, in log order.
     entries: VecDeque<Admission>,
     /// How many of the first entries are in the index.
@@ -72,6 +76,7 @@ impl Pending {
     /// Notes an entry that was appended.
     pub fn push(&mut self, admission: Admission) {
         self.growth += admission.growth;
+        self.rows += u64::from(admission.rows);
         self.posts += u64::from(admission.posts);
         self.sessions += u64::from(admission.opens);
         self.entries.push_back(admission);
@@ -84,6 +89,7 @@ impl Pending {
     pub fn pop(&mut self) {
         let admission = self.entries.pop_oldest().expect("what is applied was appended");
         self.growth -= admission.growth;
+        self.rows -= u64::from(admission.rows);
         self.posts -= u64::from(admission.posts);
         self.sessions -= u64::from(admission.opens);
         if self.indexed > 0 {

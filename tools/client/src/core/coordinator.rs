@@ -20,8 +20,7 @@ use haystack_wire::ids::{SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
-    Action, Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict,
-    Wanted,
+    Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
@@ -103,8 +102,7 @@ impl Coordinator {
     /// See [`Data::work_time`].
     pub(super) fn work_time(&self) -> Duration {
         let Transaction { conditions, then, otherwise } = &self.transaction;
-        let rows =
-            then.iter().map(|op| if let Action::Edit(edit) = &op.action { edit.rows.len() } else { 0 });
+        let rows = then.iter().map(|op| op.action.edited_rows());
         work_time(conditions.len() + then.len() + otherwise.len() + rows.sum::<usize>())
     }
 

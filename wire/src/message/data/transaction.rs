@@ -218,6 +218,11 @@ impl Action {
         }
     }
 
+    /// The number of a collection's rows that the action sets or removes.
+    pub fn edited_rows(&self) -> usize {
+        if let Self::Edit(edit) = self { edit.rows.len() } else { 0 }
+    }
+
     /// Whether the action's result holds the stored value.
     pub const fn returns_value(&self) -> bool {
         matches!(self, Self::Get | Self::GetNonEmpty)

@@ -28,6 +28,11 @@ const COPY_BYTES: u64 = 2048;
 const COPIED_BYTES_MAX: u64 = 32 << 20;
 /// The maximum size of a `Finish` call: a transaction's updates, plus the keys that it unlocks unchanged.
 const FINISH_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + 128 * 1024;
+/// Larger edits are refused while this many rows are appended but not applied. A leader applies all decided entries
+/// at once, and the log's limit in bytes would allow over a million short rows.
+const PENDING_ROWS_MAX: u64 = 32 << 10;
+/// An edit of up to this many rows is admitted however many rows are pending.
+const SMALL_EDIT_ROWS_MAX: u32 = 128;
 /// Bytes of an operation's result, excluding its value.
 const RESULT_OVERHEAD: u64 = 24;
 /// A transaction with more operations than this is large: even its results without values count towards its session's
@@ -52,6 +57,7 @@ impl Store {
         if bytes.len() > limit {
             return Err(Refusal::TooLarge { limit: limit as u64 });
         }
+        let mut rows = 0;
         let growth = match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
                 return self.admit_execute(session, seq, ack_below, &transaction, &remote, pending);
@@ -73,11 +79,12 @@ impl Store {
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
                 self.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
-                let rows = updates
+                rows = updates
                     .iter()
-                    .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 });
+                    .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 })
+                    .sum();
                 // No home partition decides on this many rows.
-                if rows.sum::<usize>() > EDITED_ROWS_MAX {
+                if rows > EDITED_ROWS_MAX {
                     return Err(Refusal::Malformed);
                 }
                 bytes.len() as u64
@@ -94,7 +101,7 @@ impl Store {
                 return Err(Refusal::Forbidden);
             }
         };
-        Ok(Admitted::Append(Admission { growth, ..Admission::default() }))
+        Ok(Admitted::Append(Admission { growth, rows: rows as u32, ..Admission::default() }))
     }
 
     fn admit_execute(
@@ -122,8 +129,14 @@ impl Store {
         }
         let remotes = remotes(remote);
         let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
+        let mut rows = 0;
         if transaction.ops().any(|op| matches!(op.action, Action::Edit(_))) {
             self.check_edits(transaction)?;
+            let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
+            rows = local.map(|op| op.action.edited_rows() as u32).sum();
+            if rows > SMALL_EDIT_ROWS_MAX && pending.rows >= PENDING_ROWS_MAX {
+                return Err(Refusal::Overloaded);
+            }
         }
         // Worst-case bytes of written records (`grown`) and of values in the cached reply (`pins`).
         let (mut grown, mut pins, mut longest) = (0, 0, 0);
@@ -220,6 +233,7 @@ impl Store {
             sets: Some(longest),
             opens: false,
             posts,
+            rows,
         }))
     }
 

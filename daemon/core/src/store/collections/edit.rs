@@ -25,6 +25,7 @@ impl Store {
             self.create(key, edit.kind)
         });
         let before = cost(collection.rows(), collection.head.bytes);
+        self.stats.rows_changed += edit.rows.len() as u64;
         let mut keys = Vec::new();
         for rows in edit.rows.chunks(PREFETCHED_ROWS) {
             keys.clear();

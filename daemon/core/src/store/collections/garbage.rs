@@ -79,6 +79,7 @@ impl Store {
                 break;
             }
         }
+        self.stats.rows_changed += keys.len() as u64;
         for key in keys {
             self.set_row(Some(Table::Rows), &key, None);
         }

@@ -6,10 +6,14 @@ use super::*;
 
 /// Sets rows of 4 KiB in the list `a`.
 fn push(leader: &Leader, seq: u64, numbers: std::ops::Range<u16>) -> Call {
+    push_values(leader, seq, numbers, 4096)
+}
+
+fn push_values(leader: &Leader, seq: u64, numbers: std::ops::Range<u16>, len: usize) -> Call {
     let row = |number: u16| RowState {
         index: Index::Order,
         subkey: number.to_be_bytes().to_vec().into(),
-        value: Some(vec![0; 4096].into()),
+        value: Some(vec![0; len].into()),
     };
     let rows = numbers.map(row).collect();
     let edit = Edit { kind: Type::List, base: Base::Own, metadata: Bytes::new(), expiry: Expiry::Keep, rows };
@@ -93,4 +97,32 @@ fn a_full_partition_frees_its_garbage_and_lets_writers_retry_meanwhile() {
         leader.settle();
     }
     assert_eq!(leader.store().record_bytes(), 0);
+}
+
+#[test]
+fn a_large_edit_is_refused_while_many_rows_are_pending_but_a_small_one_is_not() {
+    let mut leader = Leader::new();
+    let calls = [(1, 33_000), (2, 1000), (3, 10)].map(|(seq, rows)| push_values(&leader, seq, 0..rows, 0));
+    let ids = calls.each_ref().map(|call| leader.submit(encode_whole(call)));
+    leader.settle();
+    assert_eq!(ids.map(|id| leader.refusal(id)), [None, Some(Refusal::Overloaded), None]);
+    assert!(leader.serves(&calls[1]));
+}
+
+#[test]
+fn a_follower_pauses_in_a_backlog_of_few_entries_that_edit_or_free_many_rows() {
+    let mut leader = Leader::new();
+    let delete = leader.transact(2, Transaction::single("a".into(), Action::Delete));
+    let calls = [push_values(&leader, 1, 0..30_000, 0), delete];
+    let Alone { group, now, sink, .. } = &mut leader.alone;
+    let log = &mut group.replica.broadcast;
+    for call in calls.into_iter().chain(vec![Call::Tick { free: 250 }; 15]) {
+        log.propose(Entry { kind: EntryKind::Command, body: stamp(1, &encode_whole(&call)) }).unwrap();
+    }
+    log.step_down(*now);
+    log.decide_all(*now);
+    group.pump(*now, sink);
+    assert_eq!(leader.store().collection_rows(), 26_000);
+    leader.pass(50);
+    assert!(!leader.store().has_collections());
 }
