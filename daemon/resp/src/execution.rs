@@ -9,6 +9,7 @@ pub(crate) mod executor;
 mod inputs;
 mod job;
 pub(crate) mod keyspace;
+mod large_edits;
 mod lister;
 pub(crate) mod lookups;
 pub(crate) mod orphans;

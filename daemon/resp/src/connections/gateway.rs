@@ -373,6 +373,7 @@ impl Gateway {
         earliest([
             has_work.then_some(now),
             backend.client.poll_wakeup(now),
+            backend.next_large_edit(),
             executor.poll_timeout(),
             self.shared.pubsub.poll_timeout(now, backend),
             self.next_wakeup(now),
@@ -393,6 +394,7 @@ impl Gateway {
         if shared.backend.client.poll_timeout().is_some_and(|at| at <= now) {
             shared.backend.client.handle_timeout(now);
         }
+        shared.backend.start_large_edits(now);
         shared.executor.handle_timeout(now, &mut shared.backend);
         self.deliver(now);
         self.run_wakeups(now);

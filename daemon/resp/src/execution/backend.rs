@@ -22,6 +22,7 @@ use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::cursors::Cursors;
+use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
@@ -166,6 +167,7 @@ pub(crate) struct Backend {
     /// Whether the cluster's feature level allows collections.
     pub(crate) has_collections: bool,
     flights: IdMap<OpId, Flight>,
+    large_edits: LargeEdits<(Request, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     /// The results of commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,
@@ -294,6 +296,7 @@ impl Backend {
             old_leaders_until: Instant::ZERO,
             has_collections: true,
             flights: IdMap::default(),
+            large_edits: LargeEdits::new(),
             ended: VecDeque::new(),
             posted: VecDeque::new(),
             doubts,
@@ -329,10 +332,38 @@ impl Backend {
         deadline: Deadline,
     ) {
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
+        let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
+        let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
+        let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
         let is_plain = options == CommitOptions::default();
         let request =
             if is_plain { Request::Transaction(transaction) } else { Request::Commit(transaction, options) };
-        self.submit(now, owner, request, deadline);
+        if !is_large {
+            return self.submit(now, owner, request, deadline);
+        }
+        // A commit that started just before its deadline would probably end with an unknown outcome.
+        let until = deadline.attempt - deadline.attempt.saturating_since(now) / 3;
+        self.large_edits.push(owner, home, rows, until, (request, deadline));
+        self.start_large_edits(now);
+    }
+
+    /// Sends the large commits for which there is room, and fails those that have waited too long.
+    pub(crate) fn start_large_edits(&mut self, now: Instant) {
+        while self.large_edits.has_waiting()
+            && let Some((owner, ready)) = self.large_edits.poll(now)
+        {
+            match ready {
+                Some((request, deadline)) => self.submit(now, owner, request, deadline),
+                None => self
+                    .ended
+                    .push_back((owner, Err(Failure::timeout("too many large writes were ahead of it")))),
+            }
+        }
+    }
+
+    /// When to call [`Self::start_large_edits`] next.
+    pub(crate) fn next_large_edit(&self) -> Option<Instant> {
+        self.large_edits.poll_timeout()
     }
 
     pub(crate) fn submit(
@@ -372,7 +403,10 @@ impl Backend {
         };
         match submitted {
             Ok(op) => self.track(op, Flight { owner, purpose, is_new, post, deadline }),
-            Err(error) => self.ended.push_back((owner, Err(Failure::definite(error)))),
+            Err(error) => {
+                self.large_edits.finish(owner);
+                self.ended.push_back((owner, Err(Failure::definite(error))));
+            }
         }
     }
 
@@ -383,6 +417,9 @@ impl Backend {
 
     /// Stops retrying an owner's write. If the write may have reached a leader, it is then fenced as after a timeout.
     pub(super) fn give_up(&mut self, now: Instant, owner: Owner) {
+        if self.large_edits.cancel(owner) {
+            return self.ended.push_back((owner, Err(Failure::cancelled())));
+        }
         let is_its_write =
             |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write);
         if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
@@ -437,6 +474,9 @@ impl Backend {
                 self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_)));
                 if outcome.is_ok() && !matches!(flight.purpose, Purpose::Peek) {
                     self.answered.insert(group, now);
+                }
+                if self.large_edits.finish(flight.owner) {
+                    self.start_large_edits(now);
                 }
                 self.end(now, flight, outcome);
             }
