@@ -91,7 +91,7 @@ pub(super) struct Backup {
     locks: Tree,
     heads: Tree,
     rows: Tree,
-    /// Acknowledged collections that have changed since the freeze. Their rows are no longer saved.
+    /// Acknowledged collections that have changed since the freeze, and those deleted before it. Their rows are not saved.
     finished: BTreeSet<CollectionId>,
     /// The collections of locked keys. The client reads their rows only after it has resolved their transaction.
     pinned: BTreeMap<Box<[u8]>, Collection>,

@@ -20,9 +20,23 @@ use crate::mutation::mutated;
 impl Backup {
     /// Whether the client may still read this row of [`Table::Rows`].
     pub(super) fn needs_row(&self, key: &[u8]) -> bool {
-        CollectionId::split_row_key(key).is_some_and(|(id, ..)| {
-            self.pinned_ids.contains(&id) || self.received != Received::All && !self.finished.contains(&id)
-        })
+        CollectionId::split_row_key(key).is_some_and(|(id, ..)| self.needs(id))
+    }
+
+    fn needs(&self, id: CollectionId) -> bool {
+        self.pinned_ids.contains(&id) || self.received != Received::All && !self.finished.contains(&id)
+    }
+
+    /// Whether the client may still read the collection that this row of [`Table::Garbage`] names.
+    pub(in crate::store) fn needs_garbage(&self, garbage: &Record<'_>) -> bool {
+        !self.includes(garbage) && self.needs_row(garbage.key)
+    }
+
+    /// Stops saving the rows of the collection `id`, if its row of [`Table::Garbage`] predates the freeze.
+    pub(in crate::store) fn skip_old_garbage(&mut self, id: CollectionId, garbage: &Record<'_>) {
+        if self.includes(garbage) && self.needs(id) {
+            self.finished.insert(id);
+        }
     }
 
     /// The collection that the key held at the freeze, if the client may still read it.

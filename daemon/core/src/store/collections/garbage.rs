@@ -28,8 +28,13 @@ impl Store {
     /// Whether a leader should propose ticks that free garbage. While a frozen state needs the rows, freeing would only
     /// move them to its overlay.
     pub fn can_free_garbage(&self) -> bool {
+        let next = || self.table(Table::Garbage).iter(None).next();
         self.garbage() > 0
-            && self.overlays.backups.is_empty()
+            && !self
+                .overlays
+                .backups
+                .iter()
+                .any(|backup| next().is_some_and(|row| backup.needs_garbage(&row)))
             && self.overlay_bytes() <= self.limits.overlay / 4
     }
 
@@ -60,6 +65,9 @@ impl Store {
     pub(super) fn free_garbage(&mut self, mut budget: u64) {
         while budget > 0 && self.garbage() > 0 {
             let Some(id) = self.garbage_ids().next() else { return };
+            if let Some(row) = self.tables[Table::Garbage as usize].get(&id.first_key()) {
+                self.overlays.backups.iter_mut().for_each(|backup| backup.skip_old_garbage(id, &row));
+            }
             self.overlays.set_freeing_garbage(true);
             budget = self.free_rows(id, budget);
             self.overlays.set_freeing_garbage(false);

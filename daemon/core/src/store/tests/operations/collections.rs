@@ -156,8 +156,6 @@ fn freeing_garbage_pauses_for_frozen_states_and_never_overruns_them() {
     log.store.thaw();
     log.store.end_checkpoint();
     assert!(log.store.next_due().is_some());
-    log.store.begin_backup(1, LogIndex(log.next), 1);
-    assert!(log.store.next_due().is_none());
 }
 
 #[test]

@@ -62,3 +62,26 @@ fn a_backup_of_one_key_saves_nothing_else() {
     let page = log.store.backup_page(BACKUP, None, usize::MAX).unwrap();
     assert!(page.collections.into_iter().map(|it| (it.listed.key, it.rows.rows)).eq([(B, rows)]));
 }
+
+#[test]
+fn a_backup_neither_saves_nor_holds_up_garbage_that_is_older_than_it() {
+    let (mut log, _) = frozen(|log| {
+        log.run(1, &B, push(0..1000));
+        log.run(1, &B, Action::Delete);
+    });
+    assert!(log.store.can_free_garbage());
+    log.call(1, &Call::Tick { free: 200 });
+    assert!(log.store.garbage() == 0 && log.store.backup_bytes() < 100);
+}
+
+#[test]
+fn a_backup_holds_up_only_the_garbage_that_it_may_still_read() {
+    for (only, is_needed) in [(None, true), (Some(A), true), (Some(B), false)] {
+        let (mut log, rows) = frozen(|log| _ = log.run(1, &A, push(0..1000)));
+        only.inspect(|key| log.store.restrict_backup(BACKUP, key));
+        log.run(1, &A, Action::Delete);
+        assert_eq!(log.store.can_free_garbage(), !is_needed);
+        log.call(1, &Call::Tick { free: 200 });
+        assert_eq!(frozen_rows(&log, A) == rows, is_needed);
+    }
+}
