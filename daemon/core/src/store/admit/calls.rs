@@ -14,7 +14,7 @@ use haystack_wire::message::data::{
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
-use super::edits::{added_by, claim_overhead};
+use super::edits::{added_by, claim_overhead, move_sources};
 use super::{Admitted, Request, record_bytes};
 use crate::store::calls::{Remotes, local_keys, remotes};
 use crate::store::sessions::{Window, window};
@@ -217,7 +217,8 @@ impl Store {
             // Near the memory limit, refine the estimate by subtracting the records that the writes replace, and the
             // replies that the request acknowledges.
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
-            grown = local.map(|op| self.growth_of(&op.key, &op.action, true)).sum();
+            let sources = move_sources(transaction);
+            grown = local.map(|op| self.growth_of(&op.key, &op.action, !sources.contains(&op.key))).sum();
             let freed = session.map_or(0, |session| session.freed(request.forgets_below(pending)));
             if !self.fits(grown + large_reply, freed, pending)
                 && !self.may_exceed_limit(transaction, &remotes, grown, large_reply)
@@ -354,7 +355,7 @@ impl Store {
             .filter(|it| matches!(it.test, Test::Version(_) | Test::Absent))
             .map(|it| &it.key)
             .collect();
-        then.iter().all(|op| pinned.contains(&op.key))
+        then.iter().all(|op| pinned.contains(&op.key) || matches!(op.action, Action::Post { .. }))
     }
 
     /// Whether a full partition admits a `Prepare` whose `growth` may only replace the records that it locks. The call

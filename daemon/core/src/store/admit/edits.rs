@@ -48,6 +48,13 @@ fn is_well_formed(ops: &[Op]) -> bool {
     })
 }
 
+/// The keys whose rows the transaction moves to other keys. Replacing such a key frees nothing.
+pub(super) fn move_sources(transaction: &Transaction) -> BTreeSet<&Bytes> {
+    let all = edits(&transaction.then).chain(edits(&transaction.otherwise));
+    all.filter_map(|(_, edit)| if let Base::Moved(source) = &edit.base { Some(source) } else { None })
+        .collect()
+}
+
 /// The memory of a collection without rows.
 fn empty_bytes(key: &[u8], metadata: &[u8]) -> u64 {
     record_bytes(key, &[]) + record_bytes(key, metadata) + HEAD_BYTES

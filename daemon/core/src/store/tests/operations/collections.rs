@@ -5,7 +5,7 @@ mod random;
 
 use std::ops::Range;
 
-use haystack_wire::message::data::{Failure, TRANSACTION_BYTES_MAX, Verdict};
+use haystack_wire::message::data::{Failure, Feed, TRANSACTION_BYTES_MAX, Verdict};
 use haystack_wire::message::rows::{
     Base, EDITED_ROWS_MAX, Edit, End, Found, Index, ROW_BYTES_MAX, RowState, Select, Selection, Type,
 };
@@ -236,6 +236,7 @@ fn a_full_store_without_overdraft_admits_edits_that_do_not_grow_it() {
     let mut log = Log::new();
     log.transact(1, all([(A, push(0..100)), (B, push(0..1))]), false);
     log.store.set_limits(Limits { memory: 0, ..Limits::default() });
+    let notification = Action::Post { feed: Feed::Messages, payload: "moved".into() };
     let read_at = |index, transaction| Transaction {
         conditions: [A, B].map(|key| Condition { key, test: Test::Version(version(index)) }).into(),
         ..transaction
@@ -253,6 +254,12 @@ fn a_full_store_without_overdraft_admits_edits_that_do_not_grow_it() {
             Some(Refusal::Full),
         ),
         (all([(C, push(0..1))]), Some(Refusal::Full)),
+        (read_at(1, all([(A, take_from(B)), (B, take_from(A))])), None),
+        (
+            read_at(1, all([(A, edit(Base::Moved(B), 1..50, Some(10))), (B, take_from(A))])),
+            Some(Refusal::Full),
+        ),
+        (read_at(1, all([(A, pop(0..1)), (B, push(1..2)), (C, notification)])), None),
     ] {
         assert_eq!(log.refusal_of(transaction.clone(), Vec::new()), refusal, "{transaction:?}");
     }
