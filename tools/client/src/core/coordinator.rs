@@ -16,11 +16,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
-use haystack_wire::ids::{SessionId, Slot, Version};
+use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
-    Call, Decision, Failure, Item, Query, Response, Transaction, TransactionId, UNCOMMITTED, Verdict, Wanted,
+    Call, Decision, Failure, Observed, Query, Response, Test, Transaction, TransactionId, UNCOMMITTED,
+    Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
@@ -127,7 +128,11 @@ impl Coordinator {
         is_fencing: bool,
     ) -> Bytes {
         let Some((session, seq)) = session else {
-            return encode_whole(&Query::Read { keys: distinct_keys(&self.transaction) });
+            let keys = distinct_keys(&self.transaction);
+            // Only the answer to an `Observe` tells a collection from an empty string.
+            let tests_empty =
+                self.transaction.conditions.iter().any(|it| it.test == Test::Value(Bytes::new()));
+            return encode_whole(&if tests_empty { Query::Observe { keys } } else { Query::Read { keys } });
         };
         if is_fencing {
             return fence(session, seq, &self.home_key());
@@ -151,10 +156,24 @@ impl Coordinator {
         keys.into_values().map(|key| TurnRequest::Release { turn, key: key.clone() }).collect()
     }
 
-    /// Evaluates a transaction that only reads, given the items of `keys`.
-    fn evaluate(&self, keys: &[Wanted], items: &[Option<Item>]) -> Verdict {
-        let read = |key: &Bytes, _| items[keys.binary_search_by(|wanted| wanted.key.cmp(key)).ok()?].clone();
-        self.transaction.evaluate(read).0
+    /// Evaluates a transaction that only reads, given the response for `keys`. Returns `None` for an invalid response.
+    fn evaluate(&self, keys: &[Wanted], group: GroupId, response: Response) -> Option<Answer> {
+        let item = |observed| if let Observed::Present(item) = observed { Some(item) } else { None };
+        let (index, items, excerpts) = match response {
+            Response::Items { at, items } => (at, items, Vec::new()),
+            Response::Observed { at, keys } => (at, keys.into_iter().map(item).collect(), Vec::new()),
+            Response::Fetched { at, keys, excerpts } => (at, keys.into_iter().map(item).collect(), excerpts),
+            Response::TooLarge => return Some(TOO_LARGE),
+            _ => return None,
+        };
+        let position = |key: &Bytes| keys.binary_search_by(|wanted| wanted.key.cmp(key)).ok();
+        let read = |key: &Bytes, _| items[position(key)?].clone();
+        let is_collection =
+            |key: &Bytes| excerpts.binary_search_by_key(&position(key), |it| Some(it.key as usize)).is_ok();
+        (items.len() == keys.len()).then(|| Answer::Executed {
+            at: Version { group, index },
+            verdict: self.transaction.evaluate_typed(read, is_collection).0,
+        })
     }
 }
 
@@ -273,18 +292,12 @@ impl Client {
         let group = op.group;
         let Some(coordinator) = op.coordinator() else { return };
         match (&coordinator.phase, outcome) {
-            (Phase::Reading(keys), Outcome::Response(response)) => match take_response(response) {
-                Response::Items { at: index, items } if items.len() == keys.len() => {
-                    let verdict = coordinator.evaluate(keys, &items);
-                    self.complete_data(
-                        now,
-                        key,
-                        Ok(Answer::Executed { at: Version { group, index }, verdict }),
-                    );
+            (Phase::Reading(keys), Outcome::Response(response)) => {
+                match coordinator.evaluate(keys, group, take_response(response)) {
+                    Some(answer) => self.complete_data(now, key, Ok(answer)),
+                    None => self.stats.malformed += 1,
                 }
-                Response::TooLarge => self.complete_data(now, key, Ok(TOO_LARGE)),
-                _ => self.stats.malformed += 1,
-            },
+            }
             (Phase::Executing, Outcome::Executed { at, decision }) => match decode_decision(decision) {
                 Some(decision) => self.on_decided(now, key, *at, decision),
                 None => self.stats.malformed += 1,

@@ -4,7 +4,7 @@ use std::io::Write as _;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::{fs, thread};
 
-use haystack_client::{BlockingClient, ClientError, CollectionType, ListOptions};
+use haystack_client::{BlockingClient, ClientError, CollectionType, Condition, ListOptions, Txn};
 use haystack_e2e::process::outcome;
 use haystack_e2e::{binary, ctl_command, poll, ports};
 use haystack_wire::keys::Rights;
@@ -226,6 +226,9 @@ fn data_commands_name_collections_and_keep_databases_apart() {
     assert!(matches!(&listed[..], [Ok(_), Err(ClientError::Collection { key, .. })] if key == "log"));
     let typed = client.list_with(ListOptions::prefix("q").with_collections()).next();
     assert_eq!(typed.unwrap().unwrap().collection, Some(CollectionType::List));
+    let is_empty_string =
+        |key: &str| client.txn(Txn::new().when(Condition::value(key, ""))).unwrap().succeeded;
+    assert_eq!(["empty", "queue", "absent"].map(is_empty_string), [true, false, false]);
 
     let watch = spawn(&mut command(&cluster, "watch --prefix= --db 2"));
     watch.logs_until("watching");
