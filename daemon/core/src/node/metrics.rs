@@ -277,7 +277,7 @@ impl Source<'_> {
     }
 
     /// Memory usage by category. The executable and the allocator's free lists are not included.
-    fn memory(&self) -> [Counter; 9] {
+    fn memory(&self) -> [Counter; 10] {
         let groups = || self.worker.groups();
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
         let gauge = |name, about, count| Counter { name, about, count };
@@ -289,6 +289,7 @@ impl Source<'_> {
                 "Deadlines, transaction locks and watch history.",
                 stores(Store::table_bytes),
             ),
+            gauge("feeds_bytes", "Recent pub/sub messages and notifications.", stores(Store::feed_bytes)),
             gauge("snapshots_bytes", "Copy-on-write data of open snapshots.", stores(Store::overlay_bytes)),
             gauge("backups_bytes", "Old values kept for backups in progress.", stores(Store::backup_bytes)),
             gauge(

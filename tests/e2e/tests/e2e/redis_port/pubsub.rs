@@ -3,7 +3,7 @@
 use std::{fs, thread};
 
 use haystack_e2e::process::outcome;
-use haystack_e2e::{poll, text};
+use haystack_e2e::{metrics, poll, ports, text};
 
 use super::ordinary::{check, each, fill, run, start};
 use super::raw::Raw;
@@ -194,4 +194,14 @@ fn keyspace_notifications_are_a_setting_of_the_whole_cluster() {
         check(&mut store.raw(2), &format!("SELECT {database}; PEXPIRE b 1"), ":1");
         assert_eq!(next_payload(subscriber), "expired");
     }
+}
+
+#[test]
+fn recent_messages_appear_in_the_memory_metrics() {
+    let address = ports::address();
+    let (_cluster, connect) = start(1, &format!("--metrics={address}"));
+    let _subscriber = subscribed(connect(), "SUBSCRIBE news");
+    check(&mut connect(), &format!("PUBLISH news {}", "x".repeat(50_000)), ":1");
+    let bytes = || metrics::value(&metrics::get(&address, "/metrics").1, "haystack_memory_feeds_bytes", "");
+    poll("the message to be counted", || (bytes() > 50_000.0).then_some(()));
 }
