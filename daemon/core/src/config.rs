@@ -272,6 +272,11 @@ impl Config {
         self.memory_limit / 8
     }
 
+    /// The bytes of all feeds on the node, beyond which its leaders keep each feed small. One full feed always fits.
+    pub(crate) fn feed_budget(&self) -> u64 {
+        (self.memory_limit / 8).max(64 << 20)
+    }
+
     /// The description of this node that is sent to peers.
     pub fn info(&self, node: NodeId) -> NodeInfo {
         NodeInfo {

@@ -402,6 +402,13 @@ impl Group {
         self.requests.set_headroom(headroom);
     }
 
+    /// Sets [`Limits::are_feeds_crowded`].
+    pub(crate) fn set_feeds_crowded(&mut self, are_feeds_crowded: bool) {
+        if let Machine::Data(store) = &mut self.replica.machine {
+            store.set_limits(Limits { are_feeds_crowded, ..*store.limits() });
+        }
+    }
+
     /// Prefetches the replica's heap data into the CPU cache. The struct itself should be cached by now.
     pub(crate) fn prefetch_parts(&self) {
         haystack_wire::cache::prefetch(self.replicas());

@@ -154,6 +154,8 @@ pub struct Limits {
     pub pinned: u64,
     /// Maximum bytes of old records and sessions retained for a snapshot. Beyond it, the snapshot is dropped.
     pub overlay: u64,
+    /// Whether the feeds of all partitions on the node exceed their budget, which leaves less room for posts.
+    pub are_feeds_crowded: bool,
     /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,
 }
@@ -167,6 +169,7 @@ impl Default for Limits {
             value: 1024 * 1024,
             sessions: 100_000,
             pinned: PINNED_LIMIT,
+            are_feeds_crowded: false,
             overlay: 256 * 1024 * 1024,
             mutations: Mutations::none(),
         }

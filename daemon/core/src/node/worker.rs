@@ -154,6 +154,9 @@ impl Worker {
         {
             return self.refuse(to, request, Refusal::Overloaded);
         }
+        if kind == Some(Kind::Call) {
+            self.review_feeds(request.group);
+        }
         let is_command = kind.is_some_and(|kind| kind != Kind::Query);
         let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };
         let mut disk_headroom = None;
@@ -178,6 +181,18 @@ impl Worker {
             self.limiter.handle_refused(now, group, self.map.as_deref());
         }
         handled
+    }
+
+    /// Tells a group with large feeds whether the feeds of the whole node exceed their budget.
+    fn review_feeds(&mut self, id: GroupId) {
+        let Some(store) = self.groups.get(&id).and_then(Group::store) else { return };
+        let total = || self.groups().filter_map(Group::store).map(|store| store.feed_bytes()).sum::<u64>();
+        let is_crowded = store.has_large_feeds() && total() > self.config.feed_budget();
+        if is_crowded != store.limits().are_feeds_crowded
+            && let Some(group) = self.groups.get_mut(&id)
+        {
+            group.set_feeds_crowded(is_crowded);
+        }
     }
 
     /// Submits the request of an [`Out::Retry`] again.

@@ -21,6 +21,9 @@ const AGE_STEPS: u64 = 8;
 /// starve them.
 const LONG_POSTS_BYTES_MAX: u64 = 32 << 20;
 const SHORT_POSTS_BYTES_MAX: u64 = 48 << 20;
+/// The same two limits on a node whose feeds exceed their budget. Both lie above the first size in [`AGES`], or a post
+/// would wait for 30 s.
+const CROWDED_BYTES_MAX: [u64; 2] = [5 << 20, 7 << 20];
 const SHORT_POST_BYTES: usize = 8 << 10;
 /// Beyond this size, entries are dropped whatever their age. Only expiring keys can get there, since they cannot wait.
 const TABLE_BYTES_MAX: u64 = 64 << 20;
@@ -49,6 +52,11 @@ impl Store {
         self.bytes_of_tables([Table::Feeds])
     }
 
+    /// Whether the feeds are so large that the admission of posts depends on the node's other partitions.
+    pub(crate) fn has_large_feeds(&self) -> bool {
+        self.feed_bytes() > AGES[0].0
+    }
+
     /// The feed of each entry from `from` on.
     pub fn changed_feeds(&self, from: LogIndex) -> impl Iterator<Item = Feed> {
         self.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(&row))
@@ -64,8 +72,12 @@ impl Store {
         if posts > 1 || uses > 1 || !is_at_home || feed == Feed::Expiries || key.len() > KEY_BYTES_MAX {
             return Err(Refusal::Malformed);
         }
-        let limit =
-            if payload.len() <= SHORT_POST_BYTES { SHORT_POSTS_BYTES_MAX } else { LONG_POSTS_BYTES_MAX };
+        let [long, short] = if self.limits.are_feeds_crowded {
+            CROWDED_BYTES_MAX
+        } else {
+            [LONG_POSTS_BYTES_MAX, SHORT_POSTS_BYTES_MAX]
+        };
+        let limit = if payload.len() <= SHORT_POST_BYTES { short } else { long };
         // A post's key has no place in the queue of writers, so the client must retry if someone has locked that key.
         if self.feed_bytes() + pending >= limit || self.is_locked(key) {
             return Err(Refusal::Overloaded);

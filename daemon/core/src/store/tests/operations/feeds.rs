@@ -71,3 +71,19 @@ fn feeds_survive_snapshots_checkpoints_and_splits() {
     assert_eq!([0, 1].map(|feed| lens(&log.store)[feed] + lens(&half)[feed]), [21, 20]);
     assert_eq!(half.coverage(&MESSAGES, from, 0), Coverage::Complete);
 }
+
+#[test]
+fn a_node_with_crowded_feeds_delays_posts_sooner_but_only_for_seconds() {
+    let (mut log, key) = (Log::new(), key(true, 0));
+    log.subscribe(1, MESSAGES);
+    (0..6).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
+    let admitted = |log: &Log| {
+        [1 << 20, 100]
+            .map(|bytes| log.store.admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok())
+    };
+    assert_eq!(admitted(&log), [true, true]);
+    log.store.set_limits(Limits { are_feeds_crowded: true, ..Limits::default() });
+    assert_eq!(admitted(&log), [false, true]);
+    log.call(SECOND * 9 / 4, &Call::Tick { free: 100 });
+    assert_eq!(admitted(&log), [true, true]);
+}
