@@ -31,7 +31,7 @@ pub(crate) enum Cli {
     Run(Box<Run>),
     /// Run a local development cluster until Ctrl-C; without --data-dir, its data is discarded on exit
     #[structopt(usage = "haystackd dev [OPTIONS]")]
-    Dev(Dev),
+    Dev(Box<Dev>),
     /// Validate a config file for this host and print the effective settings
     CheckConfig {
         /// Config file
@@ -179,9 +179,13 @@ pub(crate) struct Dev {
     /// The same for Redis Cluster clients [default: 7379, or free ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_cluster_port: Option<u16>,
-    /// Requeue the element of a blocking pop if its client or daemon fails before the client's next command
+    /// Requeue the element of a blocking pop if its client or daemon fails before the client's next command.
+    /// Disconnecting without QUIT, as `redis-cli blpop` does, counts as a failure
     #[structopt(long)]
     pub(crate) resp_redeliver: bool,
+    /// Users file, created by `haystackd user add`; Redis clients must then authenticate
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) resp_users: Option<PathBuf>,
     /// First of the consecutive TCP ports for the status page and metrics; 0 picks free ports [default: 9742, or free
     /// ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
@@ -192,6 +196,9 @@ pub(crate) struct Dev {
     /// Memory limit of each node [default: as for `run`, with this host's memory divided among the nodes]
     #[structopt(long, value_name = "SIZE")]
     pub(crate) memory_limit: Option<crate::config::Size>,
+    /// Maximum size of a value, as for `run`
+    #[structopt(long, value_name = "SIZE")]
+    pub(crate) value_limit: Option<crate::config::Size>,
     /// Read lease duration, as for `run`
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     pub(crate) read_lease: Option<u32>,

@@ -67,6 +67,8 @@ pub(super) fn settings(
         partitions: Some(layout.partitions),
         replicas: Some(layout.replicas),
         memory_limit: Some(options.memory_limit.unwrap_or_else(share)),
+        value_limit: options.value_limit,
+        resp_users: options.resp_users.clone(),
         key_file: options.key_file.clone(),
         durable: home.is_kept().then_some(true),
         state_dir: Some(home.path().join(name)),
@@ -95,6 +97,7 @@ impl Member {
         flag(&mut command, "--partitions", settings.partitions.map(|count| count.to_string()));
         flag(&mut command, "--replicas", settings.replicas.map(|count| count.to_string()));
         flag(&mut command, "--memory-limit", settings.memory_limit.map(|size| size.to_string()));
+        flag(&mut command, "--value-limit", settings.value_limit.map(|size| size.to_string()));
         flag(&mut command, "--key-file", settings.key_file.as_deref());
         flag(&mut command, "--durable", settings.durable.map(|durable| durable.to_string()));
         flag(&mut command, "--state-dir", settings.state_dir.as_deref());
@@ -102,6 +105,7 @@ impl Member {
         flag(&mut command, "--busy-poll", settings.busy_poll.map(|micros| micros.to_string()));
         flag(&mut command, "--resp", settings.resp.as_deref());
         flag(&mut command, "--resp-cluster", settings.resp_cluster.as_deref());
+        flag(&mut command, "--resp-users", settings.resp_users.as_deref());
         flag(&mut command, "--resp-redeliver", settings.resp_redeliver.map(|is_on| is_on.to_string()));
         flag(&mut command, "--metrics", settings.metrics.as_deref());
         flag(&mut command, "--log-level", settings.log_level.as_deref());

@@ -4,8 +4,8 @@ use std::net::UdpSocket;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
-use haystack_e2e::ports;
 use haystack_e2e::process::{Process, haystackd, kill, outcome};
+use haystack_e2e::{Dev, poll, ports};
 use rustix::process::Signal;
 
 fn dev_command(flags: &[&str]) -> Command {
@@ -167,4 +167,19 @@ fn dev_reports_each_invalid_option_once() {
     let (code, _, err) = outcome(&["dev", "--port", "0", "--partitions", "0", "--log-level", "x"]);
     assert_eq!(code, 78, "{err}");
     assert_eq!((err.matches("--partitions").count(), err.matches("--log-level").count()), (1, 1), "{err}");
+}
+
+#[test]
+fn users_and_the_value_limit_reach_the_daemons() {
+    let (dir, port) = (tempfile::tempdir().unwrap(), ports::reserve().to_string());
+    let users = dir.path().join("users").display().to_string();
+    let (_, token, _) = outcome(&["user", "add", "app", "--file", &users, "--prefix", "app:"]);
+    let _dev = Dev::start(&["--nodes=1", "--resp-port", &port, "--resp-users", &users, "--value-limit=100"]);
+    let client = redis::Client::open(format!("redis://127.0.0.1:{port}")).unwrap();
+    let mut connection = client.get_connection().unwrap();
+    redis::cmd("AUTH").arg(("app", token.trim())).exec(&mut connection).unwrap();
+    let mut set = |key, bytes| redis::cmd("SET").arg((key, "x".repeat(bytes))).exec(&mut connection);
+    poll("a write", || set("app:k", 100).ok());
+    assert!(set("app:k", 101).unwrap_err().to_string().contains("100"));
+    assert_eq!(set("other", 1).unwrap_err().code(), Some("NOPERM"));
 }
