@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use haystack_client::{
@@ -12,6 +12,7 @@ use haystack_client::{
 
 use crate::cli::{Addresses, Options};
 use crate::failure::{Exit, Failure, RequestDetails};
+use crate::output::shell_word;
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
@@ -34,6 +35,7 @@ pub(crate) struct Context {
     /// Whether standard output is to be JSON.
     pub(crate) json: bool,
     keys: KeyRing,
+    key_file: Option<PathBuf>,
     send_errors: SendErrors,
 }
 
@@ -53,8 +55,21 @@ impl Context {
             limit: options.timeout,
             json: options.json,
             keys,
+            key_file: options.key_file,
             send_errors: SendErrors::default(),
         })
+    }
+
+    /// The flags with which a suggested command reaches the same cluster.
+    pub(crate) fn cluster_flags(&self) -> String {
+        let mut flags = format!("--connect {}", shell_word(&self.addresses.join(",")));
+        if self.cluster != DEFAULT_CLUSTER_NAME {
+            flags += &format!(" --cluster {}", shell_word(&self.cluster));
+        }
+        if let Some(file) = &self.key_file {
+            flags += &format!(" --key-file {}", shell_word(&file.to_string_lossy()));
+        }
+        flags
     }
 
     /// Options of a connection to these daemons.

@@ -124,6 +124,14 @@ pub(crate) fn will_expire(keys: u64) -> String {
     format!("{} will expire; the stored time to live is counted from now", count(keys, "key"))
 }
 
+/// Quotes text for a POSIX shell, if necessary.
+pub(crate) fn shell_word(text: &str) -> String {
+    if !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || "-_./:,".contains(c)) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

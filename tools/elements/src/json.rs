@@ -43,7 +43,7 @@ pub struct Typed {
     #[serde(skip_serializing_if = "Option::is_none")]
     entries_added: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    elements: Option<Vec<Value>>,
+    elements: Option<Value>,
 }
 
 impl Typed {
@@ -82,9 +82,11 @@ impl Typed {
     fn into_part(self, kind: Type) -> Result<Part, String> {
         let (offset, is_last) = (self.offset.unwrap_or(0), self.more != Some(true));
         let (name, example) = (kind.name(), example(kind));
-        let values =
-            self.elements.ok_or_else(|| format!("a {name} needs `elements`, such as [{example}]"))?;
-        if offset > EXACT_MAX {
+        let Some(Value::Array(values)) = self.elements else {
+            return Err(format!("a {name} needs `elements`, such as [{example}]"));
+        };
+        // Without its offset, the last part would replace the key as if it were the whole collection.
+        if offset > EXACT_MAX || (self.offset, self.more) == (None, Some(false)) {
             return Err("`offset` must be the number of elements in the key's earlier records".to_owned());
         }
         if values.is_empty() && !(is_last && (offset > 0 || kind == Type::Stream)) {

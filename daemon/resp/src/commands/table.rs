@@ -240,10 +240,16 @@ const REPLACED: [(&str, &str); 6] = [
         "Redis's serialization is not supported; use COPY, or `haystackctl import`, `dump` and `load`",
         "dump migrate restore",
     ),
-    ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave save"),
+    ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave psync save sync"),
     ("use `systemctl stop haystackd`", "shutdown"),
-    ("the cluster manages its replicas; see `haystackctl status`", "failover replicaof slaveof"),
-    ("see `haystackctl status` and the daemon's metrics", "monitor"),
+    (
+        "the cluster manages its replicas; see `haystackctl status`. To copy a Redis, use `haystackctl import`",
+        "failover replicaof slaveof",
+    ),
+    (
+        "use `haystackctl watch` for changes of keys, and INFO COMMANDSTATS or the daemon's metrics for commands",
+        "monitor",
+    ),
 ];
 
 /// The names of all commands, in lowercase and in alphabetical order.

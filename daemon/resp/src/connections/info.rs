@@ -170,6 +170,7 @@ fn error_stats(_: &Connection, shared: &Shared) -> String {
 
 fn cluster(connection: &Connection, shared: &Shared) -> String {
     let mut text = fields! { cluster_enabled: u8::from(connection.port == Port::Cluster) };
+    text.extend(shared.topology().map(|it| fields! { haystack_cluster_id: it.map.cluster }));
     if connection.reads_all() {
         let stale = u64::from(SLOTS).saturating_sub(shared.key_counter.fresh_slots);
         text += &fields! { haystack_keyspace_stale_slots: stale };

@@ -191,7 +191,8 @@ pub(crate) struct Incr {
 
 const LIST_HELP: &str = r#"OUTPUT:
     One key per line. A key that is blank, binary, has control characters or looks like JSON is printed as JSON, such as
-    {"key":"a\nb"}. Scripts should use -0 or --json"#;
+    {"key":"a\nb"}. Scripts should use -0 or --json, which also gives the type of a collection.
+    Without --db, only database 0 is listed"#;
 
 /// Arguments of `list`.
 #[derive(Debug, StructOpt)]
@@ -221,11 +222,12 @@ impl List {
 
 const DUMP_HELP: &str = r#"OUTPUT:
     One line per key: the key, a tab and the value, or only the key if its value is empty. A record that expires, is
-    binary, has control characters or would be ambiguous is printed as JSON, such as {"key":"k","value":"v","ttl_ms":500}
+    binary, has control characters or would be ambiguous is printed as JSON, such as
+    {"key":"k","value":"v","ttl_ms":500}
 
 COLLECTIONS AND DATABASES:
-    These are JSON records, such as {"key":"k","db":1,"type":"list","elements":["a","b"]}. A large collection takes several
-    records, all from one instant. Without --db and --prefix, all databases are exported
+    These are JSON records, such as {"key":"k","db":1,"type":"list","elements":["a","b"]}. A large collection takes
+    several records, all from one instant. Without --db and --prefix, all databases are exported
 
 EXPIRY:
     A dump stores the remaining time to live. After `load`, a key or a held lock returns with that time"#;

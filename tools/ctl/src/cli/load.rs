@@ -9,7 +9,8 @@ use super::{Db, Options};
 
 const HELP: &str = r#"COLLECTIONS AND DATABASES:
     These need JSON records, such as {"key":"k","db":1,"type":"hash","elements":[["field","value"]]}. A collection
-    replaces its key atomically, once its last record has arrived. --db N loads the records of database 0 into database N"#;
+    replaces its key atomically, once its last record has arrived.
+    With --db N, all records go into database N, and must come from one database"#;
 
 /// Arguments of `load`.
 #[derive(Debug, StructOpt)]

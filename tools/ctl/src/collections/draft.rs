@@ -50,7 +50,8 @@ impl Draft {
     pub(super) fn accept(&mut self, part: &Part) -> Result<(), String> {
         if (part.kind, part.offset) != (self.kind, self.length) {
             return Err(format!(
-                "the key's next record must have type {} and offset {}: a record is missing, invalid or out of order",
+                "the key's next record must have type {} and offset {}: a record is missing, invalid or out of order. \
+                 After adding or removing elements, correct the `offset` of all later records",
                 self.kind.name(),
                 self.length
             ));

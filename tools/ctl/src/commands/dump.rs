@@ -5,6 +5,7 @@
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
+use haystack_wire::database::Database;
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
 use indicatif::ProgressBar;
 
@@ -89,6 +90,9 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
                 Err(error) => return Err(stopped(error.failure(context), tally)),
             }
         }
+    }
+    if tally.keys == 0 {
+        super::prefix::warn_of_glob(Database::split(prefix).1);
     }
     say(&format!("dumped {} in {:.2} s", tally.text(), (now() - start).as_secs_f64()));
     Ok(Exit::Done)

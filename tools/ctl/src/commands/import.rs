@@ -28,7 +28,7 @@ use transfer::Transfer;
 pub(crate) fn import(asked: &Import, context: &Context) -> Result<Exit, Failure> {
     let source = Source::open(asked, context.timeout)?;
     let mode = if asked.overwrite { Mode::Overwrite } else { Mode::Keep };
-    let mut transfer = Transfer::new(mode, check_cluster(context)?, context)?;
+    let mut transfer = Transfer::new(mode, check_cluster(&source, context)?, context)?;
     let stop = run(&source, asked.db, &mut transfer).err();
     let report = transfer.finish(stop);
     say(&report.text(&source.name));
@@ -38,10 +38,17 @@ pub(crate) fn import(asked: &Import, context: &Context) -> Result<Exit, Failure>
     Ok(report.exit())
 }
 
-/// Checks the feature level, and returns the cluster's `value_limit`.
-fn check_cluster(context: &Context) -> Result<usize, Failure> {
+/// Checks the feature level and that the source is not this cluster. Returns the cluster's `value_limit`.
+fn check_cluster(source: &Source, context: &Context) -> Result<usize, Failure> {
     let mut connection = context.open_for_status()?;
-    let status = connection.map().and_then(|_| connection.status_of(AdminTarget::Any));
+    let map = connection.map().map_err(|error| context.failure(&error, false))?;
+    if source.cluster_id == Some(map.cluster.to_string()) {
+        return Err(Failure::usage(format!(
+            "{} is this cluster's own Redis port. Name the Redis server to copy from",
+            source.name
+        )));
+    }
+    let status = connection.status_of(AdminTarget::Any);
     let status = status.map_err(|error| context.failure(&error, false))?;
     if Levels::current(&status) < Some(LEVEL_COLLECTIONS) {
         return Err(Failure::new(Exit::Refused, NEEDS_LEVEL).prefixed("cannot import"));

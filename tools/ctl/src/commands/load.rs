@@ -9,14 +9,16 @@ mod input;
 mod json;
 mod pipe;
 mod progress;
+mod renumber;
 mod report;
 mod source;
 mod table;
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io::{self, Read, Seek as _};
 
 use haystack_client::{ClientError, Connection, Error, Refusal};
+use haystack_wire::database::Database;
 
 use crate::cli::Load;
 use crate::collections::NEEDS_LEVEL;
@@ -29,6 +31,7 @@ pub(super) use engine::{Engine, Watcher};
 pub(super) use input::{Batch, Content, Line};
 pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
+use renumber::Renumbering;
 pub(super) use report::Report;
 
 /// Writes every record of a file to the cluster, and prints a report.
@@ -50,6 +53,9 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         if metadata.is_dir() {
             return Err(Failure::usage(format!("cannot read {name}: it is a directory")));
         }
+        if let Some(database) = asked.db.given.filter(|_| metadata.is_file()) {
+            check_one_database(&file, database, asked).map_err(|problem| unsuitable(&name, &problem))?;
+        }
         (Box::new(file), metadata.is_file().then_some(metadata.len()))
     };
     // If the input is a pipe, connect before reading it. The read may block for a long time, which would delay the
@@ -57,8 +63,7 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let is_pipe = size.is_none();
     let connection = is_pipe.then(|| connect(context)).transpose()?;
     let name = if name == "-" { "standard input".to_owned() } else { name };
-    let source = source::open(input, is_pipe, asked)
-        .map_err(|problem| Failure::usage(format!("cannot load {name}: {problem}. Nothing was written")))?;
+    let source = source::open(input, is_pipe, asked).map_err(|problem| unsuitable(&name, &problem))?;
     let mut connection = connection.map_or_else(|| connect(context), Ok)?;
     if let Parser::Csv(layout) = source.parser {
         let first = if layout.has_header { "a header" } else { "data (--header skips it)" };
@@ -72,11 +77,13 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let mut progress = Progress::new(size);
     let mut pipe = ConnectionPipe::new(&mut connection, Writer::new(Mode::Overwrite));
     let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress)
-        .with_database(asked.db.get())
+        .with_database(asked.db.given)
         .until(&interrupt)
         .run();
     if let (Parser::Lines { syntax, .. }, Some(_)) = (source.parser, size) {
-        report.resume_format = Some(syntax.name());
+        let database = asked.db.given.map(|it| format!(" --db {}", it.number())).unwrap_or_default();
+        report.resume_flags =
+            Some(format!("--format {}{database} {}", syntax.name(), context.cluster_flags()));
     }
     progress.finish();
     let stop = report.stop.as_ref().map(|stop| match &stop.error {
@@ -95,6 +102,21 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     }
     signals::die_if_stopped();
     Ok(exit)
+}
+
+fn unsuitable(name: &str, problem: &str) -> Failure {
+    Failure::usage(format!("cannot load {name}: {problem}. Nothing was written"))
+}
+
+/// Reads and rewinds the file, so that one with several databases is refused before the first write.
+fn check_one_database(mut file: &File, target: Database, asked: &Load) -> Result<(), String> {
+    let source = source::open(Box::new(file.try_clone().map_err(|error| error.to_string())?), false, asked)?;
+    let mut renumbering = Renumbering::new(target);
+    // The load itself reports input that cannot be read.
+    for lines in input::start(source.reader, source.parser).into_iter().flatten() {
+        renumbering.apply(lines)?;
+    }
+    file.rewind().map_err(|error| error.to_string())
 }
 
 /// Waits for a daemon and the map, so that an unreachable cluster is reported once instead of for every line.

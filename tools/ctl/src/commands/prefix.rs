@@ -6,7 +6,8 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::sync::atomic::Ordering;
 
-use haystack_client::{Entry, ListOptions};
+use haystack_client::{BlockingClient, Entry, ListOptions};
+use haystack_wire::database::{COMMON_PREFIX, Database};
 use serde_json::Value;
 
 use super::meter::Meter;
@@ -31,8 +32,9 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
         ErrorKind::BrokenPipe => Ok(Exit::Done),
         _ => Err(output::cannot_write(&error)),
     };
+    let client = context.client()?;
     for (entry, listed) in
-        context.client()?.list_with(ListOptions::prefix(asked.db.key(asked.prefix())).keys_only()).zip(0..)
+        client.list_with(ListOptions::prefix(asked.db.key(asked.prefix())).keys_only()).zip(0..)
     {
         is_empty = false;
         let entry = match entry {
@@ -61,13 +63,32 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
             return unwritable(error);
         }
     }
-    if is_empty && prefix.iter().any(|byte| b"*?[".contains(byte)) {
+    if is_empty {
+        warn_of_glob(prefix);
+        if prefix.is_empty() && asked.db.given.is_none() {
+            suggest_database(&client);
+        }
+    }
+    out.flush().map_or_else(unwritable, |()| Ok(Exit::Done))
+}
+
+/// Explains why a prefix that looks like a pattern has matched no key.
+pub(super) fn warn_of_glob(prefix: &[u8]) {
+    if prefix.iter().any(|byte| b"*?[".contains(byte)) {
         say(&format!(
             "no key starts with {}. A prefix is not a glob: `*`, `?` and `[` match only themselves",
             output::quoted(prefix)
         ));
     }
-    out.flush().map_or_else(unwritable, |()| Ok(Exit::Done))
+}
+
+/// Names the first of databases 1 to 15 that has keys, so that an empty listing is not mistaken for an empty cluster.
+fn suggest_database(client: &BlockingClient) {
+    if let Some(Ok(entry)) = client.list_with(ListOptions::prefix(COMMON_PREFIX).keys_only()).next()
+        && let number @ 1.. = Database::split(&entry.key).0.number()
+    {
+        say(&format!("database 0 is empty, but database {number} has keys: pass --db {number}"));
+    }
 }
 
 fn shape(entry: &Entry) -> Value {
@@ -117,6 +138,9 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
             return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
         }
     };
+    if deleted == 0 {
+        warn_of_glob(prefix.as_bytes());
+    }
     let mut object = serde_json::Map::new();
     output::insert(&mut object, "prefix", prefix.as_bytes());
     object.insert("deleted".into(), deleted.into());

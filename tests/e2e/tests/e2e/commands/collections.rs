@@ -174,6 +174,12 @@ fn an_incomplete_collection_changes_nothing_and_leaves_no_draft() {
         (member(0, true) + &member(2, false), 2, "offset 1"),
         (member(0, true) + &member(1, false), 2, "two scores"),
         (entry(0, true) + &entry(1, false), 2, "must be above"),
+        (member(0, true) + &member(1, false).replace(r#""offset":1,"#, ""), 2, "`offset` must be"),
+        (
+            json!({ "key": "k", "type": "hash", "elements": { "f": "v" } }).to_string(),
+            2,
+            r#"[["field","value"]]"#,
+        ),
         (too_much.collect(), 3, "memory limit"),
     ] {
         let (_, said) = run(&cluster, "load -", input, status);
@@ -250,4 +256,56 @@ fn stray_text_around_typed_records_is_named() {
         fs::write(&file, text).unwrap();
         fails(&cluster, &format!("load {}", file.display()), status, phrase);
     }
+}
+
+#[test]
+fn a_load_into_one_database_changes_no_other() {
+    let (cluster, file) = (cluster(), tempfile::NamedTempFile::new().unwrap());
+    ok(&cluster, "put k old --db 1");
+    fails(&cluster, "list", 0, "pass --db 1");
+    let dump = ok(&cluster, "dump --db 1");
+    ok(&cluster, "put k new --db 1");
+    for target in [0, 9] {
+        run(&cluster, &format!("load - --db {target}"), &dump, 0);
+    }
+    assert_eq!([0, 1, 9].map(|db| ok(&cluster, &format!("get k --db {db}"))), ["old", "new", "old"]);
+
+    let (before, mixed) = (contents(&cluster), "a\tv\n".repeat(300) + &dump);
+    fs::write(&file, &mixed).unwrap();
+    fails(&cluster, &format!("load {} --db 2", file.path().display()), 2, "line 301 is of database 1");
+    let claims =
+        json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
+    assert!(run(&cluster, "load - --db 2", claims.to_string(), 2).1.contains("redelivered"));
+    assert_eq!(contents(&cluster), before);
+    assert!(run(&cluster, "load - --db 2", mixed, 2).1.contains("one database"));
+    fails(&cluster, "get k --db 2", 1, "no key");
+}
+
+#[test]
+fn the_suggested_command_resumes_a_load_in_the_same_cluster_and_database() {
+    let cluster =
+        Cluster::bootstrap_keyed(binary("haystackd"), 1, &["--partitions=1", "--memory-limit=1MiB"]);
+    let file = tempfile::NamedTempFile::with_prefix("Bob's dump").unwrap();
+    let record = format!("k\t{}\n", "x".repeat(600_000));
+    fs::write(&file, &record).unwrap();
+    run(&cluster, "load -", record, 0);
+    let (_, said) = checked(&command(&cluster, "load --db 8").arg(file.path()).output().unwrap(), 3);
+    ok(&cluster, "delete k");
+    let resume = said.split_once("To resume: ").unwrap().1.replace("haystackctl", "\"$0\" --timeout=120");
+    assert!(resume.contains(&cluster.address("n1")), "{resume}");
+    poll("the resumed load", || {
+        let output = Command::new("sh").args(["-c", &resume]).arg(binary("haystackctl")).output().unwrap();
+        // The store refuses the record until the deleted value is freed.
+        (output.status.code() != Some(3)).then(|| checked(&output, 0))
+    });
+    assert_eq!([ok(&cluster, "list"), ok(&cluster, "list --db 8")], ["", "k\n"]);
+}
+
+#[test]
+fn the_files_of_a_redis_server_are_not_loaded_as_keys() {
+    let cluster = cluster();
+    for input in ["*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "#TS:1\r\n*1\r\n$5\r\nMULTI\r\n", "VALKEY080\0"] {
+        assert!(run(&cluster, "load -", input, 2).1.contains("haystackctl import"), "{input}");
+    }
+    assert_eq!(ok(&cluster, "dump"), "");
 }

@@ -112,7 +112,9 @@ fn prefixes_are_listed_dumped_and_deleted_in_key_order() {
     fails(cluster, "list -0 --json", 2, "use one of them");
     run(cluster, "load -", r#"{"key":"app/y\u0000","value":""}"#, 0);
     fails(cluster, "list -0 app/", 2, "after 3001 keys: the key `app/y\\x00` contains a NUL");
-    fails(cluster, "list app*", 0, "not a glob");
+    for verb in ["list", "dump", "delete"] {
+        fails(cluster, &format!("{verb} --prefix app*"), 0, "not a glob");
+    }
     assert_eq!(run(cluster, "list zz", "", 0), (String::new(), String::new()));
 
     assert_eq!(ok(cluster, "delete --prefix app/"), "3002\n");

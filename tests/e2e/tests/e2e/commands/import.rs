@@ -210,3 +210,14 @@ fn errors_name_their_remedy_and_never_the_password() {
     );
     assert_eq!((&*ok(&cluster, "list"), drafts(&cluster)), ("k\n", 0));
 }
+
+#[test]
+fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
+    let (own, mut redis) = with_redis_port(&[]);
+    call::<()>(&mut redis, "SET k v");
+    let port: u16 = call::<redis::InfoDict>(&mut redis, "INFO").get("tcp_port").unwrap();
+    fails(&own, &format!("import redis://127.0.0.1:{port}"), 2, "own Redis port");
+    assert_eq!(counts(&import(&cluster(), &format!("127.0.0.1:{port}"), 0)), [1, 0, 1]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fails(&own, &format!("import {}", file.path().display()), 2, "start a `redis-server`");
+}

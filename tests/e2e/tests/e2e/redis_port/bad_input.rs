@@ -74,7 +74,7 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
     let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(9 << 20), "x\r\n+OK\r\n");
     let many: Vec<String> = (0..70_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
-    let cases: [(&[&str], &str); 19] = [
+    let cases: [(&[&str], &str); 22] = [
         (&["SET", "k", &huge], "too large"),
         (&["SET", "k", &huge[..2 << 20]], "value_limit"),
         (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
@@ -85,6 +85,9 @@ fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() 
         (&["KEYS", &mib], "pattern is longer"),
         (&["CONFIG", "GET", &mib], "patterns are longer"),
         (&["INCRBYFLOAT", "k", "1e4000"], "not a valid float"),
+        (&["SYNC"], "haystackctl backup"),
+        (&["REPLICAOF", "no", "one"], "haystackctl import"),
+        (&["MONITOR"], "haystackctl watch"),
         (&["BGSAVE"], "haystackctl backup"),
         (&[&mib, &mib], "unknown command"),
         (&[injected, injected], "x  +OK"),

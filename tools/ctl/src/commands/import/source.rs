@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +25,8 @@ const FATAL_CODES: [&str; 5] = ["NOAUTH", "LOADING", "BUSY", "MASTERDOWN", "CLUS
 pub(super) struct Source {
     /// The host and port.
     pub(super) name: String,
+    /// The ID of the source's cluster, if the source is a Redis port of stormy-haystack.
+    pub(super) cluster_id: Option<String>,
     /// The only server, or the primaries of a cluster.
     nodes: Vec<Node>,
     /// The database that the URL names.
@@ -69,7 +72,7 @@ impl Source {
         // A database that does not exist must not pass for an empty one.
         only.map(|number| node.connect(number)).transpose()?;
         let nodes = if is("cluster_enabled", "1") { node.primaries(&mut server)? } else { vec![node] };
-        Ok(Self { name: server.name, nodes, only })
+        Ok(Self { name: server.name, cluster_id: facts.get("haystack_cluster_id"), nodes, only })
     }
 
     /// The databases to import, including empty ones.
@@ -92,6 +95,12 @@ impl Source {
 
 /// Returns the address with its credentials, and the database that the URL names.
 fn parse(asked: &Import) -> Result<(ConnectionInfo, Option<u32>), Failure> {
+    if Path::new(&asked.url).exists() {
+        return Err(Failure::usage(
+            "`import` needs the redis:// URL of a running server. For an RDB or append-only file, start a `redis-server` \
+             on it first. For a dump, use `haystackctl load`",
+        ));
+    }
     let invalid = || {
         Failure::usage(
             "invalid URL: expected redis://[USER:PASSWORD@]HOST[:PORT][/DB], or rediss:// for TLS. If the password has \

@@ -2,6 +2,7 @@
 
 const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
+const IMPORT: &str = "start a `redis-server` on it, and use `haystackctl import`";
 const FROM_UTF32: &str = "convert it with `iconv -f UTF-32 -t UTF-8`";
 
 /// Known binary formats: the offset and bytes of the signature, the format's name, and advice for the user.
@@ -19,15 +20,30 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\xd0\xcf\x11\xe0", "an Excel or other Office document", EXPORT),
     (0, b"SQLite format 3\0", "an SQLite database", EXPORT),
     (0, b"PAR1", "a Parquet file", EXPORT),
-    (0, b"REDIS00", "a Redis RDB snapshot", "start a `redis-server` on it, and use `haystackctl import`"),
+    (0, b"REDIS00", "a Redis RDB snapshot", IMPORT),
+    (0, b"VALKEY0", "a Valkey RDB snapshot", "start a `valkey-server` on it, and use `haystackctl import`"),
     (0, b"%PDF-", "a PDF document", EXPORT),
     (16, b"\xed\xda\x0c\xed", "an etcd (bbolt) snapshot", "export it with `etcdctl get --prefix '' -w json`"),
     (0, b"\xff\xfe\0\0", "UTF-32 text", FROM_UTF32),
     (0, b"\0\0\xfe\xff", "UTF-32 text", FROM_UTF32),
 ];
 
-/// Rejects a sample that is not text. Legacy 8-bit encodings pass: keys and values are bytes.
+/// Whether the sample begins with a RESP command, perhaps after the timestamp of an append-only file.
+fn is_redis_protocol(sample: &[u8]) -> bool {
+    let mut lines = sample.split(|byte| *byte == b'\n').skip_while(|line| line.starts_with(b"#TS:"));
+    [b"*", b"$"].into_iter().all(|marker| {
+        let length = lines.next().and_then(|line| line.strip_prefix(marker)?.strip_suffix(b"\r"));
+        length.is_some_and(|digits| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit))
+    })
+}
+
+/// Rejects a sample that is not text, or holds Redis commands. Legacy 8-bit encodings pass: keys and values are bytes.
 pub(super) fn reject(sample: &[u8]) -> Result<(), String> {
+    if is_redis_protocol(sample) {
+        return Err(format!(
+            "it holds Redis commands; send it to `redis-cli --pipe`. If it is an append-only file, {IMPORT}"
+        ));
+    }
     let has_controls = sample.iter().any(|byte| byte.is_ascii_control() && !b"\t\n\r\x1b".contains(byte));
     // Accept an incomplete UTF-8 sequence at the end, since the sample may be cut off inside a character.
     let is_utf8 = str::from_utf8(sample).err().is_none_or(|error| error.error_len().is_none());

@@ -11,10 +11,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use haystack_client::{Answer, Error, Operation};
 use haystack_wire::database::Database;
-use haystack_wire::internal::is_internal;
 
 use super::flight::{Flight, Next, Step};
 use super::input::{Batch, Content, Line};
+use super::renumber::Renumbering;
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;
 use crate::collections::writer::Outcome;
@@ -79,8 +79,7 @@ pub(crate) struct Engine<'a, P: Pipe, W> {
     /// The time of the latest success, or of the first submission after an idle period.
     last: Option<Instant>,
     collections: Collections,
-    /// The database that gets the records of database 0.
-    database: Database,
+    renumbering: Option<Renumbering>,
     report: Report,
 }
 
@@ -99,7 +98,7 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
             bytes: 0,
             last: None,
             collections: Collections::default(),
-            database: Database::default(),
+            renumbering: None,
             report: Report::default(),
         }
     }
@@ -109,9 +108,9 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
         Self { interrupt: Some(interrupt), ..self }
     }
 
-    /// Makes the load write the records of database 0 to `database`.
-    pub(crate) fn with_database(self, database: Database) -> Self {
-        Self { database, ..self }
+    /// Makes the load write all records to `database`, if one is given.
+    pub(crate) fn with_database(self, database: Option<Database>) -> Self {
+        Self { renumbering: database.map(Renumbering::new), ..self }
     }
 
     /// Runs the load. Even if it stops early, it waits for the outcome of every submitted line.
@@ -175,17 +174,12 @@ impl<'a, P: Pipe, W: Watcher> Engine<'a, P, W> {
     }
 
     fn take(&mut self, batch: Batch) {
+        let batch = match &mut self.renumbering {
+            Some(renumbering) => batch.and_then(|lines| renumbering.apply(lines)),
+            None => batch,
+        };
         match batch {
-            Ok(mut lines) => {
-                for line in lines.iter_mut().filter(|_| self.database.number() > 0) {
-                    if let Content::Record(Record { key, .. }) = &mut line.content
-                        && !is_internal(key)
-                    {
-                        *key = self.database.key(key);
-                    }
-                }
-                self.lines.extend(lines);
-            }
+            Ok(lines) => self.lines.extend(lines),
             Err(problem) => {
                 self.is_read = true;
                 self.report.unreadable = Some(problem);

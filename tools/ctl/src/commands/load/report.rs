@@ -6,7 +6,7 @@ use haystack_client::{Error, Ticket};
 use serde_json::{Value, json};
 
 use crate::failure::{Exit, Failure};
-use crate::output::{count, will_expire};
+use crate::output::{count, shell_word, will_expire};
 
 /// The maximum number of bad lines that are listed. The rest are only counted.
 pub(crate) const BAD_LINES_LISTED: usize = 100;
@@ -49,8 +49,8 @@ pub(crate) struct Report {
     pub(crate) is_interrupted: bool,
     /// Why the input could not be read to its end.
     pub(crate) unreadable: Option<String>,
-    /// The `--format` for resuming with `tail`, if the input is a plain file of lines.
-    pub(crate) resume_format: Option<&'static str>,
+    /// The flags for resuming with `tail`, if the input is a plain file of lines.
+    pub(crate) resume_flags: Option<String>,
     /// The longest time in which writes were pending and none succeeded.
     pub(crate) longest_silence: Duration,
     pub(crate) elapsed: Duration,
@@ -147,9 +147,9 @@ impl Report {
                 1 => "some lines may be loaded".to_owned(),
                 _ => format!("all valid lines before {first} are loaded, and possibly some later ones"),
             };
-            let resume = self.resume_format.map_or_else(
+            let resume = self.resume_flags.as_ref().map_or_else(
                 || "load the same input again".to_owned(),
-                |format| format!("tail -n +{first} {file} | haystackctl load - --format {format}"),
+                |flags| format!("tail -n +{first} {} | haystackctl load - {flags}", shell_word(file)),
             );
             text.push_str(&format!("\n{before}. To resume: {resume}"));
         }

@@ -323,7 +323,8 @@ fn a_refusal_stops_the_load_and_all_lines_before_the_reported_one_are_loaded() {
         let failure = Failure::new(Exit::Unreachable, "why");
         assert_eq!(report.exit(Some(&failure)), Exit::Unreachable);
         assert!(report.text(Some(&failure), "words.gz").contains("load the same input again"));
-        let said = Report { resume_format: Some("tsv"), ..report }.text(Some(&failure), "words.txt");
+        let said = Report { resume_flags: Some("--format tsv".to_owned()), ..report }
+            .text(Some(&failure), "words.txt");
         assert!(said.contains(&format!("tail -n +{first} words.txt")) && said.contains("why"), "{said}");
     }
 }

@@ -79,7 +79,9 @@ impl<'a> Target<'a> {
         self.wait(self.context.timeout, |target, view| {
             resumed = floor(&view.base).is_some();
             if !resumed && view.keys() > 0 {
-                return Err(not_empty(&format!("the cluster has {}", count(view.keys(), "key"))));
+                return Err(not_empty(&format!(
+                    "the cluster has {}, counting all databases and the internal keys that FLUSHALL keeps \
+                     (`haystackctl dump` shows them)", count(view.keys(), "key"))));
             }
             let statuses = match target.ask_all(view) {
                 Ok(statuses) => statuses,
