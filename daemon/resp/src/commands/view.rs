@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
-use haystack_wire::message::rows::{Base, Edit, Index, RowState, Select, Type};
+use haystack_wire::message::data::{Action, Expiry, Item, Op, TRANSACTION_BYTES_MAX, UNCOMMITTED};
+use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
@@ -347,7 +347,15 @@ impl View {
         let expiry = ttl_ms.map_or(Expiry::Never, Expiry::After);
         let Some(kind) = kind else { return self.put(to, value, expiry) };
         let mut source = self.collection(from.clone(), kind)?;
-        check_edited_rows(Index::ALL.into_iter().map(|index| source.rows(index)).sum())?;
+        let rows: u64 = Index::ALL.into_iter().map(|index| source.rows(index)).sum();
+        // Pending changes may have removed most of the stored bytes.
+        let is_long = source.stored_bytes() > TRANSACTION_BYTES_MAX as u64 && !source.view.is_written(from);
+        if rows > EDITED_ROWS_MAX as u64 || is_long {
+            return Err(over_limit(&format!(
+                "copy too many elements: the maximum is {EDITED_ROWS_MAX}, half as many of a sorted set, and \
+                 {TRANSACTION_BYTES_MAX} bytes; RENAME has no limit if both keys have the same {{hash tag}}"
+            )));
+        }
         let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
         let (indexes, metadata) = ([names?, order?], Bytes::copy_from_slice(source.metadata()));
         self.delete(to);

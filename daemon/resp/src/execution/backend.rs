@@ -167,7 +167,7 @@ pub(crate) struct Backend {
     /// Whether the cluster's feature level allows collections.
     pub(crate) has_collections: bool,
     flights: IdMap<OpId, Flight>,
-    large_edits: LargeEdits<(Request, Deadline)>,
+    large_edits: LargeEdits<Owner, (Request, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
     /// The results of commits with messages. They come last, so that their counts reflect the roster pages that arrived with them.
     posted: VecDeque<(Owner, Result<Answer, Failure>)>,

@@ -8,8 +8,6 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 
-use super::backend::Owner;
-
 /// A commit with fewer rows never waits.
 pub(super) const LARGE_ROWS_MIN: usize = 1024;
 /// Further commits wait while this many rows are in flight.
@@ -17,7 +15,7 @@ const RUNNING_ROWS_MAX: usize = 16_384;
 /// After this time per row in flight, a commit delays only its own partition, which may be unavailable.
 const TIME_PER_ROW: Duration = Duration::from_micros(20);
 
-struct Commit {
+struct Commit<Owner> {
     owner: Owner,
     home: Option<GroupId>,
     rows: usize,
@@ -25,15 +23,15 @@ struct Commit {
     until: Instant,
 }
 
-pub(super) struct LargeEdits<T> {
-    running: Vec<Commit>,
+pub(super) struct LargeEdits<Owner, T> {
+    running: Vec<Commit<Owner>>,
     /// The running commits that delay only their own partition.
-    overdue: Vec<Commit>,
+    overdue: Vec<Commit<Owner>>,
     /// In the order of arrival. Each job or connection has at most one commit here.
-    waiting: VecDeque<(Commit, T)>,
+    waiting: VecDeque<(Commit<Owner>, T)>,
 }
 
-impl<T> LargeEdits<T> {
+impl<Owner: Copy + Eq, T> LargeEdits<Owner, T> {
     pub(super) const fn new() -> Self {
         Self { running: Vec::new(), overdue: Vec::new(), waiting: VecDeque::new() }
     }
@@ -64,7 +62,7 @@ impl<T> LargeEdits<T> {
         if running >= RUNNING_ROWS_MAX {
             return None;
         }
-        let has_room = |(commit, _): &(Commit, T)| {
+        let has_room = |(commit, _): &(Commit<Owner>, T)| {
             let overdue = self.overdue.iter().filter(|other| other.home == commit.home);
             running + overdue.map(|other| other.rows).sum::<usize>() < RUNNING_ROWS_MAX
         };
@@ -96,13 +94,12 @@ impl<T> LargeEdits<T> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::backend::ConnectionId;
     use super::*;
 
     #[test]
     fn commits_wait_for_a_limited_time_and_an_overdue_one_delays_only_its_partition() {
         let at = |ms| Instant::ZERO + Duration::from_millis(ms);
-        let (mut edits, owner) = (LargeEdits::new(), |id| Owner::Direct(ConnectionId(id)));
+        let (mut edits, owner) = (LargeEdits::new(), |id: u32| id + 100);
         for (id, home, until) in [(1, 1, 900), (2, 1, 900), (3, 1, 900), (4, 1, 500), (5, 2, 900)] {
             edits.push(owner(id), Some(GroupId(home)), 20_000, at(until), id);
         }
