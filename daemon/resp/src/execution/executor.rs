@@ -166,7 +166,10 @@ impl Executor {
     }
 
     fn enqueue(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        if let Some(unit) = self.queues.enter(unit) {
+        if unit.deadline <= now {
+            // The first command of a pipeline that has timed out must not wait for another sweep.
+            self.finish(&unit, Err(Failure::timeout("its keys were busy or unavailable for too long")));
+        } else if let Some(unit) = self.queues.enter(unit) {
             self.start(now, backend, unit);
         }
     }
@@ -516,5 +519,27 @@ impl Executor {
         }
         self.calls.retain(|id| self.jobs.contains_key(id));
         self.resume(now, backend);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_client::core::{Client, Config};
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+    use crate::commands::op::Op;
+    use crate::execution::unit::Step;
+
+    #[test]
+    fn an_overdue_unit_fails_without_waiting_for_a_busy_key() {
+        let (now, mut rng, mut executor) = (Instant::ZERO, Rng::from_u64(1), Executor::default());
+        let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
+        let mut backend = Backend::new(client, rng, Default::default(), Default::default());
+        for (owner, deadline) in [(1, now + SWEEP_PERIOD), (2, now)] {
+            let steps = vec![Step::Op(Op::Persist("k".into()))];
+            executor.submit(now, &mut backend, Unit::new(ConnectionId(owner), steps, deadline));
+        }
+        assert!(matches!(executor.poll_done(), Some((ConnectionId(2), Err(Failure::Unavailable(_))))));
     }
 }

@@ -30,8 +30,8 @@ fn redis_rs_works_over_resp2_and_resp3() {
         let mut keys: Vec<String> = redis.scan().unwrap().map(Result::unwrap).collect();
         keys.sort();
         assert_eq!(keys, ["a", "b", "c"]);
-        let refusal = redis.hset::<_, _, _, ()>("h", "f", 1).unwrap_err().to_string();
-        assert!(refusal.contains("does not support hashes"), "{refusal}");
+        let refusal = redis.pfadd::<_, _, ()>("h", 1).unwrap_err().to_string();
+        assert!(refusal.contains("does not support HyperLogLog"), "{refusal}");
     }
 }
 
