@@ -107,10 +107,13 @@ impl Intake {
         let received = match &self.kernel {
             Some(kernel) => {
                 let mut places = self.buffer.chunks_exact_mut(bytes + GAP);
-                let mut places: [_; CALL] = std::array::from_fn(|_| {
-                    IoSliceMut::new(places.next().map_or(&mut [], |place| &mut place[..bytes]))
-                });
-                socket.recv_several(kernel, &mut places[..most], &mut self.meta)
+                let slice = |_| IoSliceMut::new(places.next().map_or(&mut [], |place| &mut place[..bytes]));
+                // Most calls need few buffers, so only those are prepared.
+                if most == FEW {
+                    socket.recv_several(kernel, &mut std::array::from_fn::<_, FEW, _>(slice), &mut self.meta)
+                } else {
+                    socket.recv_several(kernel, &mut std::array::from_fn::<_, CALL, _>(slice), &mut self.meta)
+                }
             }
             None => socket.recv(&mut self.buffer[..LONGEST]).map(|(len, addr)| {
                 (self.meta[0].len, self.meta[0].stride, self.meta[0].addr) = (len, len, addr);

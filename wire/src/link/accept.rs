@@ -69,8 +69,8 @@ impl Endpoint {
         if len > self.config.limits.classes[at].message_bytes {
             return Err(SendError::TooLong);
         }
+        self.table.prefetch(id);
         let link = self.table.get_mut(id).ok_or(SendError::Gone)?;
-        link.prefetch();
         if !link.classes().contains(&at) {
             return Err(SendError::TooLong);
         }

@@ -221,7 +221,8 @@ impl Endpoint {
     #[inline(never)]
     pub(super) fn handle_short(&mut self, now: Instant, from: SocketAddr, id: LinkId, datagram: &mut [u8]) {
         let len = datagram.len();
-        let Some(role) = self.link(id).inspect(|link| link.prefetch()).map(|link| link.role) else { return };
+        self.table.prefetch(id);
+        let Some(role) = self.link(id).map(|link| link.role) else { return };
         let assembly_full = self.must_wait(now, id, role);
         let Some(link) = self.table.get_mut(id) else { return };
         let (kept, owed, suspect) = (link.buffered(), link.owed(), link.is_suspect(now));

@@ -9,6 +9,8 @@ use super::session::Link;
 use crate::ids::{Boot, LinkEnd, NodeId};
 use crate::keys::Role;
 
+const CACHED_LINKS_MAX: usize = 8;
+
 /// The low bits of a link ID that hold its table slot. The remaining bits are a counter.
 const PLACE_BITS: u32 = 24;
 
@@ -66,6 +68,16 @@ fn place(link: LinkId) -> usize {
 impl Table {
     pub(super) fn get(&self, id: LinkId) -> Option<&Link> {
         self.links.get(place(id))?.as_deref().filter(|found| found.id == id)
+    }
+
+    /// Prefetches a link's state, unless there are so few links that all stay in the CPU cache.
+    #[inline]
+    pub(super) fn prefetch(&self, id: LinkId) {
+        if self.links.len() > CACHED_LINKS_MAX
+            && let Some(link) = self.get(id)
+        {
+            link.prefetch();
+        }
     }
 
     pub(super) fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {

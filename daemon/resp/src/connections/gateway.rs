@@ -504,8 +504,16 @@ impl Gateway {
         self.shared.stats.buffered_bytes * self.shared.pool.gateways as u64 > BUFFERED_BYTES_MAX as u64
     }
 
-    /// Closes the connections with the largest buffers. A gateway may exceed its share while the pool is within the limit.
+    #[inline]
     fn enforce_memory_limit(&mut self) {
+        if self.exceeds_share() {
+            self.evict_largest();
+        }
+    }
+
+    /// Closes the connections with the largest buffers. A gateway may exceed its share while the pool is within the limit.
+    #[cold]
+    fn evict_largest(&mut self) {
         while self.exceeds_share() {
             self.exchange_stats();
             if self.shared.stats.buffered_bytes + self.shared.others.buffered_bytes
