@@ -1,8 +1,10 @@
 //! Writes to one collection of a thousand elements, and to one of a million.
 //!
 //! Nearly every request changes the collection. HSET and ZADD give an existing element one of as many random values as
-//! there are elements, so at most 0.1 % of them change nothing. SADD draws from two billion members, of which at most
-//! 0.05 % are present. LPUSH, RPOP and SADD change the size, which is restored between bursts of requests.
+//! there are elements, so at most 0.1 % of them change nothing. SADD draws from two billion new members.
+//! LPUSH, RPOP and SADD change the size, which is restored between bursts of requests.
+
+use std::cell::Cell;
 
 use super::comparison::Comparison;
 use super::tool;
@@ -74,18 +76,25 @@ impl Workload {
         let collection = Collection { port, kind, key: format!("{kind:?}:{size}") };
         collection.resize(before)?;
         let value = format!("{RANDOM:v>VALUE$}");
-        Ok(Box::new(move |duration| {
+        let bursts = Cell::new(0_u16);
+        let burst = move |name: &str, key: &str| {
+            // `redis-benchmark` seeds its generator from the time and its process ID, so two bursts can draw the same numbers.
+            bursts.update(|count| count.wrapping_add(1));
+            let new_member = format!("{:04x}{RANDOM}", bursts.get());
             let (range, arguments): (u64, &[&str]) = match self {
                 Self::Lpush => (size, &[&value]),
                 Self::Rpop => (size, &[]),
                 Self::Hset => (size, &[MEMBER, &value]),
-                Self::Sadd => (NEW_MEMBERS, &[MEMBER]),
+                Self::Sadd => (NEW_MEMBERS, &[&new_member]),
                 Self::Zadd => (size, &[RANDOM, MEMBER]),
             };
-            let words = [&[command, &collection.key], arguments].concat();
+            let words = [&[command, key], arguments].concat();
+            tool::measure(name, port, BURST, &format!("-c {CONNECTIONS} -r {range}"), &words)
+        };
+        Ok(Box::new(move |duration| {
             let mut sum = Measured::new(&name);
             while sum.took < duration {
-                sum.add(&tool::measure(&name, port, BURST, &format!("-c {CONNECTIONS} -r {range}"), &words)?);
+                sum.add(&burst(&name, &collection.key)?);
                 let found = collection.resize(before)?;
                 // The tolerance covers repeated members, and requests in flight when `redis-benchmark` exits.
                 if found.abs_diff(after) > CONNECTIONS {
