@@ -6,7 +6,7 @@ use std::sync::Arc;
 use haystack_wire::Instant;
 
 use super::arrival::Arrival;
-use super::awaited::{Awaited, Request};
+use super::awaited::{Awaited, Form, Request};
 use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
@@ -336,7 +336,9 @@ impl Connection {
 
     /// Whether the output may wait briefly for more replies, so that they share a system call.
     pub(super) fn may_delay_output(&self) -> bool {
-        self.awaited.is_some() && !self.run.is_empty() && (1..FLUSH_BYTES).contains(&self.output().len())
+        let is_exec = matches!(self.awaited, Some(Awaited::Unit(Form::Exec(_))));
+        (is_exec || self.awaited.is_some() && !self.run.is_empty())
+            && (1..FLUSH_BYTES).contains(&self.output().len())
     }
 
     pub(super) fn has_news(&mut self) -> bool {
