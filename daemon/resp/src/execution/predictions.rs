@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::database::Database;
 use haystack_wire::message::rows::{End, Select};
 
 use super::inputs::Inputs;
@@ -115,8 +116,11 @@ impl Predictions {
                 });
                 let Some(part) = part.filter(|part| part.len() <= KEY_BYTES_MAX) else { continue };
                 let key = Bytes::from([&pattern.prefix[..], part, &pattern.suffix].concat());
-                // A key that the script may not need must not make it depend on another partition.
-                if share_partition(&key, source) && !inputs.seen.contains_key(&key) && call.may_use(&key) {
+                // A key that the script may not need must not make it depend on another partition. Nor may it bring in
+                // another database, which would send the script's messages through another mailbox, out of order.
+                let is_near =
+                    share_partition(&key, source) && Database::split(&key).0 == Database::split(source).0;
+                if is_near && !inputs.seen.contains_key(&key) && call.may_use(&key) {
                     let need = needs.entry(key).or_default();
                     need.value |= pattern.needs_value;
                     need.select(Select::Preview, 1);
@@ -131,7 +135,6 @@ impl Predictions {
 mod tests {
     use std::sync::Arc;
 
-    use haystack_wire::database::Database;
     use haystack_wire::keys::Rights;
     use haystack_wire::message::rows::{Excerpt, Found, Head, Index, Row, Type};
 
@@ -179,7 +182,9 @@ mod tests {
                 .into_keys()
                 .collect()
         };
-        let missed = ["q:1:lock", "q:4", "secret:4"].map(|key| (key.into(), Need::default())).into();
+        let missed = ["q:1:lock", "q:4", "secret:4", "{haystack.db01.fa}q:4"]
+            .map(|key| (key.into(), Need::default()))
+            .into();
         for _ in 0..2 {
             assert!(predict(&predictions, now, true).is_empty());
             predictions.learn(now, &call("q:1"), &waiting(["2", "3", "4"]), &missed);

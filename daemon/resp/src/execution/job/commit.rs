@@ -67,6 +67,13 @@ impl Job {
             return Err(Failure::Unsettled);
         }
         add_post(&mut transaction, &self.evaluation.view.outbox.publications).map_err(Failure::Refused)?;
+        // A database's messages stay in order only if another command's keys do not divert them to another mailbox.
+        let chosen = transaction.post().and_then(|(mailbox, ..)| database_of_mailbox(mailbox));
+        if self.is_merged()
+            && self.evaluation.view.outbox.publications.iter().any(|(database, _)| Some(*database) != chosen)
+        {
+            return Err(Failure::Unmergeable);
+        }
         if cx.backend.mutation.is("PublishBeforeCommit")
             && let Some(Op { key, action }) = transaction.then.pop()
         {
