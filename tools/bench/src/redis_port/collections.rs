@@ -4,7 +4,7 @@
 //! there are elements, so at most 0.1 % of them change nothing. SADD draws from two billion new members.
 //! LPUSH, RPOP and SADD change the size, which is restored between bursts of requests.
 
-use std::cell::Cell;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 use super::comparison::Comparison;
 use super::tool;
@@ -76,11 +76,10 @@ impl Workload {
         let collection = Collection { port, kind, key: format!("{kind:?}:{size}") };
         collection.resize(before)?;
         let value = format!("{RANDOM:v>VALUE$}");
-        let bursts = Cell::new(0_u16);
         let burst = move |name: &str, key: &str| {
             // `redis-benchmark` seeds its generator from the time and its process ID, so two bursts can draw the same numbers.
-            bursts.update(|count| count.wrapping_add(1));
-            let new_member = format!("{:04x}{RANDOM}", bursts.get());
+            static BURSTS: AtomicU16 = AtomicU16::new(0);
+            let new_member = format!("{:04x}{RANDOM}", BURSTS.fetch_add(1, Ordering::Relaxed));
             let (range, arguments): (u64, &[&str]) = match self {
                 Self::Lpush => (size, &[&value]),
                 Self::Rpop => (size, &[]),
