@@ -36,7 +36,8 @@ const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
 /// and lets a new coordinator hear from all nodes first.
 const STEADY: Duration = Duration::from_secs(2);
 
-/// The maximum hold-down for a durable node once another daemon runs with its name and address.
+/// The maximum hold-down once another daemon runs with a node's name and address: before a durable node is marked down,
+/// and before a down node without replicas is removed.
 const DISPLACED_HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// The key by which repeated proposals are rate-limited.
@@ -226,7 +227,9 @@ impl Coordinator {
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
             // A retired node holds no replicas, so it is safe to remove without proof that its process has ended.
-            let over = || retired.contains(&node) && self.is_silent(now, node, hold_down);
+            let grace =
+                if record.state == NodeState::Down { hold_down.min(DISPLACED_HOLD_DOWN) } else { hold_down };
+            let over = || retired.contains(&node) && self.is_silent(now, node, grace);
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
             }

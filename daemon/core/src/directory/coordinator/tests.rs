@@ -192,6 +192,23 @@ fn a_down_node_is_removed_once_it_has_a_successor_and_no_replicas() {
 }
 
 #[test]
+fn long_repair_after_does_not_delay_the_removal_of_a_superseded_node() {
+    let mut fixture = Fixture::new();
+    fixture.see(4, Health::Alive);
+    fixture.pass(2 * TICK);
+    fixture.see(4, Health::Silent);
+    fixture.pass(2 * HOLD_DOWN);
+    assert_eq!(fixture.state(4), Some(NodeState::Down));
+    let settings = Settings { repair_after_ms: Some(3_600_000), pause_repairs: true, ..Settings::default() };
+    assert!(fixture.directory.apply(&DirectoryCommand::Set(settings).to_bytes()));
+    let successor = NodeInfo { node: info(5).node, ..info(4) };
+    fixture.members.insert(successor.node, member(successor, Health::Alive));
+    fixture.coordinator.resign();
+    fixture.pass(DISPLACED_HOLD_DOWN + TICK);
+    assert_eq!((fixture.state(4), fixture.state(5)), (None, Some(NodeState::Up)));
+}
+
+#[test]
 fn undecided_command_is_proposed_again_after_a_delay() {
     let mut fixture = Fixture::new();
     fixture.decides = false;

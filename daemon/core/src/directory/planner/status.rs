@@ -25,8 +25,7 @@ impl Survey<'_> {
     /// coordinator is isolated. Silent nodes that are draining or hold no replicas are ignored, since they may never be
     /// removed.
     pub(super) fn own_network(&self) -> Option<String> {
-        let mut holds = vec![false; self.nodes.len()];
-        named(self.map).filter_map(|node| self.at(node)).for_each(|at| holds[at] = true);
+        let holds = self.holds_replicas();
         let missed = |at: &usize| {
             holds[*at] && !matches!(self.nodes[*at].state, NodeState::Gone | NodeState::Draining)
         };
@@ -54,7 +53,9 @@ impl Survey<'_> {
                 groups(lost)
             ));
         }
-        let down = |at: &usize| self.nodes[*at].state == NodeState::Down && !self.nodes[*at].lost;
+        let holds = self.holds_replicas();
+        let down =
+            |at: &usize| holds[*at] && self.nodes[*at].state == NodeState::Down && !self.nodes[*at].lost;
         let paused: Vec<usize> = (0..self.nodes.len()).filter(down).collect();
         if !paused.is_empty() {
             words.push(format!(
@@ -92,8 +93,26 @@ impl Survey<'_> {
         words.join("; ")
     }
 
+    /// Whether each node holds a replica.
+    fn holds_replicas(&self) -> Vec<bool> {
+        let mut holds = vec![false; self.nodes.len()];
+        named(self.map).filter_map(|node| self.at(node)).for_each(|at| holds[at] = true);
+        holds
+    }
+
+    /// A node's name, qualified if a running successor has the same one.
+    fn name(&self, at: usize) -> String {
+        let name = &self.infos[at].name;
+        let is_successor = |other: usize| self.nodes[other].answers && self.infos[other].name == *name;
+        if self.nodes[at].silent && (0..self.nodes.len()).any(is_successor) {
+            format!("{name} (before its restart)")
+        } else {
+            name.clone()
+        }
+    }
+
     fn names(&self, nodes: &[usize]) -> String {
-        let names: Vec<&str> = nodes.iter().take(NAMES_MAX).map(|at| &*self.infos[*at].name).collect();
+        let names: Vec<String> = nodes.iter().take(NAMES_MAX).map(|at| self.name(*at)).collect();
         let more = nodes.len() - names.len();
         if more > 0 { format!("{} and {more} more", names.join(", ")) } else { names.join(", ") }
     }

@@ -376,6 +376,26 @@ fn planner_moves_nothing_and_explains_why_if_repairs_are_paused_or_most_nodes_ar
 }
 
 #[test]
+fn pause_blocks_nothing_once_a_down_node_has_no_replicas() {
+    let mut model = Model::new(4, 0, 8, 3);
+    model.kill(id(1), false);
+    model.settle();
+    assert!(model.run(DirectoryCommand::Set(Settings { pause_repairs: true, ..model.map().settings })));
+    assert_eq!(model.intent().held_up, "");
+}
+
+#[test]
+fn blocked_repair_distinguishes_a_wiped_node_from_its_successor() {
+    let mut model = Model::new(3, 0, 1, 3);
+    assert!(model.run(DirectoryCommand::Set(Settings { pause_repairs: true, ..model.map().settings })));
+    model.kill(id(1), false);
+    let successor = NodeInfo { name: "n1".to_owned(), ..model.make() };
+    assert!(model.run(DirectoryCommand::Admit(successor)));
+    let reason = model.intent().held_up;
+    assert!(reason.contains("do not answer: n1 (before its restart)."), "{reason}");
+}
+
+#[test]
 fn repair_proceeds_because_spare_and_draining_nodes_count_as_reachable() {
     let mut model = Model::new(3, 0, 1, 3);
     for _ in 0..3 {
