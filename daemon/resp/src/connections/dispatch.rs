@@ -263,7 +263,7 @@ impl Connection {
         Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
     }
 
-    pub(super) const fn unit(&self, steps: Vec<Step>) -> Unit {
+    pub(super) fn unit(&self, steps: Vec<Step>) -> Unit {
         Unit::new(self.id, steps, self.deadline)
     }
 

@@ -147,12 +147,18 @@ impl Executor {
         if !unit.writes() && !unit.must_queue && !self.is_contended_read(now, backend, &unit) {
             return self.start(now, backend, unit);
         }
-        let mut silent = BTreeMap::new();
-        if backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
-            unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
-        } else if unit.is_direct() && !backend.has_old_leaders(now) && unit.shared_mailbox().is_none() {
+        let spans_partitions = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
+        if !spans_partitions
+            && unit.is_direct()
+            && !backend.has_old_leaders(now)
+            && unit.shared_mailbox().is_none()
+        {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return self.start(now, backend, unit);
+        }
+        let mut silent = BTreeMap::new();
+        if spans_partitions {
+            unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
         }
         if silent.is_empty() || backend.mutation.is("PartitionsNotProbed") {
             return self.enqueue(now, backend, unit);

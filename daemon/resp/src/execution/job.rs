@@ -183,7 +183,7 @@ impl Job {
     pub(super) fn start(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         if self.units.len() > 1 {
             // The mark must not expire while the keys are busy, since new units would then bypass their queues.
-            self.units[0].hot_keys.keys().for_each(|key| cx.mark_contended(key));
+            self.units[0].hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
         }
         let may_write = self.units.iter().any(Unit::writes);
         check_key_count(self.inputs.needs.len())?;
@@ -220,7 +220,7 @@ impl Job {
 
     /// Ends the job without effect. Its unit then shares jobs and turns with the other users of these keys.
     fn requeue(&mut self, hot_keys: Needs) -> Progress {
-        self.units[0].found_hot_keys = hot_keys;
+        self.units[0].found_hot_keys = hot_keys.into_iter().collect();
         self.evaluation.results.clear();
         Progress::Done
     }

@@ -15,7 +15,7 @@ use super::span::Span;
 use crate::commands::op::{Op, Plan, Read};
 use crate::commands::pubsub::{Publication, mailbox};
 use crate::commands::script::Call;
-use crate::commands::view::{Need, Needs};
+use crate::commands::view::Need;
 use crate::protocol::reply::Reply;
 
 /// A message of up to this size waits to share a commit with the messages of other connections.
@@ -36,6 +36,9 @@ pub(crate) struct Watch {
     pub(crate) key: Bytes,
     pub(super) seen: Seen,
 }
+
+/// Keys, and what to read of them. Nearly every unit has none, and an empty slice is cheaper to move and drop than a map.
+type HotKeys = Box<[(Bytes, Need)]>;
 
 #[derive(Debug)]
 pub(crate) struct Unit {
@@ -58,13 +61,13 @@ pub(crate) struct Unit {
     /// Whether the unit is in the queues of its keys.
     pub(super) is_queued: bool,
     /// Contended keys that the unit uses without declaring them. It queues for them as for its declared keys.
-    pub(super) hot_keys: Needs,
+    pub(super) hot_keys: HotKeys,
     /// The future `hot_keys`, until the unit has left its current queues.
-    pub(super) found_hot_keys: Needs,
+    pub(super) found_hot_keys: HotKeys,
     /// A failure that wrong guesses may have caused. The unit's scripts then run without guesses.
     pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
-    pub(crate) doubted: Vec<Bytes>,
+    pub(crate) doubted: Box<[Bytes]>,
 }
 
 #[derive(Debug)]
@@ -140,7 +143,7 @@ impl Step {
 }
 
 impl Unit {
-    pub(crate) const fn new(owner: ConnectionId, steps: Vec<Step>, deadline: Instant) -> Self {
+    pub(crate) fn new(owner: ConnectionId, steps: Vec<Step>, deadline: Instant) -> Self {
         Self {
             owner,
             steps,
@@ -153,10 +156,10 @@ impl Unit {
             is_solo: false,
             must_queue: false,
             is_queued: false,
-            hot_keys: Needs::new(),
-            found_hot_keys: Needs::new(),
+            hot_keys: Box::default(),
+            found_hot_keys: Box::default(),
             guessed_failure: None,
-            doubted: Vec::new(),
+            doubted: Box::default(),
         }
     }
 
@@ -174,7 +177,7 @@ impl Unit {
     pub(crate) fn for_each_place<'a>(&'a self, mut visit: impl FnMut(&'a Bytes)) {
         self.watches.iter().for_each(|watch| visit(&watch.key));
         self.steps.iter().for_each(|step| step.for_each_place(&mut visit));
-        self.hot_keys.keys().for_each(visit);
+        self.hot_keys.iter().for_each(|(key, _)| visit(key));
     }
 
     /// If the unit only publishes one short message, its mailbox. Such units queue for the mailbox as if it were a key, and

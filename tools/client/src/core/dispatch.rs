@@ -97,6 +97,10 @@ pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Pa
     if let Some(slots) = op.scanned() {
         return map.partition_of(slots.first).filter(|part| part.slots() == slots);
     }
+    // A sole partition has all slots, so no key needs to be hashed.
+    if map.partitions.len() == 1 && op.work.has_slot() {
+        return map.partitions.first();
+    }
     match op.work.slot() {
         Some(slot) => map.partition_of(slot),
         None => map.partition(op.group),

@@ -200,6 +200,15 @@ impl Work {
         }
     }
 
+    /// Whether [`Self::slot`] returns a slot.
+    pub(super) fn has_slot(&self) -> bool {
+        match self {
+            Self::User(operation) => operation.key().is_some(),
+            Self::Data(_) => true,
+            Self::Admin { .. } | Self::Open | Self::Close => false,
+        }
+    }
+
     pub(super) const fn data(&self) -> Option<&Data> {
         match self {
             Self::Data(data) => Some(data),

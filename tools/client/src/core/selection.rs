@@ -127,8 +127,14 @@ impl Client {
     }
 
     /// When the wait for the remaining addresses ends; `None` if none is awaited.
+    #[inline]
     pub(super) fn selection_deadline(&self) -> Option<Instant> {
         let Phase::Comparing { silent, linked } = self.selection.phase else { return None };
+        self.comparison_deadline(silent, linked)
+    }
+
+    #[cold]
+    fn comparison_deadline(&self, silent: Instant, linked: Instant) -> Option<Instant> {
         let deadline = |addr: &SocketAddr| {
             // A name such as `localhost` has an address in each family, and often only one is served, so do not wait
             // for the other.

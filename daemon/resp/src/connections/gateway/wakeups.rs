@@ -26,6 +26,13 @@ impl Gateway {
         {
             return None;
         }
+        self.earliest_wakeup(now)
+    }
+
+    /// Kept out of line, so that a gateway without blocked clients pays only for the checks in [`Self::next_wakeup`].
+    #[inline(never)]
+    fn earliest_wakeup(&self, now: Instant) -> Option<Instant> {
+        let Shared { executor, blocked, .. } = &self.shared;
         earliest([
             executor.waiters.poll_timeout(now),
             blocked.timers.first().map(|(at, _)| *at),
@@ -34,10 +41,14 @@ impl Gateway {
         ])
     }
 
+    #[inline]
     pub(super) fn run_wakeups(&mut self, now: Instant) {
-        if self.next_wakeup(now).is_none_or(|at| now < at) {
-            return;
+        if self.next_wakeup(now).is_some_and(|at| at <= now) {
+            self.run_due_wakeups(now);
         }
+    }
+
+    fn run_due_wakeups(&mut self, now: Instant) {
         while let Some(&(_, place)) = self.shared.blocked.timers.first().filter(|(at, _)| *at <= now) {
             self.shared.blocked.timers.pop_first();
             self.shared.executor.waiters.leave(place);
