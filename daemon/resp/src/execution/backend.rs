@@ -163,7 +163,7 @@ pub(crate) struct Backend {
     background: usize,
     /// When each partition last proved that it has a majority.
     answered: IdMap<GroupId, Instant>,
-    old_leaders_until: Instant,
+    pub(super) old_leaders_until: Instant,
     /// Whether the cluster's feature level allows collections.
     pub(crate) has_collections: bool,
     flights: IdMap<OpId, Flight>,

@@ -234,7 +234,7 @@ impl Executor {
                 return self.finish(&unit, Err(Failure::Refused(error)));
             }
         }
-        if backend.has_collections && unit.writes() {
+        if unit.writes() {
             // A string command must fail on a collection before anything is written. A job then finds out the type.
             let ops = transaction.then.iter_mut().chain(&mut transaction.otherwise);
             ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);

@@ -6,7 +6,10 @@
 //! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
 
 mod commit;
+mod compact;
 mod passes;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
@@ -104,6 +107,8 @@ pub(super) struct Job {
     turns: u32,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
+    /// Whether the commit in flight is a [`Self::compact`] one.
+    is_compact: bool,
     read_bytes: usize,
     evaluation: Evaluation,
     evaluation_start: Instant,

@@ -63,7 +63,8 @@ pub(crate) struct Walk {
     position: Position,
     /// Where the next page starts, if hidden keys follow `position`. A cursor never names a hidden key.
     hidden_until: Option<Bytes>,
-    /// A page with [doubtful](Keyspace::is_doubtful) keys, which waits until its leader has revealed the feature level.
+    /// A page with [doubtful](Keyspace::is_doubtful) keys or unknown types, which waits until its leader has revealed
+    /// the feature level.
     unchecked: Option<(Vec<TypedEntry>, bool)>,
     /// The cursor that the client sent.
     cursor: u64,
@@ -294,12 +295,17 @@ impl Walk {
         let is_level_too_low = outcome.as_ref().is_err_and(Failure::is_level_too_low);
         if let Some((entries, more)) = self.unchecked.take().filter(|_| outcome.is_ok() || is_level_too_low) {
             self.keyspace.is_level_4 = outcome.is_ok();
-            self.on_page(entries, more);
+            // At level 4 the page may have collections, so a filter by type needs it again, with types.
+            if is_level_too_low || self.type_name.is_none() {
+                self.on_page(entries, more);
+            }
             return self.check_size();
         }
         match outcome {
             Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                let is_doubtful = entries.iter().any(|entry| self.keyspace.is_doubtful(&entry.key));
+                let is_doubtful = entries
+                    .iter()
+                    .any(|entry| self.type_name.is_some() || self.keyspace.is_doubtful(&entry.key));
                 let entries = entries.into_iter().map(TypedEntry::from).collect();
                 if is_doubtful { self.unchecked = Some((entries, more)) } else { self.on_page(entries, more) }
             }

@@ -38,10 +38,10 @@ pub(super) struct Seen {
 impl Seen {
     /// Updates the item from a later transactional read. Such a read does not report removals, so `unset_from` is kept.
     ///
-    /// Returns `None` if the key may have become or changed a collection, of which such a read tells nothing.
-    pub(super) fn refreshed(&self, item: Option<Item>, has_collections: bool) -> Option<Self> {
+    /// With `needs_type`, returns `None` if the key may have become or changed a collection, which such a read does not tell.
+    pub(super) fn refreshed(&self, item: Option<Item>, needs_type: bool) -> Option<Self> {
         let is_same = item.as_ref().map(|item| item.version) == self.version();
-        let is_known = is_same || !has_collections || item.as_ref().is_none_or(|item| !item.value.is_empty());
+        let is_known = is_same || !needs_type || item.as_ref().is_none_or(|item| !item.value.is_empty());
         is_known.then(|| Self { item, collection: self.collection.clone().filter(|_| is_same), ..*self })
     }
 

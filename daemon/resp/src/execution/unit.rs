@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::message::data::{Item, LEVEL_3_OPERATIONS_MAX, OpResult, UNCOMMITTED};
+use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
@@ -270,13 +270,13 @@ impl Unit {
     }
 
     /// Whether the unit writes, and its native transaction of feature level 3 would take a collection for an empty
-    /// string. This excludes a unit with more keys than a job may have at that level.
+    /// string.
     pub(super) fn needs_type_check(&self) -> bool {
         let mut reads_value = false;
         for op in self.ops().filter(|op| !matches!(op, Op::Increment(..) | Op::Expire { .. })) {
             op.for_each_key(|_, needs_value| reads_value |= needs_value);
         }
-        reads_value && self.writes() && 2 * self.key_uses() <= LEVEL_3_OPERATIONS_MAX
+        reads_value && self.writes()
     }
 
     /// The replies of a unit whose only key holds an empty string.

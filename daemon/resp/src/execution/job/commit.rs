@@ -12,6 +12,7 @@ use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::view::Need;
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::execution::unit::Step;
 
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
@@ -53,6 +54,11 @@ impl Job {
         let transaction = Transaction { conditions, then, otherwise: Vec::new() };
         if publishes {
             self.commit_and_post(cx, transaction)
+        } else if !cx.backend.has_collections
+            && let Some(compact) = self.compact(&transaction)
+        {
+            self.is_compact = true;
+            Ok(self.submit(cx, Phase::Committing, compact))
         } else {
             Ok(self.submit(cx, Phase::Committing, transaction))
         }
@@ -117,7 +123,11 @@ impl Job {
             Answer::Executed { verdict, .. } => {
                 // The commit has ended the turn in every partition.
                 self.turn = None;
-                if matches!(verdict, Verdict::Then(_)) {
+                let is_compact = std::mem::take(&mut self.is_compact);
+                if let Verdict::Then(results) = verdict {
+                    if is_compact {
+                        self.take_compact_results(&results);
+                    }
                     return Ok(Progress::Done);
                 }
                 self.conflicts += 1;
@@ -161,13 +171,16 @@ impl Job {
             // A locking read is limited to one transaction's worth of values, but two lock-free rounds may still succeed.
             _ => return Ok(self.take_turn(cx)),
         };
-        let refreshed = |(old, result): (&Seen, _)| {
+        // An unconditional command depends on a key's type only if it needs the value.
+        let has_typed_steps = !self.units.iter().flat_map(|unit| &unit.steps).all(Step::is_unconditional);
+        let refreshed = |((old, need), result): ((&Seen, &Need), _)| {
             old.refreshed(
                 if let OpResult::Got(item) = result { item } else { None },
-                !cx.backend.has_old_leaders(cx.now),
+                has_typed_steps || need.value,
             )
         };
-        let seen: Option<Vec<Seen>> = self.inputs.seen.values().zip(results).map(refreshed).collect();
+        let seen: Option<Vec<Seen>> =
+            self.inputs.seen.values().zip(self.inputs.needs.values()).zip(results).map(refreshed).collect();
         let Some(seen) = seen else { return Ok(self.take_turn(cx)) };
         self.read_bytes = seen.iter().map(Seen::bytes).sum();
         self.begin_evaluation(cx, seen, true)
