@@ -148,7 +148,8 @@ impl Cluster {
         let local = clock.at(now);
         let mut datagrams =
             world.read(at, |from, bytes| driver.gateway.client().handle_datagram(local, from, bytes));
-        driver.gateway.set_level(world.record.references.directory().mode().level);
+        let level = world.record.references.directory().mode().level;
+        driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
         let has_begun = driver.turn(now, clock, !injector.calm)?;
         if has_begun && world.dice.chance(driver.settings.interrupts) {
             let when =

@@ -4,6 +4,8 @@ pub(crate) mod batching;
 pub(crate) mod blocking;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 

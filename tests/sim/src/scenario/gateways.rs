@@ -69,6 +69,8 @@ pub(crate) struct Gateways {
     pub(crate) key_space: (u8, &'static str),
     /// If set, no command may fail, and only blocking commands may take more nanoseconds than this.
     pub(crate) latency_max: Option<u64>,
+    /// If set, gateways are told this feature level instead of the cluster's.
+    pub(crate) assumed_level: Option<u32>,
 }
 
 impl Gateways {
