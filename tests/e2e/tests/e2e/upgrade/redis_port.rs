@@ -28,6 +28,14 @@ fn check_new_commands_are_refused(redis: &mut Raw) {
         "MOVE empty 1",
         "COPY empty b DB 1",
         r#"EVAL "return redis.call('lpush', 'l', 1)" 0"#,
+        "PUBLISH c m",
+        "SPUBLISH c m",
+        "SUBSCRIBE c",
+        "PSUBSCRIBE *",
+        "SSUBSCRIBE c",
+        "PUBSUB NUMPAT",
+        "CONFIG SET notify-keyspace-events Ex",
+        r#"EVAL "return redis.call('publish', 'c', 'm')" 0"#,
     ] {
         let reply = redis.pipeline(command);
         assert!(
@@ -42,7 +50,7 @@ fn check_upgrade(from: &Release, check: impl Fn(&mut Raw)) {
     let mut cluster = Cluster::bootstrap_keyed(from.binary("haystackd"), 3, from.flags);
     let ctl = &Ctl::new(binary("haystackctl"), &cluster);
     ctl.run("load -", &format!("empty\t\n{RESERVED}\tv\n{{haystack.app}}old\tv\n"), 0);
-    let clients = ["n1", "n2", "n3"].map(|name| {
+    let mut clients = ["n1", "n2", "n3"].map(|name| {
         let mut redis = upgrade(&mut cluster, ctl, name);
         let first = poll("the daemon to join", || {
             Some(redis.pipeline("GET empty")).filter(|it| !it.starts_with("-TRYAGAIN"))
@@ -59,11 +67,15 @@ fn check_upgrade(from: &Release, check: impl Fn(&mut Raw)) {
     assert!(refused.status.code() == Some(3) && said.contains(RESERVED) && said.contains("Rename"), "{said}");
     ctl.ok(&format!("delete {RESERVED}"));
     assert_eq!(ctl.json("upgrade finalize")["level"], LEVEL_MAX);
-    for mut redis in clients {
+    for redis in &mut clients {
         poll("the level to reach the daemon", || redis.pipeline("HSET h f v").starts_with(':').then_some(()));
         assert!(redis.pipeline("GET h").starts_with("-WRONGTYPE"));
         assert_eq!(redis.pipeline("GET {haystack.app}old; SELECT 1; GET empty"), "$1 v; +OK; $-1");
     }
+    let [subscriber, publisher, _] = &mut clients;
+    assert_eq!(subscriber.pipeline("SUBSCRIBE c"), "*3 $9 subscribe $1 c :1");
+    assert!(publisher.pipeline("PUBLISH c m").starts_with(':'));
+    assert_eq!(subscriber.next().unwrap().to_string(), "*3 $7 message $1 c $1 m");
 }
 
 #[test]
@@ -81,6 +93,11 @@ fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
                 format!("SET {key} '' GET; GETSET {key} 1; TYPE {key}; APPEND {key} 2; GETDEL {key}");
             assert_eq!(redis.pipeline(&commands), "$-1; $0; +string; :2; $2 12");
         }
+        // This transaction has the most operations that level 3 allows.
+        let absent: String = (0..9_996).map(|key| format!(" {key}")).collect();
+        let replies =
+            redis.pipeline(&format!("SET a ''; SET b 1; MULTI; GETDEL a; DEL b{absent}; GET empty; EXEC"));
+        assert!(replies.ends_with("*3 $0 :1 $0"), "{replies}");
         assert_eq!(redis.pipeline("DBSIZE; CONFIG GET databases"), ":3; *2 $9 databases $1 1");
         assert_eq!(
             Raw::scan(|at| redis.call(&["SCAN", at, "TYPE", "string"])),
