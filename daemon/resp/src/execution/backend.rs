@@ -319,7 +319,7 @@ impl Backend {
 
     /// The key's partition, unless it has recently proved that it is available.
     pub(super) fn silent_partition(&self, now: Instant, key: &[u8]) -> Option<GroupId> {
-        let group = self.client.map()?.group_of(slot_of(key))?;
+        let group = self.partition(key)?;
         self.answered.get(&group).is_none_or(|at| *at + AVAILABLE_TIME <= now).then_some(group)
     }
 
@@ -425,6 +425,23 @@ impl Backend {
         if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
             self.client.give_up(now, *op);
         }
+    }
+
+    /// Cancels a reader's requests, which must all be reads. None of their results is reported.
+    pub(super) fn cancel_reads(&mut self, now: Instant, reader: Reader) {
+        let is_its = |owner: Owner| matches!(owner, Owner::Part(it, _) if it == reader);
+        self.ended.retain(|(owner, _)| !is_its(*owner));
+        self.flights.retain(|op, flight| {
+            if is_its(flight.owner) {
+                self.client.give_up(now, *op);
+            }
+            !is_its(flight.owner)
+        });
+    }
+
+    /// The key's partition, if the map is known.
+    pub(super) fn partition(&self, key: &[u8]) -> Option<GroupId> {
+        self.client.map()?.group_of(slot_of(key))
     }
 
     /// Lets the key's partition drop the replies that it has cached for this gateway. Only a later write acknowledges

@@ -511,6 +511,10 @@ impl Executor {
                 predictions: &mut self.predictions,
             });
         }
+        let stalled = self.jobs.iter().filter(|(_, job)| job.has_stragglers(now, backend));
+        for id in stalled.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.advance(now, backend, id, Job::skip_stragglers);
+        }
         let overdue = self.jobs.iter().filter(|(_, job)| job.is_overdue(now));
         for id in overdue.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.end_job(

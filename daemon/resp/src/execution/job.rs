@@ -8,14 +8,17 @@
 mod commit;
 mod compact;
 mod passes;
+mod postponed;
 #[cfg(test)]
 mod tests;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::Transaction;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
@@ -113,6 +116,9 @@ pub(super) struct Job {
     evaluation: Evaluation,
     evaluation_start: Instant,
     supplement_start: Instant,
+    last_answer: Instant,
+    /// The partitions that have not answered their last read of missed keys.
+    stalled: BTreeSet<GroupId>,
     /// The number of this attempt's passes that have missed data.
     passes: u32,
     /// The wall clock that this attempt's scripts see in every pass.
@@ -256,6 +262,7 @@ impl Job {
         part: usize,
         outcome: Result<Answer, Failure>,
     ) -> Result<Progress, Failure> {
+        self.last_answer = cx.now;
         match std::mem::take(&mut self.phase) {
             Phase::Reading(mut round) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;

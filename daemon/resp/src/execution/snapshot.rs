@@ -262,6 +262,11 @@ impl Round {
         Ok(())
     }
 
+    /// The keys of the requests in flight.
+    pub(super) fn unanswered(&self) -> impl Iterator<Item = &Bytes> {
+        self.parts.iter().flatten().map(|at| &self.keys[*at].key)
+    }
+
     pub(super) const fn is_complete(&self) -> bool {
         self.in_flight == 0
     }

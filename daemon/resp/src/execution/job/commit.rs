@@ -5,7 +5,6 @@ use haystack_client::core::data::{Answer, Request};
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::CommitOptions;
-use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
@@ -86,7 +85,7 @@ impl Job {
             let request = Request::Transaction(Transaction::single(key, action));
             let _ = cx.backend.client.submit_data(cx.now, request, self.deadline.attempt);
         }
-        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        let group = |key: &Bytes| cx.backend.partition(key);
         if let Some((mailbox, ..)) = transaction.post()
             && let Some(home) = cx.backend.silent_partition(cx.now, mailbox)
             && self.inputs.needs.keys().any(|key| group(key) != Some(home))

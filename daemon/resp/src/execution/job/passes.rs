@@ -141,6 +141,7 @@ impl Job {
         if self.is_suspect {
             self.is_suspect = std::mem::replace(&mut self.was_suspect, true);
         }
+        self.postpone_listings();
         let listings = std::mem::take(&mut self.evaluation.view.misses.listings);
         if listings.is_empty() {
             self.read_missed(cx)
@@ -190,11 +191,12 @@ impl Job {
     }
 
     fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        self.postpone_misses(cx.backend);
         let may_requeue = self.may_requeue();
         let missed = &mut self.evaluation.view.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
         check_key_count(self.inputs.needs.len() + new_keys().count())?;
-        let group = |key: &Bytes| cx.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        let group = |key: &Bytes| cx.backend.partition(key);
         if self
             .units
             .iter()
@@ -239,12 +241,18 @@ impl Job {
             self.phase = Phase::Supplementing(round);
             return Ok(Progress::Waits);
         }
+        self.add_missed(cx, round.seen)
+    }
+
+    /// Continues with the state that was read for each missed key.
+    pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, read: Vec<Seen>) -> Result<Progress, Failure> {
         let misses = std::mem::take(&mut self.evaluation.view.misses);
+        self.stalled.retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
         if misses.has_interrupted {
             // The view shares the rows read so far, which would have to be copied before more are added.
             self.evaluation.view = Default::default();
         }
-        match self.inputs.supplement(&misses, round.seen) {
+        match self.inputs.supplement(&misses, read) {
             Supplement::Confirms => self.conclude(cx),
             Supplement::Extends if !misses.has_interrupted && cx.backend.mutation.is("GuessCommitted") => {
                 self.conclude(cx)

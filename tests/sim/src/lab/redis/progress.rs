@@ -212,7 +212,7 @@ fn increment_one_key(seed: u64, mutations: Mutations, disturb: fn(&mut Cluster) 
 }
 
 /// Pipelines and multi-key commands use a healthy key together with a key whose partition is down. Other commands on
-/// the healthy key must not wait for them.
+/// the healthy key must not wait for them. Scripts that reach the other key only after a wrong guess must succeed.
 pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -> Check {
     let mut scenario = scenario(seed, 3, mutations);
     scenario.shape.degree = 1;
@@ -224,7 +224,7 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
     let [healthy, dead] = keys;
     for at in 0..GATEWAYS {
         connect(&mut sim, at, |mut io| async move {
-            succeed(&mut io, vec![command("MSET a 0 b 0")]).await.map(drop)
+            succeed(&mut io, vec![command("MSET a 0 b 0 c 0")]).await.map(drop)
         });
     }
     await_gateways(&mut sim, "the first writes")?;
@@ -236,12 +236,17 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
 
     let sets = |count| keys.iter().cycle().take(count).map(|key| command(&format!("SET {key} 1"))).collect();
     let gets = |keys: [&str; 2]| keys.repeat(4).iter().map(|key| command(&format!("GET {key}"))).collect();
-    let stuck: [Vec<Command>; 5] = [
+    let stuck: [Vec<Command>; 6] = [
         gets(keys),
         sets(20),
         sets(600),
         vec![command("MSET a 1 b 1")],
         vec![script("EVAL", TRANSFER, "2 a b -1 1")],
+        vec![script(
+            "EVAL",
+            "return redis.call('GET', '{c}absent') or redis.call('GET', ARGV[1])",
+            &format!("0 {dead}"),
+        )],
     ];
     for (at, commands) in stuck.into_iter().enumerate() {
         connect(&mut sim, at, |mut io| async move {
@@ -265,6 +270,17 @@ pub(crate) fn pipelines_into_a_dead_partition(seed: u64, mutations: Mutations) -
                 succeed(&mut io, command.clone()).await?;
                 let millis = (io.now() - start) / MILLIS;
                 ensure!(millis < 150, Progress, "{command:?} took {millis} ms on a healthy partition");
+            }
+            Ok(())
+        });
+    }
+    for (at, unneeded) in ["'GET', ARGV[1]", "'INCR', ARGV[1]", "'KEYS', '*'"].into_iter().enumerate() {
+        let source = format!(
+            "if not redis.call('GET', 'c') then redis.call({unneeded}) end return redis.call('INCR', '{{c}}n')"
+        );
+        connect(&mut sim, at, move |mut io| async move {
+            while io.think().await {
+                succeed(&mut io, vec![script("EVAL", &source, &format!("0 {dead}"))]).await?;
             }
             Ok(())
         });

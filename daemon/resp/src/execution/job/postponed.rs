@@ -1,0 +1,69 @@
+//! Postpones reads from partitions that may be unavailable, since only a wrong guess may have asked for them
+//! (docs/internals/scripts.md#guesses).
+//!
+//! The next pass misses a postponed key again if it still uses it. The job waits for it once nothing else is missing.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+
+use super::{Context, Job, Phase, Progress};
+use crate::execution::backend::{Backend, Failure, Reader};
+
+/// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
+const STRAGGLER_TIME: Duration = Duration::from_millis(200);
+
+impl Job {
+    /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
+    pub(in crate::execution) fn has_stragglers(&self, now: Instant, backend: &Backend) -> bool {
+        let Phase::Supplementing(round) = &self.phase else { return false };
+        self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= now
+            && round.unanswered().count() < round.seen.len()
+            && round.unanswered().all(|key| !self.inputs.needs.contains_key(key))
+    }
+
+    /// Starts the next pass with the keys that were answered.
+    pub(in crate::execution) fn skip_stragglers(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, Failure> {
+        let Phase::Supplementing(round) = std::mem::take(&mut self.phase) else {
+            unreachable!("the job has stragglers")
+        };
+        cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+        let skipped: BTreeSet<Bytes> = round.unanswered().cloned().collect();
+        let misses = &mut self.evaluation.view.misses;
+        let answered = misses.needs.keys().zip(round.seen).filter(|(key, _)| !skipped.contains(*key));
+        let read = answered.map(|(_, seen)| seen).collect();
+        self.stalled.extend(skipped.iter().filter_map(|key| cx.backend.partition(key)));
+        self.first_missed.retain(|key, _| !skipped.contains(key));
+        misses.needs.retain(|key, _| !skipped.contains(key));
+        misses.has_interrupted = true;
+        self.add_missed(cx, read)
+    }
+
+    /// Drops the missed keys of partitions that have stalled or have an uncertain write, unless no others remain.
+    pub(super) fn postpone_misses(&mut self, backend: &Backend) {
+        let doubted = self.units.iter().flat_map(|unit| &unit.doubted);
+        let mut avoided = self.stalled.clone();
+        avoided.extend(doubted.filter_map(|key| backend.partition(key)));
+        let is_avoided = |key: &Bytes| backend.partition(key).is_some_and(|group| avoided.contains(&group));
+        let misses = &mut self.evaluation.view.misses;
+        if !avoided.is_empty() && misses.needs.keys().any(is_avoided) && !misses.needs.keys().all(is_avoided)
+        {
+            misses.needs.retain(|key, _| !is_avoided(key));
+            misses.has_interrupted = true;
+        }
+    }
+
+    /// Drops the job's first listings if it has missed keys too, since a listing needs every partition.
+    pub(super) fn postpone_listings(&mut self) {
+        let misses = &mut self.evaluation.view.misses;
+        if self.inputs.listings.is_empty() && !misses.listings.is_empty() && !misses.needs.is_empty() {
+            misses.listings.clear();
+            misses.has_interrupted = true;
+        }
+    }
+}
