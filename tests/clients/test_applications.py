@@ -55,7 +55,8 @@ def test_rq(urls):
         assert awaited.return_value() == 42
         [registered] = rq.Worker.all(connection)
         rq.command.send_shutdown_command(connection, registered.name)
-        assert worker.wait(PATIENCE) == 0
+        # If RQ's subscriber thread sees the reply to UNSUBSCRIBE before it is told to stop, it sleeps for 60 s.
+        assert worker.wait(60 + PATIENCE) == 0
     jobs = unserved.enqueue_many([rq.Queue.prepare_data(operator.neg, [n]) for n in range(200)])
     assert unserved.job_ids == [job.id for job in jobs]
     assert unserved.empty() == 200
