@@ -50,6 +50,8 @@ pub const SCRIPT_STEP_BYTES: usize = 1 << 20;
 pub const SCRIPT_STEPS_MAX: usize = 64;
 /// The most elements of a collection that one command reads.
 pub const READ_ROWS_MAX: u64 = 200_000;
+/// The most elements of a list that one command searches. Other writers of the list may wait meanwhile.
+pub const SEARCHED_ROWS_MAX: u64 = 2_000_000;
 /// How often a command, transaction or script may run again because it needs data that it has not read yet.
 pub const PASSES_MAX: u32 = 1000;
 /// The most bytes in the name of a channel.

@@ -21,7 +21,10 @@ pub const METADATA_BYTES_MAX: usize = 128;
 pub const EDITED_ROWS_MAX: usize = 65_536;
 /// The most selections in one read.
 pub const SELECTIONS_MAX: usize = 16_384;
+/// The most bytes in the value of a [`Select::Search`].
+pub const SEARCHED_BYTES_MAX: usize = 64 << 10;
 
+const SEARCHED: Blob = Blob(SEARCHED_BYTES_MAX);
 const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
 const VALUE: Blob = Blob(ROW_BYTES_MAX);
 const METADATA: Blob = Blob(METADATA_BYTES_MAX);
@@ -195,6 +198,16 @@ pub enum Select {
     },
     /// All rows of a small collection. In a longer list, reads ahead from both ends. Yields [`Found::Rows`].
     Preview,
+    /// Searches [`Index::Order`] for a value. Yields [`Found::Mismatches`] for the rows that it passes, and
+    /// [`Found::Rows`] for the first match.
+    Search {
+        /// The end from which to search.
+        from: End,
+        /// The number of rows between that end and the first row to compare.
+        skip: u64,
+        /// The value to find.
+        value: Bytes,
+    },
 }
 
 /// A [`Select`] for one of the keys of a read. It is ignored unless that key holds a collection.
@@ -231,6 +244,15 @@ pub enum Found {
         /// The rows.
         rows: Vec<Row>,
     },
+    /// Consecutive rows of [`Index::Order`] that do not have a value.
+    Mismatches {
+        /// The value that was searched for.
+        value: Bytes,
+        /// The lowest rank.
+        first: u64,
+        /// The number of rows.
+        count: u64,
+    },
 }
 
 /// The part of a collection that a read returns.
@@ -257,12 +279,14 @@ tagged!(Select {
     2 => Rank { index: Plain, subkey: SUBKEY },
     3 => Range { index: Plain, from: Plain, skip: Amount, count: Amount },
     4 => Preview,
+    5 => Search { from: Plain, skip: Amount, value: SEARCHED },
 });
 
 tagged!(Found {
     1 => Row(state: Plain),
     2 => Rank { index: Plain, subkey: SUBKEY, rank: Amount },
     3 => Rows { index: Plain, first: Amount, rows: PAGE },
+    4 => Mismatches { value: SEARCHED, first: Amount, count: Amount },
 });
 
 record!(Head { kind: Plain, metadata: METADATA, names: Amount, order: Amount, bytes: Amount });

@@ -49,8 +49,11 @@ impl Fetches {
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
         let is_busy = self.spent >= PERIOD_BYTES;
         // Trying a long range would only waste the budget of the small reads.
-        let is_long =
-            |it: &Selection| matches!(it.select, Select::Range { count, .. } if count > SMALL_ROWS_MAX);
+        let is_long = |it: &Selection| match it.select {
+            Select::Range { count, .. } => count > SMALL_ROWS_MAX,
+            Select::Search { .. } => true,
+            _ => false,
+        };
         let room = match is_busy {
             false => TRANSACTION_BYTES_MAX,
             true if self.spent_on_small >= PERIOD_BYTES || selections.iter().any(is_long) => 0,

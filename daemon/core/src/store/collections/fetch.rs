@@ -24,6 +24,10 @@ const PREVIEW_ROWS_MAX: u64 = 128;
 const PREVIEW_BYTES_MAX: u64 = 16 << 10;
 /// A read from the back visits blocks of this many rows, each in ascending order.
 const BLOCK_ROWS: u64 = 128;
+/// A search is charged this many bytes per row, so one answer passes at most 65,536 rows.
+const SEARCHED_ROW_BYTES: usize = 16;
+/// Comparing this many bytes is charged like returning one.
+const COMPARED_BYTES_PER_BYTE: usize = 16;
 
 /// Limits the rows of one answer.
 #[derive(Debug)]
@@ -101,6 +105,7 @@ impl Reading<'_> {
                 self.read(Span { index, from, skip, count }, budget);
                 ahead(Span { index, from, skip: skip.saturating_add(count), count: further });
             }
+            Select::Search { from, skip, ref value } => self.search(from, skip, value, budget),
             Select::Preview => {
                 let (head, rows) = (&self.collection.head, self.collection.rows());
                 if rows <= PREVIEW_ROWS_MAX && head.bytes <= PREVIEW_BYTES_MAX && head.kind != Type::Stream {
@@ -113,6 +118,38 @@ impl Reading<'_> {
                     }
                 }
             }
+        }
+    }
+
+    /// Compares blocks of rows until one has the value or the budget is spent.
+    fn search(&mut self, from: End, skip: u64, value: &Bytes, budget: &mut FetchBudget) {
+        let index = Index::Order;
+        let rest = self.collection.head.rows(index).saturating_sub(skip);
+        // The answer repeats the value.
+        if rest == 0 || !budget.charge(value.len()) {
+            return;
+        }
+        let (start, mut count, mut is_found) = (self.start(index), 0, false);
+        while !is_found && count < rest {
+            let len = BLOCK_ROWS.min(rest - count);
+            let first = if from == End::Front { skip + count } else { rest - count - len };
+            let block = (0..len).zip(self.rows.iter_at(start + first));
+            let candidates: Vec<_> = block.filter(|(_, row)| row.value.len() == value.len()).collect();
+            let compared = candidates.len() * value.len();
+            if !budget.charge(len as usize * SEARCHED_ROW_BYTES + compared / COMPARED_BYTES_PER_BYTE) {
+                break;
+            }
+            let matches = candidates.into_iter().filter(|(_, row)| row.value == value);
+            let nearest = matches.map(|(at, _)| if from == End::Front { at } else { len - 1 - at }).min();
+            count += nearest.unwrap_or(len);
+            is_found = nearest.is_some();
+        }
+        if count > 0 {
+            let first = if from == End::Front { skip } else { rest - count };
+            self.found.push(Found::Mismatches { value: value.clone(), first, count });
+        }
+        if is_found {
+            self.read(Span { index, from, skip: skip + count, count: 1 }, budget);
         }
     }
 
@@ -203,7 +240,7 @@ impl Store {
                 Select::Row { index, subkey } | Select::Rank { index, subkey } => {
                     Some(readings[position(readings, selection.key)?].collection.id.row_key(*index, subkey))
                 }
-                Select::Range { .. } | Select::Preview => None,
+                Select::Range { .. } | Select::Search { .. } | Select::Preview => None,
             });
             self.prefetch_rows(&keys.collect::<Vec<_>>());
             for selection in selections {

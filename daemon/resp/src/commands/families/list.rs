@@ -5,7 +5,7 @@ mod insertion;
 use bytes::Bytes;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::message::rows::End::{self, Back, Front};
-use haystack_wire::message::rows::{Index, Row, Type};
+use haystack_wire::message::rows::{Index, Row, SEARCHED_BYTES_MAX, Type};
 
 use super::arguments::{self, EndNames, MultiPop};
 use super::ranks::{self, Walk};
@@ -19,6 +19,8 @@ use crate::protocol::reply::{OK, Reply, SYNTAX, wrong_arity};
 use crate::protocol::words::lowercase;
 
 const ENDS: EndNames = ["left", "right"];
+/// A search of more bytes lets the leader compare the elements, instead of reading them all.
+const READ_SEARCH_BYTES_MAX: u64 = 2 << 20;
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("blmove", 6, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
@@ -81,12 +83,17 @@ fn search(
     wanted: u64,
     depth: u64,
 ) -> Result<Vec<(u64, Row)>, Reply> {
-    let (mut walk, mut found) = (Walk::new(list, from, depth, wanted >= list.len())?, Vec::new());
+    let skips = depth.min(list.len()) > list.elements_in(READ_SEARCH_BYTES_MAX)
+        && element.len() <= SEARCHED_BYTES_MAX;
+    let (mut walk, mut found) = (Walk::new(list, from, depth, !skips && wanted >= list.len())?, Vec::new());
     let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
     while found.len() < wanted
         && let Some(window) = walk.next(list)?
     {
         found.extend(window.into_iter().filter(|(_, row)| row.value == element));
+        if skips && found.len() < wanted {
+            walk.skip_to(list, element)?;
+        }
     }
     found.truncate(wanted);
     Ok(found)

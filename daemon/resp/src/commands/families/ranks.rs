@@ -10,8 +10,8 @@ use haystack_wire::message::rows::{End, Index, Row, Type};
 use super::arguments::MultiPop;
 use crate::commands::context::timeout;
 use crate::commands::family::Request;
-use crate::commands::view::{Collection, View, check_edited_rows, check_read_rows, row_bytes};
-use crate::limits::READ_ROWS_MAX;
+use crate::commands::view::{Collection, View, check_edited_rows, check_read_rows, over_limit, row_bytes};
+use crate::limits::{READ_ROWS_MAX, SEARCHED_ROWS_MAX};
 use crate::protocol::reply::Reply;
 
 /// The size of a read that costs little more than its round trip.
@@ -22,6 +22,8 @@ pub(super) const LARGE_READ_BYTES: u64 = 1 << 20;
 pub(super) const REWRITTEN_BYTES_MAX: u64 = 3 << 20;
 const FIRST_WINDOW_ROWS: u64 = 32;
 const WINDOW_GROWTH: u64 = 8;
+/// A walk reads this many bytes before it skips rows. Unlike a leader's search, they serve all commands of a job.
+const UNSKIPPED_BYTES: u64 = 128 << 10;
 
 /// The ranks from `first` to `last` inclusive. Negative indexes count from the end.
 pub(super) fn between(first: i64, last: i64, len: u64) -> Range<u64> {
@@ -170,6 +172,8 @@ fn restore(collection: &mut Collection<'_>, row: Row) {
 pub(super) struct Walk {
     from: End,
     visited: u64,
+    /// The visited rows that were not read.
+    skipped: u64,
     limit: u64,
     window: u64,
 }
@@ -185,14 +189,37 @@ impl Walk {
         let limit = limit.min(collection.len());
         let window =
             if is_complete { limit } else { collection.elements_in(SMALL_READ_BYTES).min(FIRST_WINDOW_ROWS) };
-        check_read_rows(window).map(|()| Self { from, visited: 0, limit, window })
+        check_read_rows(window).map(|()| Self { from, visited: 0, skipped: 0, limit, window })
+    }
+
+    /// Moves towards the next row of a list that has this value. The leader compares the rows in between.
+    pub(super) fn skip_to(&mut self, list: &mut Collection<'_>, value: &Bytes) -> Result<(), Reply> {
+        let start = self.visited;
+        while (list.elements_in(UNSKIPPED_BYTES)..self.limit).contains(&self.visited) {
+            if self.visited >= SEARCHED_ROWS_MAX {
+                return Err(over_limit(&format!(
+                    "search more than {SEARCHED_ROWS_MAX} elements; search from the other end, or shorten the list"
+                )));
+            }
+            let count = list.mismatches(value, self.from, self.visited)?.min(self.limit - self.visited);
+            if count == 0 {
+                break;
+            }
+            self.visited += count;
+            self.skipped += count;
+        }
+        // Where matches are frequent, large windows take fewer passes than a search for each.
+        if self.visited - start >= list.elements_in(LARGE_READ_BYTES) {
+            self.window = 1;
+        }
+        Ok(())
     }
 
     /// The next rows of the main index with their ranks, in the order of the search.
     pub(super) fn next(&mut self, collection: &mut Collection<'_>) -> Result<Option<Vec<(u64, Row)>>, Reply> {
-        let size = self.window.min(self.limit.min(READ_ROWS_MAX) - self.visited);
+        let size = self.window.min(self.limit.min(READ_ROWS_MAX + self.skipped) - self.visited);
         if size == 0 {
-            return check_read_rows(self.limit).map(|()| None);
+            return check_read_rows(self.limit - self.skipped).map(|()| None);
         }
         let ranks = part(0..collection.len(), self.from, self.visited, size);
         let rows = read(collection, ranks.clone(), self.from)?;

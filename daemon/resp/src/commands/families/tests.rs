@@ -11,7 +11,7 @@ use haystack_wire::message::rows::{Index, Row};
 use haystack_wire::rng::Rng;
 
 use super::{hash, list, set, sort, sorted_set};
-use crate::protocol::reply::Reply;
+use crate::protocol::reply::{OK, Reply};
 use model::{Model, Step};
 use server::Server;
 
@@ -137,6 +137,51 @@ fn a_batch_on_a_large_collection_reads_few_rows_in_few_passes() {
         let (replies, cost) = large.clone().run(&numbered(template, (0..BATCH).map(|n| n * 100)));
         assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))), "{template}");
         assert!(cost.passes <= passes && cost.read <= read * BATCH, "{template}: {cost:?}");
+    }
+}
+
+#[test]
+fn searches_that_skip_rows_see_the_changes_of_their_batch() {
+    // Long elements make a short list large enough for skipping.
+    let element = |n: u64| format!("{n}{}", "x".repeat(16_000));
+    for seed in 0..40 {
+        let (mut rng, mut server) = (Rng::from_u64(seed), Server::default());
+        let mut list: Vec<u64> = (0..200).map(|_| rng.below(60)).collect();
+        server.run(&list.iter().map(|n| format!("rpush l {}", element(*n))).collect::<Vec<_>>());
+        assert!(server.run(&["lrem l 0 absent".to_owned()]).1.read < 50);
+        server.answer_limit = rng.chance(0.5).then_some(30);
+        let step = |_| {
+            let (n, at) = (rng.below(60), rng.below(list.len() as u64) as usize);
+            let (value, ranks) =
+                (element(n), (0..list.len()).filter(|at| list[*at] == n).collect::<Vec<_>>());
+            let replies = ranks.iter().map(|rank| Reply::count(*rank));
+            match (rng.below(6), &ranks[..]) {
+                (0, _) => {
+                    list[at] = n;
+                    (format!("lset l {at} {value}"), OK)
+                }
+                (1, [first, ..]) => {
+                    list.insert(*first, n / 2);
+                    (format!("linsert l before {value} {}", element(n / 2)), Reply::count(list.len()))
+                }
+                (2, [.., last]) => {
+                    list.remove(*last);
+                    (format!("lrem l -1 {value}"), Reply::Integer(1))
+                }
+                (3, _) => {
+                    list.retain(|it| *it != n);
+                    (format!("lrem l 0 {value}"), Reply::count(ranks.len()))
+                }
+                (4, _) => (format!("lpos l {value} count 0"), Reply::Array(replies.collect())),
+                _ => (format!("lpos l {value} count 0 rank -1"), Reply::Array(replies.rev().collect())),
+            }
+        };
+        let (commands, expected): (Vec<_>, Vec<_>) = (0..16).map(step).unzip();
+        assert_eq!(server.run(&commands).0, expected, "seed {seed}");
+        assert!(
+            server.ask("lrange l 0 -1") == Reply::strings(list.iter().map(|n| element(*n).into())),
+            "seed {seed}"
+        );
     }
 }
 

@@ -194,6 +194,17 @@ impl Collection<'_> {
         }
     }
 
+    /// How many rows of [`Index::Order`] a search for a value can pass unread, after `skip` rows at one end.
+    pub(crate) fn mismatches(&mut self, value: &Bytes, from: End, skip: u64) -> Result<u64, Reply> {
+        self.place(Index::Order)?;
+        let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(0) };
+        let pending = &pending[Index::Order as usize];
+        let known = pending.mismatches(stored.index(Index::Order), value, from, skip);
+        let compared = 1 + pending.changed_rows();
+        self.view.spend(compared, compared * value.len() as u64)?;
+        known.map_err(|skip| self.interrupt([(Select::Search { from, skip, value: value.clone() }, 0)]))
+    }
+
     /// All rows of the type's main index.
     pub(crate) fn all(&mut self) -> Result<Vec<Row>, Reply> {
         self.range(self.kind.main_index(), 0..u64::MAX)

@@ -137,6 +137,41 @@ impl Pending {
         self.survivors_below(stored_rank) + self.added.partition_point(|(added, _)| added < subkey) as u64
     }
 
+    /// The number of changed rows.
+    pub(super) fn changed_rows(&self) -> u64 {
+        self.changes.len() as u64
+    }
+
+    /// A lower bound on the consecutive rows without a value that follow the first `skip` rows at one end.
+    ///
+    /// # Errors
+    /// The number of stored rows at that end after which a search must start.
+    pub(super) fn mismatches(
+        &self,
+        stored: &StoredIndex,
+        value: &Bytes,
+        from: End,
+        skip: u64,
+    ) -> Result<u64, u64> {
+        let boundary = if from == End::Front { skip } else { self.len(stored).saturating_sub(skip) };
+        let below = boundary.saturating_sub(self.added_below(boundary) as u64);
+        let next = if from == End::Front { Some(below) } else { below.checked_sub(1) };
+        let Some(next) = next.map(|before| self.survivor(before)).filter(|rank| *rank < stored.len) else {
+            return Ok(0);
+        };
+        // Only stored rows are counted below, which is safe if no changed row between them can match.
+        if self.changes.values().any(|change| change.value.as_ref() == Some(value)) {
+            return Ok(0);
+        }
+        match (stored.mismatches(value, next), from) {
+            (Some(ranks), _) if ranks.is_empty() => Ok(0),
+            (Some(ranks), End::Front) => Ok(self.survivors_below(ranks.end).saturating_sub(below)),
+            (Some(ranks), End::Back) => Ok(below.saturating_sub(self.survivors_below(ranks.start))),
+            (None, End::Front) => Err(next),
+            (None, End::Back) => Err(stored.len - 1 - next),
+        }
+    }
+
     /// A random row, or its stored rank if the row is unknown. Returns `None` only if the changes are inconsistent.
     pub(super) fn draw(&self, stored: &StoredIndex, mut seed: u64) -> Option<Result<Row, u64>> {
         let survivors = self.survivors_below(stored.len);

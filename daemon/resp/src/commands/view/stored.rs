@@ -32,6 +32,8 @@ pub(super) struct StoredIndex {
     values: BTreeMap<Bytes, Option<Bytes>>,
     /// Subkeys whose ranks were read without their values.
     ranks: BTreeMap<Bytes, u64>,
+    /// For each value that was searched for, the ranks that do not have it. The ranges are in order, and do not touch.
+    mismatches: BTreeMap<Bytes, Vec<Range<u64>>>,
 }
 
 impl From<Excerpt> for Stored {
@@ -48,6 +50,11 @@ impl From<Excerpt> for Stored {
                 Found::Rank { index, subkey, rank } => {
                     read_bytes += FACT_OVERHEAD + subkey.len();
                     indexes[index as usize].ranks.insert(subkey, rank);
+                }
+                Found::Mismatches { value, first, count } => {
+                    read_bytes += FACT_OVERHEAD + value.len();
+                    indexes[Index::Order as usize]
+                        .add_mismatches(value, std::iter::once(first..first + count));
                 }
                 Found::Rows { index, first, rows } => {
                     read_bytes += rows
@@ -78,6 +85,7 @@ impl Stored {
         for (own, other) in self.indexes.iter_mut().zip(other.indexes) {
             own.values.extend(other.values);
             own.ranks.extend(other.ranks);
+            other.mismatches.into_iter().for_each(|(value, ranges)| own.add_mismatches(value, ranges));
             if !other.rows.is_empty() {
                 own.rows.extend(other.rows);
                 own.sort();
@@ -118,6 +126,31 @@ impl StoredIndex {
     fn sort(&mut self) {
         self.rows.sort_by_key(|(rank, _)| *rank);
         self.rows.dedup_by_key(|(rank, _)| *rank);
+    }
+
+    fn add_mismatches(&mut self, value: Bytes, new: impl IntoIterator<Item = Range<u64>>) {
+        let ranges = self.mismatches.entry(value).or_default();
+        ranges.extend(new);
+        ranges.sort_by_key(|range| range.start);
+        ranges.dedup_by(|next, kept| {
+            let touches = next.start <= kept.end;
+            if touches {
+                kept.end = kept.end.max(next.end);
+            }
+            touches
+        });
+    }
+
+    /// The ranks around `rank` that are known not to have a value. The range is empty if that row has it.
+    pub(super) fn mismatches(&self, value: &Bytes, rank: u64) -> Option<Range<u64>> {
+        if matches!(self.known(&(rank..rank + 1)), [(_, row)] if row.value == value) {
+            return Some(rank..rank);
+        }
+        let ranges = self.mismatches.get(value)?;
+        ranges
+            .get(ranges.partition_point(|range| range.end <= rank))
+            .filter(|range| range.start <= rank)
+            .cloned()
     }
 
     /// The rank and the value of a subkey, if it is a row that was read or lies between two adjacent ones.

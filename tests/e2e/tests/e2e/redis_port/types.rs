@@ -32,7 +32,8 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
     load(redis, "RPUSH l", "#", 210_000);
     load(redis, "ZADD z", "# #", 70_000);
     check(redis, "SET kept 1; SADD s a; EXPIRE l 9000; WATCH l z s kept", "+OK");
-    let reads = "LRANGE l 0 -1; LREM l 0 5; LPOP l 300000; SORT l; ZUNIONSTORE kept 3 z z z; SRANDMEMBER s -9223372036854775807";
+    let reads =
+        "LRANGE l 0 -1; LPOP l 300000; SORT l; ZUNIONSTORE kept 3 z z z; SRANDMEMBER s -9223372036854775807";
     check_refused(redis, reads, "the maximum is 200000");
     let writes = "LTRIM l 0 100000; RPOP l 70000; ZPOPMIN z 40000; ZREMRANGEBYSCORE z 0 35000; ZRANGESTORE kept z 0 -1; \
                   COPY l kept REPLACE; RENAME z kept";
@@ -54,6 +55,12 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
     check(redis, "INCR {l}n; LRANGE l 0 -1; INCR {l}n; MGET {l}n other", "*2 $1 2 $1 1");
     assert_eq!(run(&mut connect(), "MULTI; LRANGE l 0 -1; LLEN l; EXEC").items[1].line, ":210000");
     check(redis, "MULTI; LLEN l; ZCARD z; GET kept; EXEC", "*3 :210000 :70000 $1 1");
+
+    // A search may pass more elements than a command may read.
+    check(redis, "LPOS l 209000", ":209000");
+    check(redis, "LPOS l 7 RANK -1", ":7");
+    check(redis, "MULTI; LREM l 0 205000; LREM l 1 205000; EXEC", "*2 :1 :0");
+    check(redis, "EVAL return(redis.call('lpos','l',209000)) 0", ":208999");
 
     check(redis, "LREM l -1 209990; LINSERT l AFTER 500 new; LPOS l new", ":501");
     check(redis, "ZRANGEBYSCORE z (9 +inf LIMIT 60000 1", "*1 $5 60010");

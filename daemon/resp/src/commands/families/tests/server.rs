@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::message::data::Action;
-use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Row, RowState, Select, Type};
+use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
 
 use crate::commands::context::Context;
 use crate::commands::op::Op;
@@ -43,6 +43,25 @@ impl Rows {
                     let count = (count as usize + *ahead as usize).min(limit).min(rows.len() - skip);
                     let first = if from == End::Front { skip } else { rows.len() - skip - count };
                     Found::Rows { index, first: first as u64, rows: rows[first..first + count].to_vec() }
+                }
+                Select::Search { from, skip, ref value } => {
+                    let (index, rows) = (Index::Order, &self.indexes[Index::Order as usize]);
+                    let len = rows.len() as u64;
+                    let rank = |at| if from == End::Front { at } else { len - 1 - at };
+                    let passed =
+                        (skip..len).take(limit).take_while(|at| rows[rank(*at) as usize].value != value);
+                    match passed.count() as u64 {
+                        0 => Found::Rows {
+                            index,
+                            first: rank(skip),
+                            rows: vec![rows[rank(skip) as usize].clone()],
+                        },
+                        count => Found::Mismatches {
+                            value: value.clone(),
+                            first: rank(skip).min(rank(skip + count - 1)),
+                            count,
+                        },
+                    }
                 }
                 Select::Preview => continue,
             });

@@ -103,6 +103,21 @@ fn compare(store: &Store, model: &Model, rng: &mut Rng) {
                 rows: rows[first as usize..end as usize].to_vec(),
             });
             assert_eq!(fetch(store, key, Select::Range { index, from, skip, count }, 0), found.as_slice());
+            if index == Index::Order && len > 0 {
+                let value = rows[count as usize % rows.len()].value.clone();
+                let ranks = (skip..len).map(|at| if from == End::Front { at } else { len - 1 - at });
+                let passed = ranks.clone().take_while(|rank| rows[*rank as usize].value != value);
+                let count = passed.clone().count() as u64;
+                let mismatches =
+                    passed.min().map(|first| Found::Mismatches { value: value.clone(), first, count });
+                let matched = ranks.clone().nth(count as usize).map(|first| Found::Rows {
+                    index,
+                    first,
+                    rows: vec![rows[first as usize].clone()],
+                });
+                let expected: Vec<_> = mismatches.into_iter().chain(matched).collect();
+                assert_eq!(fetch(store, key, Select::Search { from, skip, value }, 0), expected);
+            }
         }
     }
 }
