@@ -360,6 +360,18 @@ pub enum Query {
         /// How long the leader may hold the request.
         wait_ms: u32,
     },
+    /// Reads the changes of a running [`Self::Watch`] again, without waiting. Answered like that query, or by
+    /// [`Response::TypedChanges`] if a collection has changed. Daemons of version 0.1.0 refuse it as `Malformed`.
+    ChangesTyped {
+        /// See [`Self::Watch`].
+        slots: SlotRange,
+        /// The history that `from` belongs to.
+        history: HistoryId,
+        /// The keys.
+        pattern: Pattern,
+        /// The position of the first change to return.
+        from: LogIndex,
+    },
     /// Like [`Self::Read`], but lets the client detect writes between two reads, even for absent keys. Answered by
     /// [`Response::Observed`] or [`Response::TooLarge`], or by [`Response::Fetched`] if a key holds a collection.
     Observe {
@@ -500,6 +512,15 @@ pub enum Response {
         next: LogIndex,
         /// The changes.
         events: Vec<Event>,
+    },
+    /// Like [`Self::Changes`], with types.
+    TypedChanges {
+        /// The log position from which to resume the watch.
+        next: LogIndex,
+        /// The changes.
+        events: Vec<Event>,
+        /// For each event, the type of the collection that it wrote, if any.
+        types: Vec<Option<Type>>,
     },
     /// Some changes from the requested position on are no longer recorded.
     HistoryLost,

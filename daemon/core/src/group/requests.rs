@@ -23,7 +23,7 @@ use super::replica::Replica;
 use super::resolver::Resolver;
 use super::turns::{Attempt, Turns, Work, Writer, resubmit};
 use super::waits::{Wait, Waits};
-use super::watchers::{Watch, Watchers};
+use super::watchers::{Watch, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
@@ -177,8 +177,16 @@ impl Requests {
                     return cx.refuse(reply_to, id, refusal);
                 }
             }
-            Ok(Query::Watch { history, .. }) if history != cx.replica.history() => {
+            Ok(Query::Watch { history, .. } | Query::ChangesTyped { history, .. })
+                if history != cx.replica.history() =>
+            {
                 cx.reply(reply_to, id, Response::HistoryLost.into());
+            }
+            Ok(Query::ChangesTyped { slots, pattern, from, .. }) => {
+                match typed_changes(cx.replica, slots, &pattern, from) {
+                    Ok(response) => cx.reply(reply_to, id, response.into()),
+                    Err(refusal) => return cx.refuse(reply_to, id, refusal),
+                }
             }
             Ok(Query::Watch { slots, pattern, from, wait_ms, .. }) => {
                 if let Some(subscribe) =

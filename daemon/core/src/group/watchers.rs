@@ -108,13 +108,8 @@ impl Watchers {
     ) -> Option<Bytes> {
         let (Watch { slots, pattern, from, wait_ms }, applied) = (watch, cx.replica.broadcast.applied());
         let store = cx.replica.store()?;
-        if let Err(refusal) = store.has_slots(slots) {
-            cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
-            return None;
-        }
-        // This replica may lack changes that the watcher has already seen at another leader.
-        if from.is_some_and(|from| from > applied) || cx.replica.is_over() || !cx.replica.is_settled() {
-            cx.refuse(reply_to, id, Refusal::NotReady);
+        if let Err(refusal) = check_position(cx.replica, store, slots, from) {
+            cx.refuse(reply_to, id, refusal);
             return None;
         }
         let is_full = self.len >= WATCHERS_MAX;
@@ -170,6 +165,42 @@ pub(super) struct Watch {
     pub(super) pattern: Pattern,
     pub(super) from: Option<LogIndex>,
     pub(super) wait_ms: u32,
+}
+
+/// Checks that the replica can serve a watcher of these slots at this position.
+fn check_position(
+    replica: &Replica,
+    store: &Store,
+    slots: SlotRange,
+    from: Option<LogIndex>,
+) -> Result<(), Refusal> {
+    store.has_slots(slots).map_err(|refusal| replica.with_epoch(refusal))?;
+    // This replica may lack changes that the watcher has already seen at another leader.
+    let is_behind = from.is_some_and(|from| from > replica.broadcast.applied());
+    if is_behind || replica.is_over() || !replica.is_settled() { Err(Refusal::NotReady) } else { Ok(()) }
+}
+
+/// The response to a `ChangesTyped` query. The caller has checked its history ID.
+pub(super) fn typed_changes(
+    replica: &Replica,
+    slots: SlotRange,
+    pattern: &Pattern,
+    from: LogIndex,
+) -> Result<Response, Refusal> {
+    if matches!(pattern, Pattern::Feed(_)) {
+        return Err(Refusal::Malformed);
+    }
+    let store = replica.store().ok_or(Refusal::NotReady)?;
+    check_position(replica, store, slots, Some(from))?;
+    let response = changes(replica, pattern, from, from);
+    let Response::Changes { next, events } = response else { return Ok(response) };
+    let types: Vec<_> = store.changed_types(pattern, from).take(events.len()).collect();
+    // Only a collection proves that no older node forwards the response.
+    if types.iter().all(Option::is_none) {
+        return Ok(Response::Changes { next, events });
+    }
+    let response = Response::TypedChanges { next, events, types };
+    Ok(if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response })
 }
 
 /// The response to a watcher at position `from`. The scan begins at `start`, since no earlier change matches.

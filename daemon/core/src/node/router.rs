@@ -91,7 +91,7 @@ impl Latencies {
                 }
                 Response::TooLarge | Response::HistoryLost | Response::TooManyWatchers => &mut self.refused,
                 // Watches are long polls, so their latency is not recorded.
-                Response::Changes { .. } | Response::Woken(_) => return,
+                Response::Changes { .. } | Response::TypedChanges { .. } | Response::Woken(_) => return,
             },
         };
         kind.note(now.saturating_since(to.received));

@@ -338,7 +338,10 @@ impl Store {
     fn touch_collection(&mut self, key: &[u8], expiry: Expiry) {
         self.replace_row(None, key, Some(&[]));
         self.set_expiry(key, expiry);
-        self.record(key, Happened::Put(&[]));
+        if self.is_watched(key) {
+            let edited = self.collection(key).map(|collection| Happened::Edited(collection.head.kind));
+            self.record(key, edited.unwrap_or(Happened::Put(&[])));
+        }
     }
 
     /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.

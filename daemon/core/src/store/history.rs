@@ -1,7 +1,10 @@
 //! The recent changes to watched keys.
 
+use bytes::Bytes;
+use haystack_wire::codec::{Decode as _, Reader, encode_whole};
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Event, EventKind, Pattern, Response};
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
 
 use super::feeds::{feed_event, feed_of};
@@ -27,6 +30,8 @@ const AGE_STEP: u64 = 10_000_000;
 const WALK_LIMIT: usize = 4096;
 /// Bytes of time and kind that precede the user's value in a history row.
 const HEADER_BYTES: usize = 9;
+/// The kind of a row that has a collection's type in place of a value.
+const EDITED: u8 = 3;
 
 /// A change to record.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +39,7 @@ pub(super) enum Happened<'v> {
     Put(&'v [u8]),
     Deleted,
     Expired,
+    Edited(Type),
 }
 
 /// Whether a watcher can be served.
@@ -55,6 +61,7 @@ fn event(row: &Record<'_>) -> Event {
     let kind = match row.value.get(HEADER_BYTES - 1) {
         Some(0) => EventKind::Put(row.share().slice(HEADER_BYTES..)),
         Some(1) => EventKind::Deleted,
+        Some(&EDITED) => EventKind::Put(Bytes::new()),
         _ => EventKind::Expired,
     };
     Event { key: Table::History.user_key(row.key).to_vec().into(), version: row.version, kind }
@@ -113,6 +120,19 @@ impl Store {
         (events, None)
     }
 
+    /// For each of the [changes](Self::changes) to keys, the type of the collection that it wrote, if any.
+    pub(crate) fn changed_types(
+        &self,
+        pattern: &Pattern,
+        from: LogIndex,
+    ) -> impl Iterator<Item = Option<Type>> {
+        let rows = self.table(Table::History).iter_from(&from.0.to_be_bytes());
+        rows.filter(|row| pattern.matches(Table::History.user_key(row.key))).map(|row| {
+            let encoded = row.value.get(HEADER_BYTES - 1..)?.strip_prefix(&[EDITED])?;
+            Type::decode(&mut Reader::new(encoded)).ok()
+        })
+    }
+
     /// The keys of the recorded changes from `from` on.
     pub fn changed_keys(&self, from: LogIndex) -> impl Iterator<Item = &[u8]> {
         let rows = self.table(Table::History).iter_from(&from.0.to_be_bytes());
@@ -140,10 +160,15 @@ impl Store {
         let index = self.current_version().index;
         let ordinal = if self.last_change.0 == index { self.last_change.1 + 1 } else { 0 };
         self.last_change = (index, ordinal);
+        let encoded;
         let (kind, value) = match happened {
             Happened::Put(value) => (0, value),
             Happened::Deleted => (1, &[][..]),
             Happened::Expired => (2, &[][..]),
+            Happened::Edited(kind) => {
+                encoded = encode_whole(&kind);
+                (EDITED, &encoded[..])
+            }
         };
         let row_key = [&index.0.to_be_bytes()[..], &ordinal.to_be_bytes(), key].concat();
         let row_value = [&self.clock.to_be_bytes()[..], &[kind], value].concat();

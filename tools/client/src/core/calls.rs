@@ -80,6 +80,7 @@ impl Data {
                 Query::List { slots, .. }
                 | Query::ListTyped { slots, .. }
                 | Query::Watch { slots, .. }
+                | Query::ChangesTyped { slots, .. }
                 | Query::Count { slots },
             ) => Some(*slots),
             Self::Query(Query::Wait { keys, .. }) => span(keys.iter().map(|awaited| slot_of(&awaited.key))),
@@ -196,7 +197,9 @@ fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         Query::List { prefix, after, .. } | Query::ListTyped { prefix, after, .. } => {
             (&[][..], Some(prefix), after.as_ref())
         }
-        Query::Watch { pattern, .. } => (&[][..], Some(pattern.bytes()), None),
+        Query::Watch { pattern, .. } | Query::ChangesTyped { pattern, .. } => {
+            (&[][..], Some(pattern.bytes()), None)
+        }
         Query::Wait { .. } => (&[][..], None, None),
     };
     let awaited = if let Query::Wait { keys, .. } = query { &keys[..] } else { &[] };
@@ -236,7 +239,7 @@ pub(super) fn take_response(response: &mut Response) -> Response {
         Response::Items { items, .. } => {
             items.iter_mut().flatten().for_each(|item| item.value = detached(&item.value));
         }
-        Response::Changes { events, .. } => {
+        Response::Changes { events, .. } | Response::TypedChanges { events, .. } => {
             for event in events {
                 event.key = detached(&event.key);
                 if let EventKind::Put(value) = &mut event.kind {

@@ -206,7 +206,10 @@ impl Op {
             | (
                 _,
                 Some(Data::Query(
-                    Query::List { slots, .. } | Query::ListTyped { slots, .. } | Query::Watch { slots, .. },
+                    Query::List { slots, .. }
+                    | Query::ListTyped { slots, .. }
+                    | Query::Watch { slots, .. }
+                    | Query::ChangesTyped { slots, .. },
                 )),
             ) => Some(*slots),
             (_, Some(Data::Backup(request))) => Some(request.slots),

@@ -12,6 +12,7 @@ use haystack_wire::message::data::{self as wire, Pattern};
 
 use super::shared::Owned;
 use super::{Client, ClientError, ResumeToken, own};
+use crate::CollectionType;
 use crate::core::data::Watcher;
 use crate::error::{Error, Wait};
 
@@ -21,17 +22,24 @@ use crate::error::{Error, Wait};
 pub struct WatchOptions {
     pattern: Pattern,
     resume: Option<ResumeToken>,
+    collections: bool,
 }
 
 impl WatchOptions {
     /// Watches one key.
     pub fn key(key: impl AsRef<[u8]>) -> Self {
-        Self { pattern: Pattern::Key(own(key)), resume: None }
+        Self { pattern: Pattern::Key(own(key)), resume: None, collections: false }
     }
 
     /// Watches all keys that start with `prefix`.
     pub fn prefix(prefix: impl AsRef<[u8]>) -> Self {
-        Self { pattern: Pattern::Prefix(own(prefix)), resume: None }
+        Self { pattern: Pattern::Prefix(own(prefix)), resume: None, collections: false }
+    }
+
+    /// Fills in [`Event::collection`]. Each batch of changes that has an empty value then costs a second request.
+    pub const fn with_collections(mut self) -> Self {
+        self.collections = true;
+        self
     }
 
     /// Continues an earlier watch of the same keys from its [`Watch::resume_token`]. The cluster keeps changes for up to
@@ -52,6 +60,8 @@ pub struct Event {
     pub version: Version,
     /// What happened.
     pub kind: EventKind,
+    /// The type of the collection that a put with an empty value stands for. Needs [`WatchOptions::with_collections`].
+    pub collection: Option<CollectionType>,
 }
 
 /// What happened to a key. A change of only its time to live is not an event, except through the Redis port, which
@@ -76,13 +86,13 @@ impl Event {
         }
     }
 
-    fn new(event: wire::Event) -> Self {
+    fn new(event: wire::Event, collection: Option<CollectionType>) -> Self {
         let kind = match event.kind {
             wire::EventKind::Put(value) => EventKind::Put(value),
             wire::EventKind::Deleted => EventKind::Deleted,
             wire::EventKind::Expired => EventKind::Expired,
         };
-        Self { key: event.key, version: event.version, kind }
+        Self { key: event.key, version: event.version, kind, collection }
     }
 }
 
@@ -122,11 +132,11 @@ impl Watch {
 
     fn poll_event(&mut self, cx: &mut Context<'_>) -> Poll<Result<Event, ClientError>> {
         let polled = self.task.poll_until(&mut self.listener, cx, |state| {
-            state.machine.poll_event().map_err(ClientError::from).transpose()
+            state.machine.poll_typed_event().map_err(ClientError::from).transpose()
         });
-        let event = ready!(polled)?;
+        let (event, collection) = ready!(polled)?;
         self.task.schedule();
-        Poll::Ready(Ok(Event::new(event)))
+        Poll::Ready(Ok(Event::new(event, collection)))
     }
 }
 
@@ -170,6 +180,7 @@ impl Client {
             Some(token) => Watcher::resume(options.pattern, token)?,
             None => Watcher::new(options.pattern),
         };
+        let watcher = if options.collections { watcher.with_types() } else { watcher };
         let deadline = self.task_deadline();
         let task = Owned::start(&self.shared, watcher, self.timeout, Some(deadline));
         let established = task.until(|state| {

@@ -12,7 +12,7 @@ const HELP: &str = "OUTPUT:
     As in `dump`, what follows the event is JSON if it is binary, has control characters or would be ambiguous.
     Changes are ordered only per key. `expire` means that a time to live has ended. Changing one is not an event,
     except through the Redis port, which writes the value again.
-    A change of a collection is a `put` with an empty value; `get` shows its elements.
+    A change of a collection is a `put` and then JSON with its `key` and `type`; `get` shows its elements.
     Standard error shows a resume token at the start and at the end, and reports lost contact with the cluster";
 
 /// Arguments of `watch`.

@@ -46,7 +46,7 @@ pub(crate) fn watch(asked: &Watch, context: &Context) -> Result<Exit, Failure> {
         ),
         error => context.client_failure(&error, false),
     };
-    let mut watch = context.client()?.watch_with(options).map_err(failed)?;
+    let mut watch = context.client()?.watch_with(options.with_collections()).map_err(failed)?;
     let stop = stop_after_report()?;
     let scope = asked.db.key(asked.prefix.as_deref().or(asked.key.as_deref()).unwrap_or_default());
     let mut has_contact = true;
@@ -86,8 +86,13 @@ fn print(event: &Event, key: Bytes, token: &ResumeToken, json: bool) -> io::Resu
         EventKind::Expired => "expire",
         _ => "delete",
     };
-    let line = if json {
+    let about = || {
         let mut object = output::about(&key);
+        object.extend(event.collection.map(|kind| ("type".into(), kind.name().into())));
+        object
+    };
+    let line = if json {
+        let mut object = about();
         object.insert("event".into(), name.into());
         object.insert("version".into(), event.version.to_string().into());
         object.insert("resume_token".into(), token.to_string().into());
@@ -95,6 +100,8 @@ fn print(event: &Event, key: Bytes, token: &ResumeToken, json: bool) -> io::Resu
             output::insert(&mut object, "value", value);
         }
         format!("{}\n", Value::Object(object)).into_bytes()
+    } else if event.collection.is_some() {
+        format!("{name}\t{}\n", Value::Object(about())).into_bytes()
     } else {
         let mut line = format!("{name}\t").into_bytes();
         match event.value().cloned() {

@@ -165,6 +165,7 @@ tagged!(Query {
     47 => Wait { keys: Many::of(WAIT_KEYS_MAX, 2, Plain), wait_ms: Amount },
     48 => ListTyped { slots: Plain, prefix: KEY, after: Maybe(KEY), limit: Amount, values: Flag },
     49 => Census { slot: Plain },
+    50 => ChangesTyped { slots: Plain, history: Plain, pattern: Plain, from: Plain },
 });
 
 tagged!(Response {
@@ -184,6 +185,7 @@ tagged!(Response {
     14 => Woken(positions: Many::of(WAIT_KEYS_MAX, 1, Amount)),
     15 => TypedPage { at: Plain, entries: PAGE, more: Flag },
     16 => Census(census: Plain),
+    17 => TypedChanges { next: Plain, events: PAGE, types: Many::of(MESSAGE_LIMIT / 4, 1, Maybe(Plain)) },
 });
 
 tagged!(Test {

@@ -240,7 +240,7 @@ fn data_commands_name_collections_and_keep_databases_apart() {
     watch.logs_until("watching");
     assert_eq!(ok(&cluster, "delete --prefix= --yes"), "5\n");
     run(&cluster, "load - --db 2", large("set"), 0);
-    assert_eq!(watch.until("put").concat().trim(), "put\tlarge-set");
+    assert_eq!(watch.until("put").concat().trim(), "put\t{\"key\":\"large-set\",\"type\":\"set\"}");
     assert_eq!(ok(&cluster, "delete --prefix= --yes --db 2"), "2\n");
 }
 

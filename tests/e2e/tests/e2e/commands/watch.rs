@@ -3,6 +3,7 @@
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
+use super::collections::{call, with_redis_port};
 use super::*;
 
 fn token(line: &str) -> &str {
@@ -67,4 +68,31 @@ fn a_closed_pipe_ends_an_idle_watch_and_missed_changes_are_an_error() {
     // Write 6 MiB to overflow the change history, which holds 4 MiB per partition when there are 16.
     run(cluster, "load -", format!("k\t{}\n", "v".repeat(1 << 19)).repeat(12), 0);
     fails(cluster, &format!("watch k --resume {}", token(&established)), 3, "without --resume");
+}
+
+#[test]
+fn a_change_has_the_type_that_the_key_had_then() {
+    let (cluster, mut redis) = with_redis_port(&[]);
+    let watch = spawn(&mut command(&cluster, "watch k"));
+    let established = watch.err.next();
+    let changes = [
+        ("RPUSH k a", "put\t{\"key\":\"k\",\"type\":\"list\"}", Some("list")),
+        ("SET k ", "put\tk", None),
+        ("DEL k", "delete\tk", None),
+        ("HSET k f v", "put\t{\"key\":\"k\",\"type\":\"hash\"}", Some("hash")),
+        ("EXPIRE k 1000", "put\t{\"key\":\"k\",\"type\":\"hash\"}", Some("hash")),
+        ("SET k v", "put\tk\tv", None),
+    ];
+    for (line, event, _) in changes {
+        call::<()>(&mut redis, line);
+        assert_eq!(watch.out.next(), event);
+    }
+    let resumed = spawn(&mut command(&cluster, &format!("watch k --json --resume {}", token(&established))));
+    for (line, _, kind) in changes {
+        assert_eq!(
+            serde_json::from_str::<Value>(&resumed.out.next()).unwrap()["type"].as_str(),
+            kind,
+            "{line}"
+        );
+    }
 }

@@ -1,8 +1,10 @@
 //! The Redis port keeps its old behavior until the upgrade is finalized.
 
 use std::net::SocketAddr;
+use std::process::Stdio;
 
 use haystack_e2e::ports;
+use haystack_e2e::process::Process;
 
 use super::*;
 use crate::redis_port::raw::Raw;
@@ -105,4 +107,17 @@ fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
         );
         assert_eq!(redis.ask(&["EVAL", "return redis.call('get', KEYS[1])", "1", RESERVED]), "$1 v");
     });
+}
+
+#[test]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
+fn a_watch_shows_an_empty_string_on_daemons_that_cannot_tell_its_type() {
+    let cluster = Cluster::bootstrap_keyed(SECOND.binary("haystackd"), 1, SECOND.flags);
+    let ctl = Ctl::new(binary("haystackctl"), &cluster);
+    let watch = Process::start(ctl.command("watch k").stdout(Stdio::piped()).stderr(Stdio::piped()));
+    watch.logs_until("watching");
+    for value in ["", "v"] {
+        ctl.run("load -", &format!("k\t{value}\n"), 0);
+        assert_eq!(watch.out.next(), format!("put\tk\t{value}").trim_end());
+    }
 }

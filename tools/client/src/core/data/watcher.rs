@@ -5,8 +5,10 @@ use std::collections::VecDeque;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, HistoryId, LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Event, Pattern, Query, Response};
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::{Event, EventKind, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
 use super::task::{RETRY_PAUSE, Tag, TaskError, contains, is_transient, slots_of, split_above};
@@ -37,6 +39,7 @@ pub struct Watcher {
     /// The number of cursors that have not received their first reply.
     unanswered: usize,
     is_resumed: bool,
+    needs_types: bool,
     retry_at: Option<Instant>,
     last_error: Option<Error>,
     error: Option<TaskError>,
@@ -54,9 +57,11 @@ struct Cursor {
     /// Whether the cursor's latest request failed and is being retried.
     is_failing: bool,
     /// Buffered events, ordered by log entry and then by slot. A split preserves this order.
-    events: VecDeque<(Slot, Event)>,
+    events: VecDeque<(Slot, Event, Option<Type>)>,
     /// The position after `events`.
     next: LogIndex,
+    /// An answer with an empty value, which may stand for a collection. The next request repeats it with types.
+    untyped: Option<(LogIndex, Vec<Event>)>,
 }
 
 impl Cursor {
@@ -68,20 +73,23 @@ impl Cursor {
             is_failing: false,
             events: VecDeque::new(),
             next: position.index,
+            untyped: None,
         }
     }
 
     /// Buffers a reply's events, skipping those that were already returned to the caller or lie outside the cursor's
     /// slots.
-    fn fill(&mut self, next: LogIndex, events: Vec<Event>) {
-        let mut events: Vec<_> = events.into_iter().map(|event| (slot_of(&event.key), event)).collect();
+    fn fill(&mut self, next: LogIndex, events: Vec<Event>, types: Vec<Option<Type>>) {
+        let mut types = types.into_iter();
+        let mut events: Vec<_> =
+            events.into_iter().map(|event| (slot_of(&event.key), event, types.next().flatten())).collect();
         // The sort is stable, so if one log entry expires a key and then sets it, the two events stay in that order.
-        events.sort_by(|(slot, event), (other_slot, other)| {
+        events.sort_by(|(slot, event, _), (other_slot, other, _)| {
             (event.version.index, slot, &event.key).cmp(&(other.version.index, other_slot, &other.key))
         });
         let (first_slot, mut seen) = self.position.within.unwrap_or_default();
         let start = (self.position.index, first_slot);
-        events.retain(|(slot, event)| {
+        events.retain(|(slot, event, _)| {
             let place = (event.version.index, *slot);
             let is_seen = place == start && seen > 0;
             seen -= u64::from(is_seen);
@@ -91,17 +99,17 @@ impl Cursor {
         self.advance();
     }
 
-    fn pop(&mut self) -> Option<Event> {
-        let (slot, event) = self.events.pop_front()?;
+    fn pop(&mut self) -> Option<(Event, Option<Type>)> {
+        let (slot, event, kind) = self.events.pop_front()?;
         let before = self.position.within.filter(|(last, _)| *last == slot).map_or(0, |(_, count)| count);
         self.position.within = Some((slot, before + 1));
         self.advance();
-        Some(event)
+        Some((event, kind))
     }
 
     /// Moves the position to the entry of the next event.
     fn advance(&mut self) {
-        let index = self.events.front().map_or(self.next, |(_, event)| event.version.index);
+        let index = self.events.front().map_or(self.next, |(_, event, _)| event.version.index);
         if index > self.position.index {
             (self.position.index, self.position.within) = (index, None);
         }
@@ -141,10 +149,16 @@ impl Watcher {
             unanswered: cursors.len(),
             cursors,
             is_resumed: cluster.is_some(),
+            needs_types: false,
             retry_at: None,
             last_error: None,
             error: None,
         }
+    }
+
+    /// Makes [`Self::poll_typed_event`] tell collections from empty strings.
+    pub(crate) fn with_types(self) -> Self {
+        Self { needs_types: true, ..self }
     }
 
     /// Takes the next request to submit.
@@ -165,12 +179,12 @@ impl Watcher {
         if from.is_none() {
             cursor.position.history = partition.history;
         }
-        let query = Query::Watch {
-            slots: partition.slots(),
-            history: cursor.position.history,
-            pattern: self.pattern.clone(),
-            from,
-            wait_ms: if cursor.is_answered { self.wait_ms } else { 0 },
+        let (slots, history, pattern) = (partition.slots(), cursor.position.history, self.pattern.clone());
+        let query = if cursor.untyped.is_some() {
+            Query::ChangesTyped { slots, history, pattern, from: cursor.position.index }
+        } else {
+            let wait_ms = if cursor.is_answered { self.wait_ms } else { 0 };
+            Query::Watch { slots, history, pattern, from, wait_ms }
         };
         if let Some(slots) = split_above(&mut cursor.slots, partition.last) {
             let rest = Cursor { slots, ..cursor.clone() };
@@ -191,14 +205,22 @@ impl Watcher {
         let cursor = &mut self.cursors[index];
         match outcome {
             Ok(Answer::Response(Response::Changes { next, events })) => {
-                self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
-                (self.last_error, cursor.is_failing) = (None, false);
-                cursor.fill(next, events);
-                if cursor.events.is_empty() {
-                    self.idle.push_back(index)
+                let is_empty_put =
+                    |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.is_empty());
+                if self.needs_types && cursor.untyped.is_none() && events.iter().any(is_empty_put) {
+                    cursor.untyped = Some((next, events));
+                    self.idle.push_back(index);
                 } else {
-                    self.ready.push_back(index)
+                    self.accept(index, next, events, Vec::new());
                 }
+            }
+            Ok(Answer::Response(Response::TypedChanges { next, events, types })) => {
+                self.accept(index, next, events, types)
+            }
+            // A cluster that still has a daemon of version 0.1.0 has no collections.
+            Err(Error::Refused(Refusal::Malformed)) if cursor.untyped.is_some() => {
+                let (next, events) = cursor.untyped.take().unwrap_or_default();
+                self.accept(index, next, events, Vec::new());
             }
             // A watch that has not started cannot have missed events. The map's history ID was out of date, so retry.
             Ok(Answer::Response(Response::HistoryLost)) if !cursor.is_answered && !self.is_resumed => {
@@ -216,6 +238,14 @@ impl Watcher {
         }
     }
 
+    fn accept(&mut self, index: usize, next: LogIndex, events: Vec<Event>, types: Vec<Option<Type>>) {
+        let cursor = &mut self.cursors[index];
+        self.unanswered -= usize::from(!core::mem::replace(&mut cursor.is_answered, true));
+        (self.last_error, cursor.is_failing, cursor.untyped) = (None, false, None);
+        cursor.fill(next, events, types);
+        if cursor.events.is_empty() { self.idle.push_back(index) } else { self.ready.push_back(index) }
+    }
+
     /// When to call [`poll_request`](Self::poll_request) again, unless an outcome arrives first.
     pub const fn poll_timeout(&self) -> Option<Instant> {
         self.retry_at
@@ -226,6 +256,11 @@ impl Watcher {
     /// # Errors
     /// If the watch has failed. Buffered events are returned before the error.
     pub fn poll_event(&mut self) -> Result<Option<Event>, TaskError> {
+        Ok(self.poll_typed_event()?.map(|(event, _)| event))
+    }
+
+    /// Like [`Self::poll_event`], with the type of the collection that the event wrote.
+    pub(crate) fn poll_typed_event(&mut self) -> Result<Option<(Event, Option<Type>)>, TaskError> {
         let Some(&index) = self.ready.front().filter(|_| self.has_position()) else {
             return self.error.clone().map_or(Ok(None), Err);
         };

@@ -12,6 +12,7 @@ use haystack_wire::message::data::{
     Action, Event, EventKind, Item, OpResult, Pattern, Query, Response, Verdict,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
 use super::cluster::Cluster;
@@ -145,6 +146,29 @@ fn changes(next: u64, events: Vec<Event>) -> Result<Answer, Error> {
 
 fn drain(watcher: &mut Watcher) -> impl Iterator<Item = Event> {
     std::iter::from_fn(|| watcher.poll_event().unwrap())
+}
+
+#[test]
+fn an_empty_value_is_read_again_with_its_type_unless_the_leader_is_old() {
+    let event = Event { key: "k".into(), version: version(5), kind: EventKind::Put(Bytes::new()) };
+    let events = vec![event.clone()];
+    let typed =
+        Response::TypedChanges { next: LogIndex(6), events: events.clone(), types: vec![Some(Type::Set)] };
+    for (outcome, kind) in [
+        (Ok(Answer::Response(typed)), Some(Type::Set)),
+        (changes(6, events.clone()), None),
+        (Err(Error::Refused(Refusal::Malformed)), None),
+    ] {
+        let (map, mut watcher) = (map(1), Watcher::new(Pattern::Key("k".into())).with_types());
+        answer(&mut watcher, &map, &[], 5);
+        answer(&mut watcher, &map, &events, 6);
+        assert_eq!(watcher.poll_typed_event(), Ok(None));
+        let (tag, request) = watcher.poll_request(&map, START).unwrap();
+        assert!(matches!(request, Request::Query(Query::ChangesTyped { from: LogIndex(5), .. })));
+        watcher.handle_outcome(tag, outcome, START);
+        assert_eq!(watcher.poll_typed_event(), Ok(Some((event.clone(), kind))));
+        assert_eq!((answer(&mut watcher, &map, &events, 6), watcher.poll_typed_event()), (1, Ok(None)));
+    }
 }
 
 #[test]

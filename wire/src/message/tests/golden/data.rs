@@ -102,6 +102,10 @@ fn queries() -> Vec<(Query, &'static str)> {
             "21 0000 1fff 01 'p' 01 02 'pa' 43e8 00",
         ),
         (
+            Query::ChangesTyped { slots: SLOTS, history, pattern: pattern.clone(), from: LogIndex(9) },
+            "32 0000 1fff 01 02 01 'p' 09",
+        ),
+        (
             Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 1000 },
             "22 0000 1fff 01 02 01 'p' 00 43e8",
         ),
@@ -142,7 +146,7 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
             "06 09 01 01 'k' 01 'v' 05 09 01 43e8 01",
         ),
         (
-            Response::Changes { next: at, events },
+            Response::Changes { next: at, events: events.clone() },
             "07 09 03 01 'k' 05 09 01 01 'v' 01 'k' 05 09 02 01 'k' 05 09 03",
         ),
         (Response::HistoryLost, "08"),
@@ -166,6 +170,14 @@ pub(super) fn outcomes() -> Vec<(Outcome, &'static str)> {
                 more: true,
             },
             "0f 03 01 01 'k' 01 'v' 05 09 01 43e8 01 02 01",
+        ),
+        (
+            Response::TypedChanges {
+                next: at,
+                events: events[..2].to_vec(),
+                types: vec![Some(Type::List), None],
+            },
+            "11 09 02 01 'k' 05 09 01 01 'v' 01 'k' 05 09 02 02 01 02 00",
         ),
         (
             Response::Census(Census {
