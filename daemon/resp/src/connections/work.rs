@@ -5,7 +5,6 @@ use haystack_client::core::data::{Answer, Request as Native};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Query;
-use haystack_wire::slot::slot_of;
 
 use super::awaited::{Awaited, Form, Work};
 use super::connection::Connection;
@@ -83,7 +82,7 @@ impl Connection {
 
     /// A write of unknown outcome that could still be applied after this work.
     pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
-        let group = |key: &Bytes| shared.backend.client.map().and_then(|map| map.group_of(slot_of(key)));
+        let group = |key: &Bytes| shared.backend.partition(key);
         self.doubts.iter().find(|doubt| match work {
             Work::Unit(unit, _) => {
                 let (home, mut is_shared) = (group(&doubt.ticket.key), false);

@@ -440,7 +440,7 @@ impl Backend {
     }
 
     /// The key's partition, if the map is known.
-    pub(super) fn partition(&self, key: &[u8]) -> Option<GroupId> {
+    pub(crate) fn partition(&self, key: &[u8]) -> Option<GroupId> {
         self.client.map()?.group_of(slot_of(key))
     }
 

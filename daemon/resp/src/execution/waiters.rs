@@ -12,7 +12,6 @@ use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};
 use haystack_wire::message::rows::Type;
-use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Failure, Owner};
@@ -259,7 +258,7 @@ impl Waiters {
                 self.line_bytes -= BLOCKED_KEY_BYTES + id.0.len();
                 self.lines.remove(&id);
             } else if !line.sleeping.is_empty() && line.supply == 0 && line.query.is_none() {
-                let group = backend.client.map().and_then(|map| map.group_of(slot_of(&id.0)));
+                let group = backend.partition(&id.0);
                 by_partition.entry(group).or_default().push(own.clone());
             }
         }
