@@ -1,12 +1,14 @@
 //! Hashes, lists, sets and sorted sets at their limits, in a full store, and for restricted users.
 
 use std::collections::BTreeSet;
+use std::process::Stdio;
 
 use haystack_e2e::poll;
-use haystack_e2e::process::outcome;
+use haystack_e2e::process::{Process, outcome};
 
 use super::ordinary::{check, each, fill, run, start};
 use super::raw::Raw;
+use super::{NAMES, PATIENT, Store, TAGS};
 
 #[track_caller]
 fn check_refused(redis: &mut Raw, commands: &str, error: &str) {
@@ -219,4 +221,34 @@ fn no_transaction_causes_quadratic_work() {
     let replies = exec(redis, format!("LREM l 0 x; {}", each(20_000, "LRANGE l 0 1;")));
     assert_eq!(replies.items[20_000].to_string(), "*2 $1 a $1 b");
     assert_eq!(exec(redis, each(30_000, "SCAN x#;")).items[29_999].line, "-ERR invalid cursor");
+}
+
+#[test]
+fn a_watch_tells_sets_from_empty_strings_through_splits_and_leader_changes() {
+    let store = Store::start(PATIENT);
+    let mut command = store.cluster.ctl_command(&["watch", "--prefix", "k", "--timeout", "60"]);
+    let watch = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
+    watch.logs_until("watching");
+    let (mut redis, mut expected) = (store.raw(0), BTreeSet::new());
+    std::thread::scope(|scope| {
+        let changes = scope.spawn(|| {
+            for ((partition, tag), name) in ["1", "2", "3"].into_iter().zip(TAGS).zip(NAMES) {
+                store.cluster.order(&["split", partition, "--wait"]);
+                store.lead(tag, name);
+            }
+        });
+        while expected.is_empty() || !changes.is_finished() {
+            let [set, string] = ["set", "string"].map(|kind| format!("k-{kind}-{}", expected.len()));
+            // Repeating these commands after an unknown outcome causes no second change.
+            for command in [["SADD", &set, "m"], ["SETNX", &string, ""]] {
+                poll("a write", || redis.ask(&command).starts_with(':').then_some(()));
+            }
+            expected
+                .extend([format!("put\t{{\"key\":\"{set}\",\"type\":\"set\"}}"), format!("put\t{string}")]);
+        }
+    });
+    while !expected.is_empty() {
+        let line = watch.out.next();
+        assert!(expected.remove(&line), "{line}");
+    }
 }
