@@ -11,15 +11,26 @@ use haystack_wire::Instant;
 
 use super::{Context, Job, Phase, Progress};
 use crate::execution::backend::{Backend, Failure, Reader};
+use crate::limits::KEYS_MAX;
 
 /// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
 const STRAGGLER_TIME: Duration = Duration::from_millis(200);
+/// A job with more keys or passes postpones no keys.
+const POSTPONING_KEYS_MAX: usize = KEYS_MAX / 4;
+const POSTPONING_PASSES_MAX: u32 = 32;
 
 impl Job {
+    /// The guess for a postponed key can keep a loop from ending, so the job must read the key before it reaches a limit.
+    fn may_postpone_keys(&self) -> bool {
+        self.passes <= POSTPONING_PASSES_MAX
+            && self.inputs.needs.len() + self.evaluation.view.misses.needs.len() <= POSTPONING_KEYS_MAX
+    }
+
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.
     pub(in crate::execution) fn has_stragglers(&self, now: Instant, backend: &Backend) -> bool {
         let Phase::Supplementing(round) = &self.phase else { return false };
         self.last_answer + STRAGGLER_TIME + backend.client.answer_time().smoothed() * 4 <= now
+            && self.may_postpone_keys()
             && round.unanswered().count() < round.seen.len()
             && round.unanswered().all(|key| !self.inputs.needs.contains_key(key))
     }
@@ -46,6 +57,9 @@ impl Job {
 
     /// Drops the missed keys of partitions that have stalled or have an uncertain write, unless no others remain.
     pub(super) fn postpone_misses(&mut self, backend: &Backend) {
+        if !self.may_postpone_keys() {
+            return;
+        }
         let doubted = self.units.iter().flat_map(|unit| &unit.doubted);
         let mut avoided = self.stalled.clone();
         avoided.extend(doubted.filter_map(|key| backend.partition(key)));
