@@ -186,6 +186,18 @@ fn searches_that_skip_rows_see_the_changes_of_their_batch() {
 }
 
 #[test]
+fn a_search_passes_many_pushed_elements_within_the_work_limit() {
+    let element = |n: u64| format!("{n}{}", "x".repeat(16_000));
+    let mut server = Server::default();
+    server.run(&(0..200).map(|n| format!("rpush l {}", element(n))).collect::<Vec<_>>());
+    for (push, wanted, rank, expected) in [("lpush", 1, 1, 20_001), ("rpush", 198, -1, 198)] {
+        let commands =
+            [format!("{push} l{}", " a".repeat(20_000)), format!("lpos l {} rank {rank}", element(wanted))];
+        assert_eq!(server.clone().run(&commands).0[1], Reply::Integer(expected));
+    }
+}
+
+#[test]
 fn commands_that_change_nothing_write_nothing() {
     let commands = "sadd s #; srem s x; smove s s #; spop s 0; zadd z # #; zadd z xx 1 x; zincrby z 0 #; zremrangebyscore z 20 30; \
                     hsetnx h # x; hdel h x; ltrim l 0 -1; lrem l 0 x; lpop l 0; lpushx x #; ltrim x 1 0; sinterstore x s y; sort y store x";

@@ -200,8 +200,8 @@ impl Collection<'_> {
         let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(0) };
         let pending = &pending[Index::Order as usize];
         let known = pending.mismatches(stored.index(Index::Order), value, from, skip);
-        let compared = 1 + pending.changed_rows();
-        self.view.spend(compared, compared * value.len() as u64)?;
+        let (rows, bytes) = pending.comparison_cost(value);
+        self.view.spend(rows, bytes)?;
         known.map_err(|skip| self.interrupt([(Select::Search { from, skip, value: value.clone() }, 0)]))
     }
 

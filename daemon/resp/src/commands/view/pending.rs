@@ -137,9 +137,11 @@ impl Pending {
         self.survivors_below(stored_rank) + self.added.partition_point(|(added, _)| added < subkey) as u64
     }
 
-    /// The number of changed rows.
-    pub(super) fn changed_rows(&self) -> u64 {
-        self.changes.len() as u64
+    /// The rows and bytes that [`Self::mismatches`] compares. Values of another length cost no bytes.
+    pub(super) fn comparison_cost(&self, value: &Bytes) -> (u64, u64) {
+        let lengths = self.changes.values().filter_map(|change| change.value.as_ref()).map(Bytes::len);
+        let bytes = value.len() + lengths.filter(|len| *len == value.len()).sum::<usize>();
+        (1 + self.changes.len() as u64, bytes as u64)
     }
 
     /// A lower bound on the consecutive rows without a value that follow the first `skip` rows at one end.
@@ -159,14 +161,20 @@ impl Pending {
         let Some(next) = next.map(|before| self.survivor(before)).filter(|rank| *rank < stored.len) else {
             return Ok(0);
         };
-        // Only stored rows are counted below, which is safe if no changed row between them can match.
+        // The changed rows among the stored ones are passed too, so none of them may match.
         if self.changes.values().any(|change| change.value.as_ref() == Some(value)) {
             return Ok(0);
         }
         match (stored.mismatches(value, next), from) {
             (Some(ranks), _) if ranks.is_empty() => Ok(0),
-            (Some(ranks), End::Front) => Ok(self.survivors_below(ranks.end).saturating_sub(below)),
-            (Some(ranks), End::Back) => Ok(below.saturating_sub(self.survivors_below(ranks.start))),
+            (Some(ranks), End::Front) => {
+                let added = self.added.partition_point(|(_, rank)| *rank <= ranks.end) as u64;
+                Ok((self.survivors_below(ranks.end) + added).saturating_sub(boundary))
+            }
+            (Some(ranks), End::Back) => {
+                let added = self.added.partition_point(|(_, rank)| *rank < ranks.start) as u64;
+                Ok(boundary.saturating_sub(self.survivors_below(ranks.start) + added))
+            }
             (None, End::Front) => Err(next),
             (None, End::Back) => Err(stored.len - 1 - next),
         }
