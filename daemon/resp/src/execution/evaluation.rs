@@ -9,6 +9,9 @@ use crate::commands::view::View;
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::reply::Reply;
 
+/// A pass ends once this many commands of a transaction wait for searches, since one answer rarely serves more.
+const SEARCHES_MAX: u32 = 8;
+
 /// The index of a unit, and of a step in it.
 type Position = (usize, usize);
 
@@ -78,7 +81,12 @@ impl Evaluation {
             if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
                 break;
             }
-            if self.view.misses.is_empty() && (self.replies.is_empty() || unit.is_pipeline) {
+            let is_independent = self.replies.is_empty() || unit.is_pipeline;
+            // A search can take many passes, each of which would evaluate the later commands in vain.
+            if self.view.misses.searches >= if is_independent { 1 } else { SEARCHES_MAX } {
+                break;
+            }
+            if self.view.misses.is_empty() && is_independent {
                 self.before_misses = self.position();
             }
             let has_changed = |Watch { key, seen }: &Watch| {

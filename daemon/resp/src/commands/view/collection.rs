@@ -25,6 +25,8 @@ pub(crate) struct Collection<'a> {
     pub(super) key: Bytes,
     pub(super) kind: Type,
 }
+/// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
+const SEARCHED_ROWS_PER_WORK: u64 = 3;
 
 /// The error of a command that exceeds a limit on rows. Redis would have run the command, so no application expects its
 /// other writes to apply without it. This error therefore fails a whole transaction or script that writes.
@@ -51,7 +53,7 @@ pub(crate) fn check_read_rows(count: u64) -> Result<(), Reply> {
     }
     Err(over_limit(&format!(
         "read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; use \
-         smaller ranges or counts, or HSCAN, SSCAN or ZSCAN"
+         smaller ranges or counts, or scan a hash, set or sorted set"
     )))
 }
 
@@ -201,7 +203,8 @@ impl Collection<'_> {
         let pending = &pending[Index::Order as usize];
         let known = pending.mismatches(stored.index(Index::Order), value, from, skip);
         let (rows, bytes) = pending.comparison_cost(value);
-        self.view.spend(rows, bytes)?;
+        self.view.spend(rows + known.unwrap_or(0) / SEARCHED_ROWS_PER_WORK, bytes)?;
+        self.view.misses.searches += u32::from(known.is_err());
         known.map_err(|skip| self.interrupt([(Select::Search { from, skip, value: value.clone() }, 0)]))
     }
 

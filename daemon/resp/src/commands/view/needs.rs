@@ -65,6 +65,9 @@ pub(crate) struct Misses {
     /// How often anything was missed, including repeats.
     #[serde(skip)]
     pub(crate) count: u64,
+    /// How many commands wait for a leader to search a list.
+    #[serde(skip)]
+    pub(crate) searches: u32,
     /// Whether a command could not finish. Otherwise every missed key and row was guessed to be absent, and the results
     /// stand if that proves true.
     pub(crate) has_interrupted: bool,

@@ -63,6 +63,11 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
     check(redis, "LPOS l 7 RANK -1", ":7");
     check(redis, "MULTI; LREM l 0 205000; LREM l 1 205000; EXEC", "*2 :1 :0");
     check(redis, "EVAL return(redis.call('lpos','l',209000)) 0", ":208999");
+    // The searches of a transaction share one limit, and those of a pipeline do not.
+    let searches = "LPOS l 209000; ".repeat(20);
+    let refusal = run(redis, &format!("MULTI; {searches}DEL l; EXEC")).line;
+    assert!(refusal.contains("too much data"), "{refusal}");
+    check(redis, &format!("{searches}LPOS l 209000"), ":208999");
 
     check(redis, "LREM l -1 209990; LINSERT l AFTER 500 new; LPOS l new", ":501");
     check(redis, "ZRANGEBYSCORE z (9 +inf LIMIT 60000 1", "*1 $5 60010");
