@@ -10,7 +10,7 @@ use crate::view::{View, who};
 /// One line each for draining nodes, joining nodes, the open plans, and the reason why further plans are blocked.
 pub(crate) fn lines(view: &View) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
-    for row in &view.nodes {
+    for row in view.nodes.iter().filter(|row| !view.is_superseded(row)) {
         let has = |group: &&haystack_client::GroupStatus| {
             group.replicas.iter().any(|replica| Some(replica.node) == row.node)
         };

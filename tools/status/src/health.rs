@@ -128,6 +128,9 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         );
     }
     missing.extend(storage::problems(view, |condition| !storage::can_vote(condition)));
+    let has_successor = |old: &NodeStatus| {
+        view.nodes.iter().any(|new| new.up && new.name == old.name && new.addr == old.addr)
+    };
     missing.extend(view.nodes.iter().filter_map(|node| match node.state {
         _ if view.is_superseded(node) => None,
         Some(NodeState::Gone) => None,
@@ -137,6 +140,12 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
             Some(format!("{} is joining", who(node)))
         }
         None => None,
+        Some(_) if !node.up && has_successor(node) => Some(format!(
+            "{} has restarted without its data: wait for the repair, or force it with \
+             `haystackctl remove {}`, which removes only the old identity",
+            who(node),
+            node.name
+        )),
         Some(_) if !node.up => of_node(view, node).map(|said| {
             let name = node.node.map_or_else(|| node.addr.to_string(), |id| view.name_of(id));
             format!("{said}: start it, or run `haystackctl remove {name}` if it is permanently lost")
@@ -144,8 +153,19 @@ pub fn before_restart(view: &View, plans: &Plans) -> Vec<String> {
         Some(_) => of_node(view, node),
     }));
     let open = plans.plans.len() as u64;
+    if missing.len() == 1 && open == 0 && plans.held_up.is_empty() && directory_has_removed_node(view) {
+        missing.push("without a new node, the directory shrinks after a minute".to_owned());
+    }
     missing.extend((open > 0).then(|| format!("{} open", count(open, "plan"))));
     missing
+}
+
+/// Whether the directory, and no other group, still lists a removed node as a replica.
+fn directory_has_removed_node(view: &View) -> bool {
+    let is_removed = |node| view.row(node).is_some_and(|row| row.state == Some(NodeState::Gone));
+    let groups =
+        view.groups.iter().filter(|group| group.replicas.iter().any(|replica| is_removed(replica.node)));
+    groups.map(|group| group.group).eq([GroupId::DIRECTORY])
 }
 
 /// The initial members that have not joined or do not answer. Those configured by IP address are matched by address;

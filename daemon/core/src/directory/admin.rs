@@ -10,7 +10,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::plan::{Order, Purpose};
 
 use super::health::Health;
-use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, named};
+use super::machine::{DirectoryCommand, DirectoryMachine, Proposal, Rejection, is_superseded, named};
 use super::placement::balanced_leaders;
 
 /// How the coordinator carries out an admin request.
@@ -163,9 +163,16 @@ impl Desk<'_> {
             ));
         }
         let command = DirectoryCommand::Decide { node, state: NodeState::Gone };
-        let done = format!(
-            "{name} is removed: its replicas will be replaced, and a daemon started there joins as a new node"
-        );
+        let repair = if named(self.map).any(|named| named == node) {
+            "its replicas will be replaced"
+        } else {
+            "it had no replicas"
+        };
+        let done = if self.map.record(node).is_some_and(|record| is_superseded(self.map, &record.info)) {
+            format!("{name} (before its restart) is removed: {repair}, and the running {name} stays")
+        } else {
+            format!("{name} is removed: {repair}, and a daemon started there joins as a new node")
+        };
         Ok(Action::Decide { command, done })
     }
 

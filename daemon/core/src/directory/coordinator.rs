@@ -21,7 +21,7 @@ use haystack_wire::message::view::{GroupReport, ViewMessage};
 
 use super::health::{Health, MemberStatus};
 use super::loads::{Loads, NodeLoad, PartitionLoad};
-use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, name_taken, named};
+use super::machine::{DirectoryCommand, DirectoryMachine, Rejection, is_superseded, name_taken, named};
 use super::splitter::Splitter;
 use crate::config::SplitLimits;
 use crate::mutation::Mutations;
@@ -37,7 +37,7 @@ const PROPOSED_AGAIN: Duration = Duration::from_secs(1);
 const STEADY: Duration = Duration::from_secs(2);
 
 /// The maximum hold-down once another daemon runs with a node's name and address: before a durable node is marked down,
-/// and before a down node without replicas is removed.
+/// and before any node without replicas is removed.
 const DISPLACED_HOLD_DOWN: Duration = Duration::from_secs(10);
 
 /// The key by which repeated proposals are rate-limited.
@@ -227,9 +227,10 @@ impl Coordinator {
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
             // A retired node holds no replicas, so it is safe to remove without proof that its process has ended.
-            let grace =
-                if record.state == NodeState::Down { hold_down.min(DISPLACED_HOLD_DOWN) } else { hold_down };
-            let over = || retired.contains(&node) && self.is_silent(now, node, grace);
+            let grace = || {
+                if is_superseded(map, &record.info) { hold_down.min(DISPLACED_HOLD_DOWN) } else { hold_down }
+            };
+            let over = || retired.contains(&node) && self.is_silent(now, node, grace());
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });
             }
@@ -360,12 +361,9 @@ fn is_displaced(old: &NodeInfo, members: &BTreeMap<NodeId, MemberStatus>) -> boo
 /// another node now has. Each restart with an empty state directory leaves such a down node, so they would otherwise
 /// fill the node table.
 fn retired(map: &PartitionMap) -> BTreeSet<NodeId> {
-    let is_superseded = |old: &NodeInfo| {
-        let mut up = map.nodes.iter().filter(|record| record.state == NodeState::Up);
-        up.any(|new| new.info.name == old.name && new.info.addr == old.addr)
-    };
     let leaving = map.nodes.iter().filter(|record| {
-        record.state == NodeState::Draining || record.state == NodeState::Down && is_superseded(&record.info)
+        record.state == NodeState::Draining
+            || record.state == NodeState::Down && is_superseded(map, &record.info)
     });
     let leaving: BTreeSet<NodeId> = leaving.map(|record| record.info.node).collect();
     if leaving.is_empty() {

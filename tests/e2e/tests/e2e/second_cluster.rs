@@ -1,7 +1,7 @@
 //! An initial member that lost its state directory rejoins its cluster. If it cannot reach the cluster and bootstraps a
 //! second one, daemons and commands report the conflict.
 
-use haystack_e2e::{Cluster, is_whole, text};
+use haystack_e2e::{Cluster, is_whole, poll, text};
 use serde_json::Value;
 
 const JOINERS: [&str; 2] = ["n2", "n3"];
@@ -59,6 +59,29 @@ fn a_wiped_founder_rejoins_after_a_stop_and_after_a_kill() {
         start_wiped(&mut cluster);
         assert_founder_rejoins(&cluster);
         await_three_members(&cluster);
+    }
+}
+
+#[test]
+fn commands_tell_a_wiped_node_from_its_successor_while_repairs_are_paused() {
+    let mut cluster = cluster();
+    cluster.order(&["config", "set", "repair_after", "3s"]);
+    cluster.order(&["config", "set", "pause_repairs", "yes"]);
+    for (order, reply) in [(&["remove", "n1"][..], "the running n1 stays"), (&["replace", "n1", "n1"], "n1")]
+    {
+        cluster.kill("n1");
+        start_wiped(&mut cluster);
+        poll("the successor to be admitted", || {
+            let output = cluster.ctl(&["rolling-check"]);
+            let said = text(&[output.stdout, output.stderr].concat());
+            let phrases = ["removes only the old identity", "n1 (before its restart)"];
+            (phrases.iter().all(|phrase| said.contains(phrase)) && !said.contains("is joining")).then_some(())
+        });
+        let said = text(&cluster.ctl(order).stderr);
+        assert!(said.contains(reply), "{said}");
+        await_three_members(&cluster);
+        let status = text(&cluster.ctl(&["status"]).stdout);
+        assert!(!status.contains("is drained"), "{status}");
     }
 }
 

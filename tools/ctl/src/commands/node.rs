@@ -110,6 +110,18 @@ mod tests {
     }
 
     #[test]
+    fn a_restart_that_waits_for_the_directory_to_shrink_says_so() {
+        let mut status = status_of(1);
+        let state = Some(NodeState::Gone);
+        status.nodes.push(NodeStatus { node: Some(node(9)), up: false, state, ..status.nodes[2].clone() });
+        let mut removed = status.groups[0].replicas[2].clone();
+        (removed.node, removed.report) = (node(9), None);
+        status.groups[0].replicas.push(removed);
+        let missing = before_restart(&view_of([status]), &Plans::default()).join("; ");
+        assert!(missing.contains("the directory shrinks after a minute"), "{missing}");
+    }
+
+    #[test]
     fn an_unknown_node_error_suggests_a_name_and_lists_all_nodes() {
         let mut status = status_of(1);
         status.nodes[1].name = "orders-2".to_owned();
