@@ -244,7 +244,7 @@ pub enum Found {
         /// The rows.
         rows: Vec<Row>,
     },
-    /// Consecutive rows of [`Index::Order`] that do not have a value.
+    /// Consecutive rows of [`Index::Order`] that differ from the value of a search.
     Mismatches {
         /// The value that was searched for.
         value: Bytes,

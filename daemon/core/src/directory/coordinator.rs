@@ -226,10 +226,10 @@ impl Coordinator {
                 None => self.durable_hold_down,
             };
             let state = self.state(now, node, record.state, health, (silence, patience));
-            // A retired node holds no replicas, so it is safe to remove without proof that its process has ended.
             let grace = || {
                 if is_superseded(map, &record.info) { hold_down.min(DISPLACED_HOLD_DOWN) } else { hold_down }
             };
+            // A retired node holds no replicas, so it is safe to remove without proof that its process has ended.
             let over = || retired.contains(&node) && self.is_silent(now, node, grace());
             if let Some(state) = state.or_else(|| over().then_some(NodeState::Gone)) {
                 wanted.push(DirectoryCommand::Decide { node, state });

@@ -18,6 +18,8 @@ use crate::protocol::reply::Reply;
 
 /// The start of every error from [`over_limit`].
 pub(super) const OVER_LIMIT: &str = "ERR the command would ";
+/// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
+const SEARCHED_ROWS_PER_WORK: u64 = 3;
 
 /// A key that holds a collection of one type, or nothing. The first write creates the collection.
 pub(crate) struct Collection<'a> {
@@ -25,8 +27,6 @@ pub(crate) struct Collection<'a> {
     pub(super) key: Bytes,
     pub(super) kind: Type,
 }
-/// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
-const SEARCHED_ROWS_PER_WORK: u64 = 3;
 
 /// The error of a command that exceeds a limit on rows. Redis would have run the command, so no application expects its
 /// other writes to apply without it. This error therefore fails a whole transaction or script that writes.

@@ -144,7 +144,7 @@ impl Pending {
         (1 + self.changes.len() as u64, bytes as u64)
     }
 
-    /// A lower bound on the consecutive rows without a value that follow the first `skip` rows at one end.
+    /// A lower bound on the consecutive rows that differ from `value`, after the first `skip` rows at one end.
     ///
     /// # Errors
     /// The number of stored rows at that end after which a search must start.

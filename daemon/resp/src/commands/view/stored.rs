@@ -141,7 +141,7 @@ impl StoredIndex {
         });
     }
 
-    /// The ranks around `rank` that are known not to have a value. The range is empty if that row has it.
+    /// The ranks around `rank` that are known to differ from `value`. The range is empty if that row matches.
     pub(super) fn mismatches(&self, value: &Bytes, rank: u64) -> Option<Range<u64>> {
         if matches!(self.known(&(rank..rank + 1)), [(_, row)] if row.value == value) {
             return Some(rank..rank);

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::message::rows::Select;
-use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
 use crate::commands::script::{Batch, Call, Guessing, Outcome};
@@ -55,14 +54,12 @@ impl Job {
 
     /// The undeclared keys that the job's first scripts will probably use.
     fn predicted_keys(&self, cx: &Context<'_>) -> Needs {
-        let map = cx.backend.client.map().filter(|_| self.units[0].guessed_failure.is_none());
+        if cx.backend.client.map().is_none() || self.units[0].guessed_failure.is_some() {
+            return Needs::new();
+        }
         let calls = self.evaluation.scripts(&self.units).map(|(call, _)| call).take(PREDICTED_CALLS_MAX);
-        map.map(|map| {
-            cx.predictions.predict(cx.now, calls, &self.inputs, |a, b| {
-                map.group_of(slot_of(a)) == map.group_of(slot_of(b))
-            })
-        })
-        .unwrap_or_default()
+        cx.predictions
+            .predict(cx.now, calls, &self.inputs, |a, b| cx.backend.partition(a) == cx.backend.partition(b))
     }
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
