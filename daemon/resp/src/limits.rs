@@ -1,4 +1,4 @@
-//! The limits of the Redis port (docs/reference/redis.md#limits).
+//! The limits of the Redis port (docs/reference/limits.md#redis-port).
 
 use std::time::Duration;
 

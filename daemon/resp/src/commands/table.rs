@@ -406,8 +406,9 @@ mod tests {
         let mut listed: Vec<String> = quoted.map(str::to_lowercase).collect();
         listed.sort();
         assert_eq!(listed, command_names().collect::<Vec<_>>());
+        let differences = include_str!("../../../../docs/reference/redis-differences.md").to_lowercase();
         for (feature, _) in UNSUPPORTED {
-            assert!(page.to_lowercase().contains(&feature.to_lowercase()), "{feature}");
+            assert!(differences.contains(&feature.to_lowercase()), "{feature}");
         }
     }
 }
