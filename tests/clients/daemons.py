@@ -8,6 +8,7 @@ import socket
 import subprocess
 import tempfile
 import time
+import tomllib
 import urllib.request
 from contextlib import contextmanager
 from pathlib import Path
@@ -98,6 +99,14 @@ class Cluster:
         self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
         self.ports, self.cluster_ports, self.metrics_ports = (reserve_ports()[:nodes] for _ in range(3))
         self.logs = [directory / f"n{node}.log" for node in range(nodes)]
+
+    @classmethod
+    def installed(cls, directory, **settings):
+        """Daemons with the config and keys that `haystackctl init` writes, but with addresses of their own."""
+        run(HAYSTACKCTL, "init", "--dir", directory, "n0", "n1", "n2")
+        written = tomllib.loads((directory / "haystackd.toml").read_text())
+        kept = {key: value for key, value in written.items() if key not in ("founders", "listen", "metrics")}
+        return cls(directory, **{"partitions": None, "resp_cluster": None, "resp_timeout": None, **kept, **settings})
 
     def __enter__(self):
         try:

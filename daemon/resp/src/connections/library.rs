@@ -24,6 +24,8 @@ pub(super) enum Library {
     Jedis,
     RedisPy,
     RedisRb,
+    /// Sidekiq uses redis-client, but waits 3 s for a reply.
+    Sidekiq,
     Other,
 }
 
@@ -36,6 +38,7 @@ impl Library {
             "ioredis" => Self::Ioredis,
             "jedis" => Self::Jedis,
             "redis-py" => Self::RedisPy,
+            "redis-rb" | "redis-client" if name.contains("sidekiq") => Self::Sidekiq,
             "redis-rb" | "redis-client" => Self::RedisRb,
             _ => Self::Other,
         }
@@ -43,7 +46,7 @@ impl Library {
 
     /// Whether the library closes a connection with unanswered commands only after it has given up on them.
     pub(super) const fn awaits_replies(self) -> bool {
-        matches!(self, Self::GoRedis | Self::Jedis | Self::RedisPy | Self::RedisRb)
+        matches!(self, Self::GoRedis | Self::Jedis | Self::RedisPy | Self::RedisRb | Self::Sidekiq)
     }
 
     /// When a command that starts `now` must be answered, if the client finished sending its pipeline at `sent_at`.
@@ -56,7 +59,7 @@ impl Library {
             Self::Unnamed => (sent_at + TIMEOUT).max(now + UNNAMED_TIMEOUT_MIN),
             Self::Jedis => now + JEDIS_TIMEOUT,
             Self::RedisRb => now + REDIS_RB_TIMEOUT,
-            Self::Ioredis | Self::RedisPy | Self::Other => now + timeout,
+            Self::Ioredis | Self::RedisPy | Self::Sidekiq | Self::Other => now + timeout,
         };
         limit.min(now + timeout)
     }
@@ -77,9 +80,15 @@ mod tests {
 
     #[test]
     fn deadlines_follow_the_library_unless_the_timeout_is_raised() {
-        for (name, expected) in
-            [("go-redis(,go1.24)", 2700), ("redis-rb", 2850), ("", 3500), ("jedis", 3700), ("ioredis", 4700)]
-        {
+        for (name, expected) in [
+            ("go-redis(,go1.24)", 2700),
+            ("redis-rb", 2850),
+            ("", 3500),
+            ("jedis", 3700),
+            ("ioredis", 4700),
+            ("redis-client", 2850),
+            ("redis-client(sidekiq_v8.1.7)", 4700),
+        ] {
             let deadline = |timeout| Library::named(name).deadline(timeout, at(0), at(2000));
             assert_eq!(deadline(TIMEOUT), at(expected), "{name}");
             assert_eq!(deadline(Duration::from_secs(4)), at(6000), "{name}");
