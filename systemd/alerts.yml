@@ -145,3 +145,9 @@ groups:
         annotations:
           summary: "The Redis certificate of {{ $labels.instance }} expires within 14 days"
           runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackcertificateexpiring
+      - alert: HaystackRedisRequestsRefused
+        expr: increase(haystack_resp_refused_total{limit!="subcommand"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} refuses Redis requests at the limit {{ $labels.limit }}"
+          runbook: /usr/share/doc/stormy-haystack/operations/alerts.md#haystackredisrequestsrefused

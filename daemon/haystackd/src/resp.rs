@@ -20,7 +20,7 @@ use std::time::{Duration, SystemTime};
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
 use haystack_resp::limits::CONNECTIONS_MAX;
-use haystack_resp::{Gateway, Peer, Pool, Port, Stats, Users};
+use haystack_resp::{Gateway, Limit, Peer, Pool, Port, Stats, Users};
 use haystack_socket::{Socket, bind_with_fallback};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
@@ -75,6 +75,7 @@ pub(crate) struct RedisPort {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
     pub(crate) stats: Stats,
+    pub(crate) refusals: [(Limit, u64); Limit::ALL.len()],
     /// When the certificate expires.
     pub(crate) expiry: Option<SystemTime>,
 }
@@ -204,7 +205,11 @@ impl Listeners {
 impl RedisPort {
     pub(crate) fn report(&self) -> Report {
         let stats = self.pool.stats();
-        Report { stats, expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry) }
+        Report {
+            stats,
+            refusals: self.pool.refusals(),
+            expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry),
+        }
     }
 
     /// Applies reloaded keys, users and certificates. Turning off authentication or TLS needs a restart, because the

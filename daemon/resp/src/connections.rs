@@ -22,6 +22,7 @@ mod pipeline;
 pub(crate) mod pool;
 mod pubsub;
 mod redirects;
+pub(crate) mod refusals;
 mod scripts;
 mod session;
 mod settings;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use haystack_resp::limits::SCRIPT_BYTES_MAX;
 use haystack_resp::script::{Call, Hash, Outcome, Scope};
-use haystack_resp::{Protocol, Reply};
+use haystack_resp::{Limit, LimitError, Protocol, Reply};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 
@@ -15,12 +15,18 @@ use crate::{bit, json, library, msgpack, structs};
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// The most compiled scripts to keep.
 const COMPILED_MAX: usize = 4096;
+/// What scripts have in Redis but not here. A script may test for these, but is aborted if it fails for lack of one.
+const MISSING_GLOBALS: &[&str] = &["coroutine", "gcinfo", "load", "loadstring"];
+const MISSING_FUNCTIONS: &[&str] =
+    &["acl_check_cmd", "breakpoint", "debug", "decode_invalid_numbers", "dump", "new"];
 
 /// The state of the running script, which `redis.call` uses.
 struct Running {
     scope: Scope,
     /// The protocol version that the script chose with `redis.setresp`.
     protocol: Protocol,
+    /// The reason why the script is being aborted.
+    abort: Option<LimitError>,
 }
 
 /// Runs scripts in this process, with a limit on their memory but none on their time.
@@ -79,13 +85,39 @@ fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
 }
 
 /// Why a script was aborted.
-fn explain(error: &Error) -> String {
+fn explain(error: &Error) -> LimitError {
     match error {
-        Error::MemoryError(_) => format!("it used more than {} MiB of memory", SCRIPT_BYTES_MAX >> 20),
+        Error::MemoryError(_) => out_of_memory(),
         Error::CallbackError { cause, .. } => explain(cause),
-        Error::RuntimeError(text) => text.clone(),
-        other => other.to_string(),
+        Error::RuntimeError(text) => Limit::Internal.abort(text),
+        other => other.downcast_ref::<LimitError>().cloned().unwrap_or_else(|| Limit::Internal.abort(other)),
     }
+}
+
+fn out_of_memory() -> LimitError {
+    Limit::ScriptMemory.abort(format_args!("it used more than {} MiB of memory", SCRIPT_BYTES_MAX >> 20))
+}
+
+/// The reason to abort a script that has raised this value, if Redis has no such error.
+fn fatal(problem: &Value) -> Option<LimitError> {
+    match problem {
+        // Native functions return the errors that scripts may catch, and raise only the others.
+        Value::Error(error) => Some(explain(error)),
+        Value::String(text) if *text == "not enough memory" => Some(out_of_memory()),
+        _ => None,
+    }
+}
+
+/// The name of Redis's Lua environment that an error reports as missing.
+fn missing_name(error: &str) -> Option<&'static str> {
+    let global = MISSING_GLOBALS.iter().find(|name| error.ends_with(&format!("global variable '{name}'")));
+    global
+        .or_else(|| {
+            MISSING_FUNCTIONS
+                .iter()
+                .find(|name| error.ends_with(&format!("call field '{name}' (a nil value)")))
+        })
+        .copied()
 }
 
 impl Interpreter {
@@ -93,7 +125,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// If there is no memory for it.
-    pub fn new() -> std::result::Result<Self, String> {
+    pub fn new() -> std::result::Result<Self, LimitError> {
         Self::try_new().map_err(|error| explain(&error))
     }
 
@@ -122,6 +154,12 @@ impl Interpreter {
             Ok(())
         };
         native.set("set_protocol", lua.create_function(set_protocol)?)?;
+        let aborts = |lua: &Lua, problem: Value| {
+            let abort = &mut running(lua)?.abort;
+            *abort = abort.take().or_else(|| fatal(&problem));
+            Ok(abort.is_some())
+        };
+        native.set("aborts", lua.create_function(aborts)?)?;
         let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
         Ok(Self { lua, runner, compiled: BTreeMap::new() })
     }
@@ -130,7 +168,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// The reason why the script was aborted. An aborted script has no effect.
-    pub fn run(&mut self, call: Call) -> std::result::Result<Outcome, String> {
+    pub fn run(&mut self, call: Call) -> std::result::Result<Outcome, LimitError> {
         self.try_run(call).map_err(|error| explain(&error))
     }
 
@@ -143,7 +181,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// As for [`Self::new`].
-    pub fn tidy(&mut self) -> std::result::Result<(), String> {
+    pub fn tidy(&mut self) -> std::result::Result<(), LimitError> {
         if self.needs_tidying() {
             *self = Self::new()?;
         }
@@ -166,26 +204,30 @@ impl Interpreter {
         let arguments =
             (function, keys, values::strings(&self.lua, arguments.iter())?, scope.seed as u32 % (1 << 31));
         json::Settings::reset(&self.lua);
-        self.lua.set_app_data(Running { scope, protocol: Protocol::V2 });
+        self.lua.set_app_data(Running { scope, protocol: Protocol::V2, abort: None });
         let result = self.runner.call::<(bool, Value)>(arguments);
         let running =
             self.lua.remove_app_data::<Running>().ok_or_else(|| Error::runtime("its state is lost"))?;
+        if let Some(error) = running.abort {
+            return Err(Error::external(error));
+        }
         let reply = match result? {
             _ if running.scope.is_interrupted() => Reply::Nil,
             (true, value) => Budget::new().reply(&value, running.protocol, 0)?,
             (false, Value::Table(error)) => {
                 let (text, line) =
                     (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
-                if text == "ERR not enough memory" || text.starts_with("ERR memory error: ") {
-                    return Err(Error::MemoryError(text));
+                if let Some(name) = missing_name(&text) {
+                    let reason = format!("stormy-haystack does not support `{name}` in Lua");
+                    return Err(Error::external(Limit::Unsupported.abort(reason)));
                 }
                 Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))
             }
             // Lua does not call the error handler when it runs out of memory.
-            (false, Value::String(text)) if text == "not enough memory" => {
-                return Err(Error::MemoryError(String::new()));
+            (false, problem) => {
+                let overflow = || Limit::ScriptMemory.abort("it overflowed Lua's stack");
+                return Err(Error::external(fatal(&problem).unwrap_or_else(overflow)));
             }
-            (false, _) => return Err(Error::runtime("it overflowed Lua's stack")),
         };
         Ok(running.scope.finish(&reply, protocol))
     }

@@ -1,5 +1,6 @@
 //! What the Lua libraries that are written in Rust have in common: their arguments, results and errors.
 
+use haystack_resp::Limit;
 use haystack_resp::limits::RESULT_BYTES_MAX;
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
@@ -27,12 +28,22 @@ impl From<&str> for Error {
     }
 }
 
+/// The error at a limit that Redis's libraries do not have. It aborts the script.
+pub(crate) fn over_limit(reason: &str) -> Error {
+    mlua::Error::external(Limit::ScriptMemory.abort(reason)).into()
+}
+
+/// The error for tables that are nested more deeply than [`DEPTH_MAX`], where Redis would allow that.
+pub(crate) fn too_deep() -> Error {
+    over_limit(&format!("Found too many nested data structures; the maximum is {DEPTH_MAX}"))
+}
+
 /// Checks the length of a string under construction, which is outside Lua's memory and therefore needs its own limit.
 pub(crate) fn check_length(bytes: usize) -> Result<(), Error> {
     if bytes <= RESULT_BYTES_MAX {
         return Ok(());
     }
-    Err(Error::Invalid(format!("the result is longer than {RESULT_BYTES_MAX} bytes")))
+    Err(over_limit(&format!("the result is longer than {RESULT_BYTES_MAX} bytes")))
 }
 
 /// The arguments of a call. As in Lua, their positions start at 1, and strings and numbers convert to each other.

@@ -5,7 +5,9 @@ use rmp::Marker;
 use rmp::decode::{self, NumValueReadError, ValueReadError};
 use rmp::encode::{self, ValueWriteError};
 
-use crate::library::{Arguments, DEPTH_MAX, Error, Functions, RESULTS_MAX, Results, check_length};
+use crate::library::{
+    Arguments, DEPTH_MAX, Error, Functions, RESULTS_MAX, Results, check_length, over_limit, too_deep,
+};
 
 pub(crate) static FUNCTIONS: Functions = &[
     ("pack", pack),
@@ -105,7 +107,9 @@ fn unpack(call: &Arguments<'_>, limit: i64, offset: i64) -> Results {
     let (mut rest, mut values) = (input.get(offset..).ok_or_else(beyond)?, MultiValue::new());
     while !rest.is_empty() && (is_whole || values.len() < limit) {
         if values.len() == RESULTS_MAX {
-            return Err("too many return values at once; use unpack_one or unpack_limit instead.".into());
+            return Err(over_limit(
+                "too many return values at once; use unpack_one or unpack_limit instead.",
+            ));
         }
         values.push_back(read(call.lua, &mut rest, 0)?);
     }
@@ -123,7 +127,7 @@ fn unpack(call: &Arguments<'_>, limit: i64, offset: i64) -> Results {
 /// of keys and the length of an array with nils then match Redis's.
 fn read(lua: &Lua, rest: &mut &[u8], depth: usize) -> Result<Value, Error> {
     if depth > DEPTH_MAX {
-        return Err(Error::Invalid(format!("Found too many nested data structures ({depth})")));
+        return Err(too_deep());
     }
     match Marker::from_u8(*rest.first().ok_or(TRUNCATED)?) {
         Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {

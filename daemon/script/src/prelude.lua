@@ -55,7 +55,8 @@ local redis = {
   REPL_NONE = 0, REPL_AOF = 1, REPL_REPLICA = 2, REPL_SLAVE = 2, REPL_ALL = 3,
 }
 
--- Whether the script is stopping because it needs more data. It must not catch that error, since it might retry forever.
+-- Whether the script is stopping because it needs more data or has exceeded a limit. It must not catch that error, since it
+-- might retry forever, or commit half of its work.
 local is_interrupted = false
 
 local function raise(reply)
@@ -116,11 +117,18 @@ function redis.set_repl() end
 -- Users' data stays out of the daemon's log.
 function redis.log() end
 
-local function unless_interrupted(...)
+local function note_error(problem)
+  is_interrupted = is_interrupted or native.aborts(problem)
+end
+
+local function unless_interrupted(succeeded, ...)
+  if not succeeded then
+    note_error((...))
+  end
   if is_interrupted then
     raise()
   end
-  return ...
+  return succeeded, ...
 end
 
 local function unwrap_error(succeeded, problem, ...)
@@ -144,8 +152,12 @@ function globals.pcall(...)
   return unwrap_error(unless_interrupted(pcall(...)))
 end
 
-function globals.xpcall(...)
-  return unless_interrupted(xpcall(...))
+function globals.xpcall(run, handler)
+  -- The handler could replace the error.
+  return unless_interrupted(xpcall(run, function(problem)
+    note_error(problem)
+    return is_interrupted or handler(problem)
+  end))
 end
 
 -- The other options would outlast the script.
@@ -170,6 +182,7 @@ setmetatable(globals, {
 
 -- Returns the text of an error, with the script's line as Redis gives it.
 local function describe(problem)
+  note_error(problem)
   if is_interrupted then
     return
   end

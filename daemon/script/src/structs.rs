@@ -3,7 +3,7 @@
 
 use mlua::{MultiValue, Value};
 
-use crate::library::{Arguments, Error, Functions, RESULTS_MAX, Results, check_length};
+use crate::library::{Arguments, Error, Functions, RESULTS_MAX, Results, check_length, over_limit};
 
 pub(crate) static FUNCTIONS: Functions = &[("pack", pack), ("size", size), ("unpack", unpack)];
 
@@ -164,7 +164,7 @@ fn unpack(call: &Arguments<'_>) -> Results {
         let bytes = rest.get(..size).ok_or_else(too_short)?;
         match kind {
             Kind::Padding => {}
-            _ if values.len() == RESULTS_MAX => return Err("too many results".into()),
+            _ if values.len() == RESULTS_MAX => return Err(over_limit("too many results")),
             Kind::Characters | Kind::ZeroTerminated => {
                 values.push_back(Value::String(call.lua.create_string(bytes)?))
             }

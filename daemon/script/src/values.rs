@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use haystack_resp::limits::RESULT_BYTES_MAX;
-use haystack_resp::{Protocol, Reply};
+use haystack_resp::{Limit, Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 /// The maximum nesting depth of a reply.
@@ -65,6 +65,7 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
             lua,
             pairs.iter().map(|(first, second)| array(lua, [first, second].into_iter().map(convert))),
         ),
+        Reply::Refused(error) => Err(mlua::Error::external(error.clone())),
         Reply::Encoded(_) => Err(mlua::Error::runtime("a command returned the reply of another script")),
     }
 }
@@ -79,8 +80,11 @@ impl Budget {
     }
 
     fn take(&mut self, bytes: usize) -> Result<()> {
-        let exceeded =
-            || mlua::Error::runtime(format!("its reply or its arguments exceed {RESULT_BYTES_MAX} bytes"));
+        let exceeded = || {
+            mlua::Error::external(
+                Limit::DataSize.abort(format!("its reply or its arguments exceed {RESULT_BYTES_MAX} bytes")),
+            )
+        };
         self.0 = self.0.checked_sub(bytes).ok_or_else(exceeded)?;
         Ok(())
     }

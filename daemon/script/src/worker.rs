@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use haystack_resp::limits::SCRIPT_TIME_MAX;
 use haystack_resp::script::{Batch, Outcomes};
+use haystack_resp::{Limit, LimitError};
 use nix::libc;
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
@@ -66,7 +67,7 @@ pub fn encode_batch(batch: &Batch) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are not outcomes. The worker must not be used again.
-pub fn decode_outcomes(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, String>>> {
+pub fn decode_outcomes(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, LimitError>>> {
     let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*len) as usize {
         len if len > OUTCOMES_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
@@ -76,11 +77,11 @@ pub fn decode_outcomes(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, Strin
 }
 
 /// Explains why a script was aborted, given its worker's exit status.
-pub fn explain_exit(status: ExitStatus) -> String {
+pub fn explain_exit(status: ExitStatus) -> LimitError {
     if status.signal() == Some(TIME_SIGNAL as i32) {
-        format!("it ran for more than {} ms", SCRIPT_TIME_MAX.as_millis())
+        Limit::ScriptTime.abort(format!("it ran for more than {} ms", SCRIPT_TIME_MAX.as_millis()))
     } else {
-        format!("its interpreter ended ({status})")
+        Limit::Internal.abort(format!("its interpreter ended ({status})"))
     }
 }
 
@@ -111,7 +112,7 @@ fn run_batch(
         if armed_limit != Some(limit)
             && let Err(error) = set_timer(limit + BATCH_TIME_MAX)
         {
-            return Some(Err(format!("cannot set its timer: {error}")));
+            return Some(Err(Limit::Internal.abort(format!("cannot set its timer: {error}"))));
         }
         armed_limit = Some(limit);
         Some(interpreter.run(call))
@@ -136,8 +137,9 @@ pub fn serve() -> io::Result<()> {
             TimerSetTimeFlags::empty(),
         )
     };
-    let confined =
-        confine().map_err(|error| format!("the daemon cannot confine scripts with seccomp: {error}"));
+    let confined = confine().map_err(|error| {
+        Limit::Internal.abort(format!("the daemon cannot confine scripts with seccomp: {error}"))
+    });
     let mut interpreter = confined.and_then(|()| Interpreter::new());
     let mut len = [0; LENGTH_BYTES];
     while input.read_exact(&mut len).is_ok() {

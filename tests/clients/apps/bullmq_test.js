@@ -75,6 +75,17 @@ test("the parent of a flow gets its children's results", async (t) => {
   assert.deepEqual(await job.waitUntilFinished(parents.events), [1, 2, 3]);
 });
 
+test("a job whose result is refused does not complete without it", async (t) => {
+  const { queue, work } = open(t, "oversized");
+  const job = await queue.add("job", {});
+  const worker = work(null);
+  const active = await worker.getNextJob("token");
+  await assert.rejects(active.moveToCompleted("x".repeat(1_100_000), "token"), /value_limit/);
+  assert.equal(await job.getState(), "active");
+  await active.moveToFailed(new Error("too large"), "token");
+  assert.equal(await job.getState(), "failed");
+});
+
 test("a rate limit delays jobs", async (t) => {
   const { queue, results, work } = open(t, "limited");
   await queue.addBulk(bulk(5));

@@ -143,6 +143,8 @@ impl Collector for Page {
                 page.gauge("resp_certificate_expiry_seconds", about, [(&PLAIN, expiry.as_secs_f64())])?;
             }
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
+            let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));
+            page.counter("resp_refused", "Redis requests refused without effect, by limit.", refusals)?;
             for gauge in redis.stats.gauges() {
                 page.gauge(&format!("resp_{}", gauge.name), gauge.about, [(&PLAIN, gauge.count as f64)])?;
             }

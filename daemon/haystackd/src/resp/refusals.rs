@@ -1,9 +1,10 @@
-//! Rate-limited log messages about clients that fail to connect.
+//! Rate-limited log messages about clients that fail to connect, and requests that are refused.
 
 use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use haystack_resp::{Limit, Refused};
 use haystack_wire::Instant;
 use slog::{Logger, warn};
 
@@ -14,6 +15,7 @@ const PERIOD: Duration = Duration::from_secs(10);
 pub(super) struct Refusals {
     next_auth: Option<Instant>,
     next_tls: Option<Instant>,
+    next_limit: [Option<Instant>; Limit::ALL.len()],
 }
 
 fn is_due(next: &mut Option<Instant>, now: Instant) -> bool {
@@ -30,6 +32,13 @@ impl Refusals {
     pub(super) fn auth(&mut self, log: &Logger, now: Instant, client: SocketAddr) {
         if is_due(&mut self.next_auth, now) {
             warn!(log, "a Redis client failed to authenticate"; "client" => %client);
+        }
+    }
+
+    pub(super) fn limit(&mut self, log: &Logger, now: Instant, Refused { error, client, command }: Refused) {
+        if error.limit != Limit::Subcommand && is_due(&mut self.next_limit[error.limit as usize], now) {
+            warn!(log, "a Redis request was refused";
+                "limit" => error.limit.name(), "command" => command, "client" => %client, "error" => %error);
         }
     }
 

@@ -228,6 +228,9 @@ impl Server {
         if let Some(client) = self.gateway.poll_refused() {
             self.refusals.auth(&self.log, now, client);
         }
+        while let Some(refused) = self.gateway.poll_limited() {
+            self.refusals.limit(&self.log, now, refused);
+        }
         self.workers.run(now, &mut self.gateway);
         self.transmit();
         while let Some(id) = self.gateway.poll_ready() {

@@ -6,8 +6,8 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use haystack_resp::Gateway;
 use haystack_resp::script::{BatchId, Outcomes};
+use haystack_resp::{Gateway, Limit, LimitError};
 use haystack_wire::Instant;
 use mio::unix::pipe::{Receiver, Sender};
 use mio::{Interest, Registry, Token};
@@ -55,7 +55,7 @@ impl Worker {
 
     /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcomes once they are
     /// complete. After an error the worker must be discarded.
-    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcomes, String>>> {
+    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcomes, LimitError>>> {
         while self.sent < self.request.len() {
             match self.input.write(&self.request[self.sent..]) {
                 Ok(len) => self.sent += len,
@@ -82,9 +82,12 @@ impl Worker {
     }
 
     /// Kills the worker, and explains its exit. A worker that was already dying reports its original signal.
-    fn end(&mut self) -> String {
+    fn end(&mut self) -> LimitError {
         let status = self.process.kill().and_then(|()| self.process.wait());
-        status.map_or_else(|error| format!("its interpreter is lost: {error}"), haystack_script::explain_exit)
+        status.map_or_else(
+            |error| Limit::Internal.abort(format!("its interpreter is lost: {error}")),
+            haystack_script::explain_exit,
+        )
     }
 }
 
@@ -139,9 +142,11 @@ impl Workers {
                             (Some((id, now + STALL_MAX)), haystack_script::encode_batch(&batch));
                         self.serve(now, at, false, gateway);
                     }
-                    Err(error) => {
-                        gateway.handle_scripts(now, id, Err(format!("cannot start an interpreter: {error}")))
-                    }
+                    Err(error) => gateway.handle_scripts(
+                        now,
+                        id,
+                        Err(Limit::Internal.abort(format!("cannot start an interpreter: {error}"))),
+                    ),
                 }
             }
         }

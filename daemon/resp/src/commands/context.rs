@@ -8,6 +8,8 @@ use haystack_wire::message::data::parse_number;
 use serde::{Deserialize, Serialize};
 
 use super::float::parse_double;
+use crate::limits::PATTERN_BYTES_MAX;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{NOT_AN_INTEGER, Reply};
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -34,7 +36,7 @@ impl Context {
         if self.has_collections {
             return Ok(());
         }
-        Err(Reply::error(
+        Err(Limit::FeatureLevel.error(
             "ERR this command needs feature level 4: upgrade all daemons, then run `haystackctl upgrade finalize`",
         ))
     }
@@ -82,9 +84,13 @@ pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {
     } else {
         "No setting allows this size, since `value_limit` is at most"
     };
-    Reply::error(format!(
+    Limit::ValueSize.error(format!(
         "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
          {setting} {}KiB",
         VALUE_LIMIT >> 10
     ))
+}
+
+pub(crate) fn pattern_too_long() -> Reply {
+    Limit::NameSize.error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes"))
 }

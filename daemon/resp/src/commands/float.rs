@@ -4,6 +4,7 @@
 use rustc_apfloat::Float as _;
 use rustc_apfloat::ieee::X87DoubleExtended;
 
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 /// Longest text of a number. Numbers must also be within the range of a double, as conversions take quadratic time.
@@ -18,8 +19,15 @@ pub(crate) struct Float(X87DoubleExtended);
 
 impl Float {
     pub(crate) fn parse(text: &[u8]) -> Result<Self, Reply> {
-        let text = str::from_utf8(text).ok().filter(|text| text.len() <= TEXT_BYTES_MAX);
-        text.and_then(read).map(Self).ok_or_else(|| Reply::error("ERR value is not a valid float"))
+        let text = str::from_utf8(text).unwrap_or_default();
+        match Some(text).filter(|text| text.len() <= TEXT_BYTES_MAX).and_then(read) {
+            Some(number) => Ok(Self(number)),
+            None if fits_long_double(text) => Err(Limit::ValueSize.error(format!(
+                "ERR value is not a valid float: it must be within the range of a double, and have at most \
+                 {TEXT_BYTES_MAX} characters"
+            ))),
+            None => Err(Reply::error("ERR value is not a valid float")),
+        }
     }
 
     pub(crate) fn is_finite(self) -> bool {
@@ -29,8 +37,11 @@ impl Float {
     /// Adds two numbers, and formats the sum as Redis does.
     pub(crate) fn add(self, other: Self) -> Result<String, Reply> {
         let sum = (self.0 + other.0).value;
-        if !sum.is_finite() || sum.ilogb() >= f64::MAX_EXP {
+        if !sum.is_finite() {
             return Err(Reply::error("ERR increment would produce NaN or Infinity"));
+        }
+        if sum.ilogb() >= f64::MAX_EXP {
+            return Err(Limit::ValueSize.error("ERR increment would exceed the range of a double"));
         }
         let (significand, exponent) = (sum.to_bits() as u64, (sum.to_bits() >> 64) as i32 & 0x7fff);
         let digits = match u32::try_from(INTEGER_EXPONENT - exponent) {
@@ -55,6 +66,14 @@ pub(crate) fn parse_double(word: &[u8]) -> Option<f64> {
 pub(crate) fn parse_double_leniently(word: &[u8]) -> Option<f64> {
     let text = if word.is_empty() { "0" } else { str::from_utf8(word.trim_ascii_start()).ok()? };
     text.parse().ok().filter(|number: &f64| !number.is_nan())
+}
+
+/// Whether the text is a number that Redis accepts, as far as its exponent tells.
+fn fits_long_double(text: &str) -> bool {
+    const EXPONENT_MAX: u32 = 4932;
+    let exponent = text.split_once(['e', 'E']).map_or(Ok(0), |(_, digits)| digits.parse::<i32>());
+    text.parse().is_ok_and(|number: f64| !number.is_nan())
+        && exponent.is_ok_and(|it| it.unsigned_abs() <= EXPONENT_MAX)
 }
 
 /// Parses the same numbers as [`parse_double`], with extended precision.

@@ -206,8 +206,7 @@ impl Op {
     }
 
     fn execute_silently(&self, view: &mut View) -> Reply {
-        let reply =
-            self.try_execute(view).inspect_err(|error| view.note_error(error)).unwrap_or_else(|error| error);
+        let reply = self.try_execute(view).unwrap_or_else(|error| error);
         view.end_command();
         reply
     }

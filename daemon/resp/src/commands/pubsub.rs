@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::event_classes::EventClasses;
 use super::glob;
 use crate::limits::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX};
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{Reply, echoed};
 
 /// The mailbox of database 0. It lies in the highest slot, so its partition decides every transaction that uses it.
@@ -65,10 +66,8 @@ impl Topic {
         let (noun, limit) =
             if is_pattern { ("pattern", PATTERN_BYTES_MAX) } else { ("channel", CHANNEL_BYTES_MAX) };
         if self.name.len() > limit {
-            return Err(Reply::error(format!(
-                "ERR the {noun} has {} bytes; the maximum is {limit}",
-                self.name.len()
-            )));
+            return Err(Limit::NameSize
+                .error(format!("ERR the {noun} has {} bytes; the maximum is {limit}", self.name.len())));
         }
         let start = if is_pattern { &glob::prefix(&self.name)[..] } else { &self.name[..] };
         if prefixes.iter().any(|prefix| start.starts_with(prefix)) {
@@ -186,12 +185,12 @@ pub(crate) fn messages_of(post: &Bytes) -> impl Iterator<Item = Message> {
 pub(crate) fn add_post(
     transaction: &mut Transaction,
     publications: &[(Database, Publication)],
-) -> Result<(), Reply> {
+) -> Result<(), LimitError> {
     let Some(&(database, _)) = publications.first() else { return Ok(()) };
     let mut payload = Vec::new();
     publications.iter().for_each(|(_, publication)| publication.encode(&mut payload));
     if payload.len() > VALUE_LIMIT {
-        return Err(Reply::error(format!(
+        return Err(Limit::DataSize.error(format!(
             "ERR the messages and keyspace notifications of one command, transaction or script have {} bytes, and the \
              maximum is {VALUE_LIMIT}; split it",
             payload.len()

@@ -27,6 +27,7 @@ use crate::limits::{
     SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
     SCRIPT_TIME_MAX,
 };
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
 pub(crate) use guesses::Guessing;
@@ -146,6 +147,9 @@ pub struct Scope {
     pub(crate) guessing: Guessing,
     #[serde(skip)]
     guesser: Guesser,
+    /// The error that has stopped the script.
+    #[serde(skip)]
+    refusal: Option<LimitError>,
     /// The caller's name and key prefixes.
     user: (String, Vec<Bytes>),
     may_read: bool,
@@ -154,11 +158,11 @@ pub struct Scope {
     pub is_read_only: bool,
 }
 
-/// The result of a script that has run to its end, or to an error of its own.
+/// The result of a script that has run to its end, to an error of its own, or to a refused command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Outcome {
     /// The reply, already encoded so that the gateway never decodes nested values from the interpreter.
-    pub(crate) reply: Bytes,
+    pub(crate) reply: Result<Bytes, LimitError>,
     pub(crate) effects: Effects,
     /// The view, which stays in the interpreter for the next script of the sequence.
     #[serde(skip)]
@@ -166,7 +170,7 @@ pub struct Outcome {
 }
 
 /// For the first scripts of a [`Batch`], in order: the outcome, or the reason why the script was aborted.
-pub type Outcomes = Vec<Result<Outcome, String>>;
+pub type Outcomes = Vec<Result<Outcome, LimitError>>;
 
 /// Identifies a [`Batch`] until its outcomes are reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,7 +223,7 @@ impl Batch {
 
     /// Runs the scripts in order. It stops early once their outcomes are large, a script is aborted, or `run` returns
     /// `None`, which it must not do for the first script.
-    pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, String>>) -> Outcomes {
+    pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, LimitError>>) -> Outcomes {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (mut view, calls) in self.sequences {
             for mut call in calls {
@@ -228,7 +232,7 @@ impl Batch {
                 call.scope.view = view;
                 match (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) {
                     Some(Ok(mut outcome)) => {
-                        bytes += outcome.reply.len() + outcome.effects.bytes();
+                        bytes += outcome.reply.as_ref().map_or(0, Bytes::len) + outcome.effects.bytes();
                         view = std::mem::take(&mut outcome.view);
                         outcomes.push(Ok(outcome));
                     }
@@ -252,6 +256,7 @@ impl Scope {
             seed: 0,
             guessing: Guessing::default(),
             guesser: Guesser::default(),
+            refusal: None,
             user: (user.to_owned(), prefixes.to_vec()),
             may_read: rights.read,
             may_write: rights.write,
@@ -267,9 +272,9 @@ impl Scope {
         channel.check(&self.user.0, &self.user.1)
     }
 
-    /// Whether the script cannot continue until the gateway has read more data. Its reply will be discarded.
+    /// Whether the script must stop, because a command was refused or needs more data. Its reply will be discarded.
     pub const fn is_interrupted(&self) -> bool {
-        self.view.misses.has_interrupted
+        self.view.misses.has_interrupted || self.refusal.is_some()
     }
 
     pub(crate) const fn writes(&self) -> bool {
@@ -278,7 +283,11 @@ impl Scope {
 
     /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
     pub fn call(&mut self, words: &[Bytes]) -> Reply {
-        self.try_call(words).unwrap_or_else(|error| error)
+        let reply = self.try_call(words).unwrap_or_else(|error| error);
+        if let Reply::Refused(error) = &reply {
+            self.refusal = Some(error.of_whole_unit());
+        }
+        reply
     }
 
     fn try_call(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
@@ -307,6 +316,12 @@ impl Scope {
             }
             Kind::Local(local @ (Local::Echo | Local::Ping | Local::Time)) => {
                 return stateless::answer(local, words, self.context.unix_ms);
+            }
+            _ if command.is_scriptable_in_redis() => {
+                return Err(Limit::Unsupported.error(format!(
+                    "ERR This Redis command is not allowed from script: send {} by itself",
+                    command.name.to_uppercase()
+                )));
             }
             _ => return Err(Reply::error("ERR This Redis command is not allowed from script")),
         };
@@ -364,7 +379,8 @@ impl Scope {
         self.view.misses.has_interrupted |= self.guesser.has_imitated();
         let mut encoded = Vec::new();
         reply.encode(protocol, &mut encoded);
-        Outcome { reply: encoded.into(), effects: self.view.take_effects(), view: self.view }
+        let reply = self.refusal.map_or(Ok(encoded.into()), Err);
+        Outcome { reply, effects: self.view.take_effects(), view: self.view }
     }
 }
 

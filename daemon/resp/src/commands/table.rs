@@ -10,6 +10,7 @@ use super::family::{Access, Definition, Keys};
 use super::op::{Name, Time};
 use super::pubsub::TopicKind::{self, Channel, Pattern, Shard};
 use crate::id_map::IdMap;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -213,6 +214,9 @@ static BASIC_COMMANDS: &[Command] = &[
     command("watch", -2, Kind::Watch),
 ];
 
+const FIELD_EXPIRY: &str = "hash field expiry";
+const MODULES: &str = "modules";
+
 /// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
 const UNSUPPORTED: &[(&str, &str)] = &[
     ("consumer groups", "xack xautoclaim xclaim xgroup xpending xreadgroup"),
@@ -223,11 +227,12 @@ const UNSUPPORTED: &[(&str, &str)] = &[
          geosearchstore",
     ),
     (
-        "hash field expiry",
+        FIELD_EXPIRY,
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex httl",
     ),
-    ("modules", "module bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
+    (MODULES, "module bf. cf. cms. ft. graph. json. tdigest. topk. ts."),
     ("functions", "fcall fcall_ro"),
+    ("LCS", "lcs"),
 ];
 
 /// Redis's administrative commands, by what replaces them.
@@ -263,12 +268,15 @@ pub(crate) fn unsupported(name: &[u8]) -> Option<Reply> {
     let stem = lower.split_inclusive(|byte| *byte == b'.').next()?;
     let lists = |names: &str| names.split(' ').any(|name| name.as_bytes() == stem);
     if let Some((remedy, _)) = REPLACED.iter().find(|(_, names)| lists(names)) {
-        return Some(Reply::error(format!("ERR unknown command '{name}': {remedy}")));
+        return Some(Limit::Unsupported.error(format!("ERR unknown command '{name}': {remedy}")));
     }
     let (feature, _) = UNSUPPORTED.iter().find(|(_, names)| lists(names))?;
-    Some(Reply::error(format!(
+    let text = format!(
         "ERR unknown command '{name}': stormy-haystack does not support {feature}; COMMAND LIST shows what it does"
-    )))
+    );
+    // Redis 7.2 lacks these too, so a script may test for them with `pcall`.
+    let is_optional = [FIELD_EXPIRY, MODULES].contains(feature);
+    Some(if is_optional { Reply::error(text) } else { Limit::Unsupported.error(text) })
 }
 
 /// The keys and the other arguments of `EVAL`.
@@ -303,6 +311,24 @@ impl Command {
         let least = command.arity.unsigned_abs() as usize;
         let fits = words.len() == least || command.arity < 0 && words.len() > least;
         if fits { Ok(command) } else { Err(wrong_arity(command.name)) }
+    }
+
+    /// Whether Redis lets scripts run the command.
+    pub(crate) const fn is_scriptable_in_redis(&self) -> bool {
+        match self.kind {
+            Kind::Local(local) => !matches!(
+                local,
+                Local::Acl
+                    | Local::Client
+                    | Local::Config
+                    | Local::Function
+                    | Local::Latency
+                    | Local::Role
+                    | Local::Unwatch
+            ),
+            Kind::Alone(alone) => !matches!(alone, Alone::Auth | Alone::Hello | Alone::Script),
+            kind => matches!(kind, Kind::Data(_) | Kind::PubSub(PubSub::Inspect)),
+        }
     }
 
     /// The positions of the first and the last key, and the step between keys, as `COMMAND` reports them.

@@ -19,6 +19,7 @@ use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, Index, RowState,
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
 pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, over_limit, row_bytes};
 pub(crate) use journal::Effects;
@@ -208,8 +209,6 @@ pub(crate) struct View {
     pub(crate) seed: u64,
     /// Whether a command has asked for the fencing token of an uncommitted write.
     pub(crate) lacks_token: bool,
-    /// The first error from [`over_limit`] in the running transaction, script or command.
-    pub(crate) limit_error: Option<String>,
 }
 
 /// A random number below `bound`, by SplitMix64. Unlike the gateway's generator, it costs nothing to seed.
@@ -226,7 +225,7 @@ const fn key_work(key: &[u8]) -> u64 {
 }
 
 fn exhausted() -> Reply {
-    Reply::error("ERR the transaction or script reads or writes too much data")
+    Limit::DataSize.error("ERR the transaction or script reads or writes too much data")
 }
 
 impl View {
@@ -426,15 +425,6 @@ impl View {
         }
         if cell.draft.as_ref().is_some_and(|draft| draft.is_emptied()) {
             self.emptied.push(key.clone());
-        }
-    }
-
-    /// Remembers a command's error if it came from [`over_limit`].
-    pub(crate) fn note_error(&mut self, error: &Reply) {
-        if let Reply::Error(text) = error
-            && text.starts_with(collection::OVER_LIMIT)
-        {
-            self.limit_error.get_or_insert_with(|| text.to_string());
         }
     }
 

@@ -23,6 +23,7 @@ use crate::execution::backend::{Failure, Owner};
 use crate::execution::returns::Popped;
 use crate::execution::unit::Step;
 use crate::limits::{BLOCKED_BYTES_MAX, BLOCKED_KEY_BYTES};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -63,7 +64,7 @@ impl Connection {
             && command.keys().iter().any(|key| key.len() > key_limit)
         {
             let limit = key_limit - self.session.database.prefix().len();
-            return self.reply(&Reply::error(format!(
+            return self.reply(&Limit::NameSize.error(format!(
                 "ERR with `resp_redeliver`, the key of a blocking pop may have at most {limit} bytes"
             )));
         }
@@ -281,10 +282,10 @@ impl Connection {
         }
         let bytes = self.running_bytes + blocked.command.keys().len() * BLOCKED_KEY_BYTES;
         if shared.blocked.bytes + bytes > BLOCKED_BYTES_MAX / shared.pool.gateways {
-            return Err(Failure::Refused(Reply::error(format!(
+            return Err(Limit::Connections.error(format!(
                 "ERR the blocked commands of this daemon would exceed {BLOCKED_BYTES_MAX} bytes, where each key adds \
                  {BLOCKED_KEY_BYTES} bytes; wait for fewer keys, or use another daemon"
-            ))));
+            )));
         }
         blocked.charge = Some(bytes);
         shared.blocked.bytes += bytes;

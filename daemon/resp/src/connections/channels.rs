@@ -6,10 +6,12 @@ use bytes::Bytes;
 
 use super::connection::Connection;
 use super::shared::{Port, Shared};
+use crate::commands::context::pattern_too_long;
 use crate::commands::glob;
 use crate::commands::pubsub::{Topic, TopicKind};
 use crate::execution::topics::match_cost;
 use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -29,7 +31,7 @@ impl Connection {
             for name in sources.iter().flat_map(|source| source.names(kind, &prefix)) {
                 audience.budget = audience.budget.saturating_sub(match_cost(pattern, name));
                 if audience.budget == 0 || bytes > RESULT_BYTES_MAX {
-                    return Err(Reply::error(
+                    return Err(Limit::DataSize.error::<Reply>(
                         "ERR too many channels to list; use a pattern that begins with more literal text",
                     ));
                 }
@@ -41,7 +43,7 @@ impl Connection {
         };
         match (&*subcommand, &words[2..]) {
             (b"channels" | b"shardchannels", [pattern]) if pattern.len() > PATTERN_BYTES_MAX => {
-                Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")))
+                Err(pattern_too_long())
             }
             (b"channels" | b"shardchannels", pattern @ ([] | [_])) => {
                 let names = list(kind, pattern.first().map_or(b"*", |pattern| pattern))?;

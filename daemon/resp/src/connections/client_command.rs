@@ -12,6 +12,7 @@ use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::pubsub::TopicKind;
 use crate::limits::NAME_BYTES_MAX;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -21,7 +22,9 @@ const FILTERS_MAX: usize = 6;
 /// Validates the name of a connection or a client library.
 pub(super) fn label(word: &[u8], what: &str) -> Result<String, Reply> {
     if word.len() > NAME_BYTES_MAX {
-        return Err(Reply::error(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes.")));
+        return Err(
+            Limit::NameSize.error(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes."))
+        );
     }
     if !word.iter().all(u8::is_ascii_graphic) {
         return Err(Reply::error(format!(

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use haystack_wire::Instant;
 
+use super::refusals::Refusals;
 use crate::commands::table::{COMMANDS, Command, Kind};
 use crate::locked::Locked;
 use crate::protocol::reply::Reply;
@@ -32,11 +33,16 @@ pub(super) struct CommandStats {
     /// By [`Command::index`] and [`Figure`].
     commands: Box<[[AtomicU64; 4]]>,
     pub(super) errors: Locked<BTreeMap<String, u64>>,
+    pub(super) refusals: Locked<Refusals>,
 }
 
 impl CommandStats {
     pub(super) fn new() -> Self {
-        Self { commands: COMMANDS.iter().map(|_| Default::default()).collect(), errors: Locked::default() }
+        Self {
+            commands: COMMANDS.iter().map(|_| Default::default()).collect(),
+            errors: Locked::default(),
+            refusals: Locked::default(),
+        }
     }
 
     /// Only the owning gateway adds, so this needs no locked instruction.
@@ -54,6 +60,7 @@ impl CommandStats {
     fn note_reply(&self, command: Option<&&Command>, reply: &Reply) {
         match reply {
             Reply::Error(text) => self.note_error(command.copied(), text.as_bytes()),
+            Reply::Refused(error) => self.note_error(command.copied(), error.text.as_bytes()),
             Reply::Encoded(bytes) if bytes.starts_with(b"-") => {
                 self.note_error(command.copied(), &bytes[1..])
             }
@@ -88,6 +95,11 @@ pub(super) struct Running {
 impl Running {
     pub(super) fn push(&mut self, command: &'static Command) {
         self.commands.push(command);
+    }
+
+    /// The name of the oldest unanswered command.
+    pub(super) fn name(&self) -> Option<&'static str> {
+        self.commands.get(self.answered).map(|command| command.name)
     }
 
     /// Attributes a reply to the oldest unanswered command.

@@ -18,6 +18,7 @@ use super::stats::Stats;
 use super::subscriber::Subscriber;
 use crate::execution::backend::{ConnectionId, Doubt};
 use crate::limits::{ARGUMENTS_MAX, CONNECTION_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::parser::{Parsed, Parser, ProtocolError};
 use crate::protocol::reply::Reply;
 use crate::protocol::words::size_of_words;
@@ -229,6 +230,9 @@ impl Connection {
 
     pub(super) fn reply(&mut self, reply: &Reply) {
         self.arrival.has_replies = true;
+        if let Reply::Refused(error) = reply {
+            self.note_refusal(error);
+        }
         self.running.note_reply(&self.command_stats, reply);
         if self.session.muted_replies > 0 {
             self.session.muted_replies -= 1;
@@ -265,13 +269,14 @@ impl Connection {
     /// Frees the buffers. A client that reads still gets the reply to its running command, and the reason.
     pub(super) fn evict(&mut self, shared: &mut Shared) {
         shared.stats.evicted += 1;
+        let error: LimitError = Limit::Connections
+            .error("ERR the buffers of this daemon's connections are full; send less at a time");
         // Only dropping the connection frees its output and its undelivered elements at once.
         if self.output.capacity() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
+            self.note_refusal(&error);
             self.drop_output(Life::Dropped);
         } else {
-            self.close(Some(Reply::error(
-                "ERR the buffers of this daemon's connections are full; send less at a time",
-            )));
+            self.close(Some(error.into()));
         }
     }
 
@@ -427,13 +432,13 @@ impl Connection {
             }
             Ok(Parsed::TooManyWords) => {
                 self.session.abort_transaction();
-                self.reply(&Reply::error(format!(
+                self.reply(&Limit::RequestSize.error(format!(
                     "ERR the request is too large: the maximum is {ARGUMENTS_MAX} arguments; split it"
                 )));
             }
             Ok(Parsed::TooLarge) => {
                 self.session.abort_transaction();
-                self.reply(&Reply::error(format!(
+                self.reply(&Limit::RequestSize.error(format!(
                     "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes, \
                      and {} bytes for a value; split the request or the value",
                     shared.config.value_limit

@@ -23,6 +23,7 @@ use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Reply};
 use crate::protocol::words::size_of_words;
@@ -53,7 +54,11 @@ impl Connection {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
-        let command = self.admit(shared, &words).inspect_err(|_| {
+        let command = self.admit(shared, &words).inspect_err(|error| {
+            // Redis would have watched the keys, so a pipelined EXEC must not run unguarded.
+            if matches!(error, Reply::Refused(_)) && words[0].eq_ignore_ascii_case(b"watch") {
+                self.session.break_watches();
+            }
             self.session.abort_transaction();
             Command::named(&words[0]).inspect(|command| self.command_stats.add(command, Figure::Rejected, 1));
         })?;
@@ -169,7 +174,9 @@ impl Connection {
         match command.kind {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(alone) if alone.is_listing() => drop(self.listing(command, &words)?),
-            Kind::Alone(_) => return Err(Reply::error("ERR Command not allowed inside a transaction")),
+            Kind::Alone(_) => {
+                return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
+            }
             Kind::PubSub(verb) => self.check_pubsub(command, verb, &words)?,
             Kind::Data(name) => {
                 if let Ok(op) = name.parse(command.name, &words, self.context(shared)) {
@@ -341,6 +348,9 @@ impl Connection {
                 _ => self.step(shared, command, &words),
             };
             let step = step.unwrap_or_else(Step::Reply);
+            if let Step::Reply(Reply::Refused(error)) = step {
+                return Err(error.of_whole_unit().into());
+            }
             reply_bytes += if let Step::Reply(reply) = &step { reply.size() } else { 0 };
             if command.kind == Kind::Local(Local::Client) {
                 // CLIENT may examine every connection for a short reply, so this bounds its time too.

@@ -4,9 +4,11 @@
 use super::awaited::Form;
 use super::connection::Connection;
 use super::library::Library;
+use super::refusals::Refused;
 use super::shared::{Port, Shared};
 use crate::execution::backend::Failure;
 use crate::execution::unit::Step;
+use crate::protocol::limit::LimitError;
 use crate::protocol::reply::{Protocol, Reply};
 
 /// A pipeline counts as complete once the client has been silent for the timeout divided by this.
@@ -65,6 +67,13 @@ impl Connection {
         self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
     }
 
+    #[cold]
+    pub(super) fn note_refusal(&self, error: &LimitError) {
+        let refused =
+            Refused { error: error.clone(), client: self.addresses.1, command: self.running.name() };
+        self.command_stats.refusals.write().note(refused);
+    }
+
     /// go-redis resends a whole pipeline whose first reply is `TRYAGAIN`. That is safe only if all of the pipeline has
     /// arrived and is refused, because the gateway cannot tell a late part of it from new commands.
     fn is_resend_unsafe(&self, shared: &Shared) -> bool {
@@ -99,7 +108,11 @@ impl Connection {
     /// raise an exception for errors within an array, except for those that begin with `ERR`. Other libraries get the
     /// plain error, since some of them raise nothing for an array.
     fn shape(&self, error: Reply) -> Reply {
-        let (Some(exec), Reply::Error(text)) = (self.exec, &error) else { return error };
+        let (exec, text) = match (self.exec, &error) {
+            (Some(exec), Reply::Error(text)) => (exec, &**text),
+            (Some(exec), Reply::Refused(refusal)) => (exec, &*refusal.text),
+            _ => return error,
+        };
         let is_misread = match text.split(' ').next() {
             Some("ERR") => false,
             Some("OOM") => exec.is_watched,
@@ -107,6 +120,9 @@ impl Connection {
             _ => exec.is_watched || self.is_lone_command(),
         };
         if is_misread && exec.commands > 0 && self.port == Port::Standalone && self.may_be_phpredis() {
+            if let Reply::Refused(refusal) = &error {
+                self.note_refusal(refusal);
+            }
             Reply::Array(vec![error; exec.commands])
         } else {
             error

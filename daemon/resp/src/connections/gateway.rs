@@ -20,6 +20,7 @@ use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
 use super::pool::Pool;
+use super::refusals::Refused;
 use super::shared::{Config, Port, Shared};
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
@@ -31,6 +32,7 @@ use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
 /// Connections that one call of [`Gateway::run`] advances.
@@ -260,6 +262,11 @@ impl Gateway {
         self.shared.refused.take()
     }
 
+    /// A request that a limit has refused. Only the latest one for each limit is kept.
+    pub fn poll_limited(&mut self) -> Option<Refused> {
+        self.shared.pool.commands[self.shared.index].refusals.write().poll()
+    }
+
     /// Closes each connection once it has answered all that it has received. After one timeout, commands are refused.
     pub fn stop(&mut self, now: Instant) {
         self.shared.stop_at.get_or_insert(now + self.shared.config.timeout);
@@ -293,6 +300,9 @@ impl Gateway {
             }
             self.shared.stats.rejected += 1;
             let Some(oldest) = self.oldest_anonymous() else {
+                let error = Limit::Connections.error("ERR max number of clients reached");
+                let refused = Refused { error, client: remote, command: None };
+                self.shared.pool.commands[self.shared.index].refusals.write().note(refused);
                 return Err(b"-ERR max number of clients reached\r\n");
             };
             self.handle_disconnect(oldest);
@@ -358,11 +368,11 @@ impl Gateway {
 
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
-        self.shared.executor.poll_scripts(self.shared.unix_ms)
+        self.shared.executor.poll_scripts(self.shared.now, self.shared.unix_ms)
     }
 
     /// Takes the outcomes of a batch, or the reason why its interpreter ended.
-    pub fn handle_scripts(&mut self, now: Instant, id: BatchId, outcomes: Result<Outcomes, String>) {
+    pub fn handle_scripts(&mut self, now: Instant, id: BatchId, outcomes: Result<Outcomes, LimitError>) {
         self.shared.executor.handle_scripts(now, &mut self.shared.backend, id, outcomes);
     }
 

@@ -13,6 +13,7 @@ use crate::commands::context::integer;
 use crate::commands::stateless;
 use crate::commands::table::{COMMANDS, Command, Local, command_names};
 use crate::execution::backend::Failure;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX, echoed, unknown_subcommand};
 use crate::protocol::words::lowercase;
 
@@ -88,7 +89,9 @@ impl Connection {
             Local::Latency => latency(words),
             Local::SlowLog => slow_log(words),
             Local::Function if words[1].eq_ignore_ascii_case(b"flush") => Ok(OK),
-            Local::Function => Err(Reply::error("ERR stormy-haystack does not support functions; use EVAL")),
+            Local::Function => {
+                Err(Limit::Subcommand.error("ERR stormy-haystack does not support functions; use EVAL"))
+            }
             Local::Hint => Ok(OK),
             Local::Info => Ok(self.info(shared, &words[1..])),
             Local::Role => {

@@ -15,6 +15,7 @@ use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Doubts};
 use crate::execution::cursors::Cursors;
 use crate::locked::Locked;
+use crate::protocol::limit::Limit;
 
 /// The state that all gateways of one daemon share. Clones refer to the same state.
 #[derive(Clone)]
@@ -64,6 +65,13 @@ impl Pool {
     /// The counters and gauges of all gateways together.
     pub fn stats(&self) -> Stats {
         self.stats.read().iter().fold(Stats::default(), Stats::plus)
+    }
+
+    /// How many requests each limit has refused.
+    pub fn refusals(&self) -> [(Limit, u64); Limit::ALL.len()] {
+        std::array::from_fn(|at| {
+            (Limit::ALL[at], self.commands.iter().map(|it| it.refusals.read().counts[at]).sum())
+        })
     }
 
     /// A pool for this many gateways.

@@ -13,6 +13,7 @@ use crate::execution::backend::Failure;
 use crate::execution::pubsub::{Gate, Setting};
 use crate::execution::unit::Step;
 use crate::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIPTION_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX};
 use crate::protocol::words::lowercase;
@@ -168,7 +169,7 @@ impl Connection {
         } else {
             return Ok(());
         };
-        Err(Reply::error(format!(
+        Err(Limit::Connections.error(format!(
             "ERR too many subscriptions on this {holder}: a daemon allows about 250000 channels or 16384 patterns, and a \
              connection half of that; unsubscribe from some, or use another {holder}"
         )))
@@ -262,7 +263,7 @@ impl Connection {
     /// `CLIENT REPLY`.
     pub(super) fn set_reply_mode(&mut self, mode: &[u8]) -> Result<Reply, Reply> {
         if self.exec.is_some() {
-            return Err(Reply::error("ERR Command not allowed inside a transaction"));
+            return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
         }
         self.session.muted_replies = match &*lowercase(mode) {
             b"on" => 0,

@@ -14,6 +14,7 @@ use crate::commands::table::{Alone, Command, Kind, split_arguments};
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::Step;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -126,7 +127,8 @@ impl Connection {
     fn call(&self, shared: &Shared, hash: Hash, source: Bytes) -> Result<Box<Call>, Reply> {
         let (user, context) = (self.user()?, self.context(shared));
         if source.len() > context.value_limit {
-            return Err(Reply::error(format!("ERR the script is longer than {} bytes", context.value_limit)));
+            return Err(Limit::ValueSize
+                .error(format!("ERR the script is longer than {} bytes", context.value_limit)));
         }
         let scope = Scope::new(context, &user.name, &user.prefixes, user.rights);
         let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.session.protocol);

@@ -11,6 +11,7 @@ use super::users::User;
 use crate::commands::table::Command;
 use crate::execution::unit::Watch;
 use crate::limits::{COMMANDS_MAX, KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Protocol, Reply};
 use crate::protocol::words::size_of_words;
 
@@ -96,7 +97,7 @@ impl Session {
         multi.bytes += size_of_words(&words);
         multi.queued.push((command, words));
         if multi.bytes > REQUEST_BYTES_MAX || multi.queued.len() > COMMANDS_MAX {
-            return Err(Reply::error(format!(
+            return Err(Limit::RequestSize.error(format!(
                 "ERR the transaction is too large: the maximum is {COMMANDS_MAX} commands and {REQUEST_BYTES_MAX} bytes"
             )));
         }
@@ -127,7 +128,7 @@ impl Session {
         }
         if keys.len() > KEYS_MAX || *bytes > REQUEST_BYTES_MAX {
             self.break_watches();
-            return Err(Reply::error(format!(
+            return Err(Limit::Keys.error(format!(
                 "ERR a connection may watch {KEYS_MAX} keys of {REQUEST_BYTES_MAX} bytes in all"
             )));
         }

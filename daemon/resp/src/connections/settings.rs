@@ -8,6 +8,7 @@ use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::glob;
 use crate::limits::{PATTERN_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -51,7 +52,7 @@ pub(super) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
 }
 
 fn unchangeable(name: &[u8]) -> Reply {
-    Reply::error(if name.starts_with(b"maxmemory-") || name.starts_with(b"lfu-") {
+    Limit::Subcommand.error(if name.starts_with(b"maxmemory-") || name.starts_with(b"lfu-") {
         "ERR stormy-haystack never evicts keys; give them a time to live, or raise `memory_limit`"
     } else if name == b"notify-keyspace-events" {
         "ERR set notify-keyspace-events in a CONFIG SET of its own, outside MULTI"
@@ -92,9 +93,8 @@ impl Connection {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"get", patterns @ [_, ..]) => {
                 if patterns.iter().map(|it| it.len() + 1).sum::<usize>() > PATTERN_BYTES_MAX {
-                    return Err(Reply::error(format!(
-                        "ERR the patterns are longer than {PATTERN_BYTES_MAX} bytes"
-                    )));
+                    return Err(Limit::NameSize
+                        .error(format!("ERR the patterns are longer than {PATTERN_BYTES_MAX} bytes")));
                 }
                 let patterns: Vec<Vec<u8>> = patterns.iter().map(|it| it.to_ascii_lowercase()).collect();
                 let matching = settings

@@ -28,6 +28,7 @@ use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
 use crate::locked::Locked;
 use crate::mutation::Mutation;
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
@@ -105,7 +106,7 @@ pub(crate) enum Failure {
     /// Nothing was applied, and a later attempt may succeed.
     Unavailable(String),
     /// Nothing was applied, and an equal attempt would fail too.
-    Refused(Reply),
+    Refused(LimitError),
     /// The write may have been applied. If there is a [`Doubt`], it may also apply later, and its outcome can be
     /// resolved.
     Uncertain(Option<Doubt>),
@@ -175,17 +176,27 @@ pub(crate) struct Backend {
     pub(super) cursors: Locked<Cursors>,
 }
 
+pub(super) fn too_much_data() -> LimitError {
+    Limit::DataSize.error(format!(
+        "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes and \
+         {EDITED_ROWS_MAX} elements, and read that many bytes of strings per partition and \
+         {RESULT_BYTES_MAX} bytes in all; split it"
+    ))
+}
+
+impl From<LimitError> for Failure {
+    fn from(error: LimitError) -> Self {
+        Self::Refused(error)
+    }
+}
+
 impl Failure {
     pub(crate) fn timeout(reason: &str) -> Self {
         Self::Unavailable(reason.to_owned())
     }
 
     pub(crate) fn too_large() -> Self {
-        Self::Refused(Reply::error(format!(
-            "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes and \
-             {EDITED_ROWS_MAX} elements, and read that many bytes of strings per partition and \
-             {RESULT_BYTES_MAX} bytes in all; split it"
-        )))
+        too_much_data().into()
     }
 
     pub(crate) fn busy() -> Self {
@@ -200,27 +211,31 @@ impl Failure {
         Self::Unavailable("a daemon sent an unexpected response".to_owned())
     }
 
-    pub(super) fn level_error() -> Reply {
-        Reply::error(format!("ERR {}", ClientError::FeatureLevel))
+    pub(super) fn level_error() -> LimitError {
+        Limit::FeatureLevel.error(format!("ERR {}", ClientError::FeatureLevel))
     }
 
     /// Whether a leader has refused the request because the feature level that it knows is too low.
     pub(crate) fn is_level_too_low(&self) -> bool {
-        matches!(self, Self::Refused(reply) if *reply == Self::level_error())
+        matches!(self, Self::Refused(error) if *error == Self::level_error())
     }
 
     /// Converts the error of a request that definitely wrote nothing.
     fn definite(error: Error) -> Self {
-        let refused = |text: String| Self::Refused(Reply::error(text));
+        let refused = |limit: Limit| limit.error(format!("ERR {error}"));
         match error {
             Error::Usage(Usage::NoPartition { .. }) => Self::Split,
-            Error::Refused(Refusal::Full) => refused(format!(
+            Error::Refused(Refusal::Full) => Limit::StoreFull.error(format!(
                 "OOM command not allowed when used memory > 'maxmemory'. The write was {error}"
             )),
             Error::Refused(Refusal::Malformed) => Self::Refused(Self::level_error()),
-            Error::Refused(Refusal::TooLarge { .. } | Refusal::Forbidden)
-            | Error::Usage(_)
-            | Error::Io { .. } => refused(format!("ERR {error}")),
+            Error::Refused(Refusal::TooLarge { .. }) | Error::Usage(Usage::ValueTooLong { .. }) => {
+                refused(Limit::ValueSize)
+            }
+            Error::Usage(Usage::KeyTooLong { .. }) => refused(Limit::NameSize),
+            // This is how the client reports a transaction with too many bytes or operations.
+            Error::Io { .. } => refused(Limit::DataSize),
+            Error::Refused(Refusal::Forbidden) | Error::Usage(Usage::NoAddress) => refused(Limit::Internal),
             _ => Self::Unavailable(error.to_string()),
         }
     }
@@ -246,7 +261,7 @@ impl Failure {
                 Self::timeout("an earlier write of this connection to the partition is still uncertain")
                     .reply_as(code)
             }
-            Self::Refused(reply) => reply.clone(),
+            Self::Refused(error) => error.clone().into(),
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
             }

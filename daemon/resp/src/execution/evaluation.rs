@@ -1,12 +1,13 @@
 //! Evaluates a batch of units in order, on one reading of their keys.
 
-use super::backend::Failure;
+use super::backend::too_much_data;
 use super::inputs::Inputs;
 use super::lookups::Lookups;
 use super::unit::{Done, Step, Unit, Watch};
 use crate::commands::script::{Call, Outcome};
 use crate::commands::view::View;
 use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
 /// A pass ends once this many commands of a transaction wait for searches, since one answer rarely serves more.
@@ -26,7 +27,7 @@ pub(super) struct Evaluation {
     before_misses: Position,
     pub(super) view: View,
     /// The results of the finished units.
-    pub(super) results: Vec<Done>,
+    pub(super) results: Vec<Result<Done, LimitError>>,
     /// For each independent write so far, the index of its unit. Only a pipeline appears more than once.
     pub(super) writers: Vec<usize>,
     /// The replies of the current unit's finished steps.
@@ -35,8 +36,8 @@ pub(super) struct Evaluation {
     pub(super) lookups: Lookups,
     /// The view's count of writes when the current step began.
     writes_before: u64,
-    /// The error of a transaction or script that has both written and exceeded a limit on rows.
-    refusal: Option<String>,
+    /// The refusal that has ended this pass, and where its transaction or command begins.
+    refusal: Option<(Position, LimitError)>,
 }
 
 impl Evaluation {
@@ -65,19 +66,11 @@ impl Evaluation {
         self.view.written_bytes() + self.view.misses.bytes() + self.reply_bytes
     }
 
-    /// Evaluates steps until a script must run. Returns whether all units are finished.
-    pub(super) fn advance(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, Failure> {
-        while let Some(unit) = units.get(self.results.len()) {
-            if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX || self.refusal.is_some() {
-                // A guess may have caused this. If not, the next pass fails.
-                self.view.misses.has_interrupted = true;
-                let failure = self.refusal.take().map_or_else(Failure::too_large, |text| {
-                    Failure::Refused(Reply::error(format!(
-                        "{text}. The whole transaction or script had no effect"
-                    )))
-                });
-                return if self.view.misses.is_empty() { Err(failure) } else { Ok(true) };
-            }
+    /// Evaluates steps until a script must run. Returns whether the pass has ended.
+    pub(super) fn advance(&mut self, units: &[Unit], inputs: &Inputs) -> bool {
+        while self.refusal.is_none()
+            && let Some(unit) = units.get(self.results.len())
+        {
             if self.end.is_some_and(|end| end <= self.position()) && self.stop_early(units) {
                 break;
             }
@@ -93,7 +86,7 @@ impl Evaluation {
                 self.view.is_written(key) || !inputs.seen[key].is_unchanged_since(seen)
             };
             if self.replies.is_empty() && unit.watches.iter().any(has_changed) {
-                self.results.push(Done::Aborted);
+                self.results.push(Ok(Done::Aborted));
                 continue;
             }
             match unit.steps.get(self.replies.len()) {
@@ -106,11 +99,11 @@ impl Evaluation {
                     self.end_step(unit, reply);
                 }
                 Some(Step::Reply(reply)) => self.end_step(unit, reply.clone()),
-                Some(Step::Script(_)) => return Ok(false),
+                Some(Step::Script(_)) => return false,
                 None => self.end_unit(),
             }
         }
-        Ok(true)
+        true
     }
 
     fn end_step(&mut self, unit: &Unit, reply: Reply) {
@@ -120,16 +113,42 @@ impl Evaluation {
             self.writers.push(self.results.len());
         }
         self.reply_bytes += reply.size();
-        self.replies.push(reply);
-        if self.view.limit_error.is_some() && (unit.is_pipeline || self.replies.len() == unit.steps.len()) {
-            let is_partial =
-                has_written || !unit.is_pipeline && self.writers.last() == Some(&self.results.len());
-            self.refusal = self.view.limit_error.take().filter(|_| is_partial);
+        let error = match reply {
+            _ if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX => too_much_data(),
+            Reply::Refused(error) if has_written || !unit.is_pipeline && unit.steps.len() > 1 => {
+                error.of_whole_unit()
+            }
+            // A lone step that has written nothing leaves nothing to undo, so the pass continues.
+            Reply::Refused(error) if !unit.is_pipeline => return self.results.push(Err(error)),
+            reply => return self.replies.push(reply),
+        };
+        self.refuse(unit, error);
+    }
+
+    fn refuse(&mut self, unit: &Unit, error: LimitError) {
+        let step = if unit.is_pipeline { self.replies.len() } else { 0 };
+        self.refusal = Some(((self.results.len(), step), error));
+    }
+
+    /// Discards a pass that a refusal has ended, and returns whether it did. The next pass has either only the commands
+    /// before the refused one, or only the refusal. A command thus never fails because others have used up a shared limit.
+    ///
+    /// The job validates a refusal like any other result, since reading a state that never existed may have caused it.
+    pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> bool {
+        let Some((start, error)) = self.refusal.take() else { return false };
+        *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };
+        if start == (0, 0) {
+            self.results.push(if units[0].is_pipeline {
+                Ok(Done::Replies(vec![error.into()]))
+            } else {
+                Err(error)
+            });
         }
+        true
     }
 
     fn end_unit(&mut self) {
-        self.results.push(Done::Replies(std::mem::take(&mut self.replies)));
+        self.results.push(Ok(Done::Replies(std::mem::take(&mut self.replies))));
     }
 
     /// Ends the evaluation before the next step, unless that would cut a transaction in two. Returns whether it did.
@@ -160,41 +179,23 @@ impl Evaluation {
         })
     }
 
-    /// Takes the outcome of the next script. An abort is validated like any other reply, because reading a state that
-    /// never existed may have caused it.
-    pub(super) fn handle_script(
-        &mut self,
-        units: &[Unit],
-        outcome: Result<Outcome, String>,
-    ) -> Result<(), Failure> {
-        let Some((call, _)) = self.scripts(units).next() else { return Ok(()) };
-        let aborted = |reason: &str| Reply::error(format!("ERR the script had no effect: {reason}"));
+    /// Takes the outcome of the next script.
+    pub(super) fn handle_script(&mut self, units: &[Unit], outcome: Result<Outcome, LimitError>) {
+        let Some((call, _)) = self.scripts(units).next() else { return };
         let reply = match outcome {
             Ok(Outcome { reply, effects, .. }) if call.permits(&effects, &self.view) => {
                 self.view.replay(effects);
-                Reply::Encoded(reply)
+                reply.map_or_else(Reply::Refused, Reply::Encoded)
             }
-            Ok(_) => return Err(Failure::Refused(aborted("it used keys that its caller may not use"))),
-            Err(reason) => aborted(&reason),
+            // The interpreter's later scripts have seen these effects, so the pass must end.
+            Ok(_) => {
+                return self.refuse(
+                    &units[self.results.len()],
+                    Limit::Internal.abort("it used keys that its caller may not use"),
+                );
+            }
+            Err(error) => error.into(),
         };
         self.end_step(&units[self.results.len()], reply);
-        Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use haystack_wire::message::rows::{Index, Select, Type};
-
-    use super::*;
-
-    #[test]
-    fn the_misses_of_commands_and_scripts_count_as_memory() {
-        let (mut command, mut script) = (Evaluation::default(), Evaluation::default());
-        let mut set = command.view.collection("set".into(), Type::Set).unwrap();
-        assert!((0..1000).all(|n| set.get(Index::Names, &n.to_string().into()).is_none()));
-        assert!(command.bytes() >= 1000 * size_of::<Select>());
-        script.view.replay(command.view.take_effects());
-        assert!(script.bytes() >= 1000 * size_of::<Select>());
     }
 }

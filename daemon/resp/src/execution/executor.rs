@@ -15,7 +15,7 @@ use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
-use super::job::{Context, Job, Progress, is_contended};
+use super::job::{Context, Job, Progress, check_key_count, is_contended};
 use super::lookups::Lookups;
 use super::predictions::Predictions;
 use super::queues::Queues;
@@ -29,6 +29,7 @@ use crate::commands::pubsub::add_post;
 use crate::commands::script::{Batch, BatchId, Outcomes};
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
+use crate::protocol::limit::LimitError;
 
 /// The maximum number of units in one job, and of uses of keys by those units.
 const BATCH_UNITS_MAX: usize = 256;
@@ -81,6 +82,7 @@ impl Executor {
     }
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        unit.submitted = now;
         // The feature level may have risen without this gateway's knowledge. Only a job can then notice a collection.
         unit.must_read |= !backend.has_collections && unit.needs_type_check();
         let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
@@ -233,6 +235,9 @@ impl Executor {
             if let Err(error) = add_post(&mut transaction, &unit.publications()) {
                 return self.finish(&unit, Err(Failure::Refused(error)));
             }
+        }
+        if let Some(Err(failure)) = transaction.excessive_key_count().map(check_key_count) {
+            return self.finish(&unit, Err(failure));
         }
         if unit.writes() {
             // A string command must fail on a collection before anything is written. A job then finds out the type.
@@ -391,6 +396,7 @@ impl Executor {
     fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
+        let failure = failure.map(|failure| job.explain(now, failure));
         let (units, Evaluation { results, writers, view, lookups, .. }) = job.end(&mut Context {
             now,
             backend,
@@ -411,7 +417,7 @@ impl Executor {
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
         for (at, mut unit) in units.into_iter().enumerate() {
             match (&failure, results.next()) {
-                (None, Some(done)) => self.finish(&unit, Ok(done)),
+                (None, Some(done)) => self.finish(&unit, done.map_err(Failure::Refused)),
                 (None, None) => self.retry(now, backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
@@ -433,7 +439,7 @@ impl Executor {
     }
 
     /// The next scripts to run.
-    pub(crate) fn poll_scripts(&mut self, unix_ms: u64) -> Option<(BatchId, Batch)> {
+    pub(crate) fn poll_scripts(&mut self, now: Instant, unix_ms: u64) -> Option<(BatchId, Batch)> {
         self.calls.front()?;
         let (mut batch, mut parts) = (Batch::default(), Vec::new());
         while batch.has_room()
@@ -443,7 +449,7 @@ impl Executor {
             if job.is_suspect && !parts.is_empty() {
                 self.calls.push_front(id);
             } else {
-                parts.push((id, job.add_scripts(&mut batch, unix_ms)));
+                parts.push((id, job.add_scripts(&mut batch, now, unix_ms)));
             }
             if job.is_suspect {
                 break;
@@ -459,7 +465,7 @@ impl Executor {
         now: Instant,
         backend: &mut Backend,
         BatchId(id): BatchId,
-        outcomes: Result<Outcomes, String>,
+        outcomes: Result<Outcomes, LimitError>,
     ) {
         let Some(parts) = self.interpreting.remove(&id) else { return };
         let (outcomes, is_suspect) = match outcomes {

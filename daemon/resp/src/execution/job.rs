@@ -7,6 +7,7 @@
 
 mod commit;
 mod compact;
+mod effort;
 mod passes;
 mod postponed;
 #[cfg(test)]
@@ -31,7 +32,8 @@ use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::view::Needs;
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
-use crate::protocol::reply::Reply;
+use crate::protocol::limit::{Limit, LimitError};
+use effort::Effort;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
 const CONTENDED_TIME: Duration = Duration::from_secs(1);
@@ -57,13 +59,13 @@ impl Context<'_> {
     }
 }
 
-fn check_key_count(count: usize) -> Result<(), Failure> {
+pub(super) fn check_key_count(count: usize) -> Result<(), Failure> {
     if count <= KEYS_MAX {
         return Ok(());
     }
-    Err(Failure::Refused(Reply::error(format!(
+    Err(Limit::Keys.error(format!(
         "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
-    ))))
+    )))
 }
 
 pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key: &Bytes) -> bool {
@@ -129,6 +131,9 @@ pub(super) struct Job {
     was_suspect: bool,
     /// If the job has no declared keys, those that it missed first. Their names depend on no stored data.
     first_missed: Needs,
+    effort: Effort,
+    /// The refusal of the first unit in the latest complete evaluation, which may not be validated yet.
+    refusal: Option<LimitError>,
     pub(super) conflicts: u64,
 }
 
@@ -161,6 +166,21 @@ impl Job {
     /// Whether the job has waited too long for an interpreter. In the other phases, its requests time out.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
         matches!(self.phase, Phase::Evaluating) && self.deadline.attempt <= now
+    }
+
+    /// Replaces a timeout with a refusal if the job's only command would fail again.
+    pub(super) fn explain(&self, now: Instant, failure: Failure) -> Failure {
+        if self.is_merged() || !matches!(failure, Failure::Unavailable(_)) {
+            return failure;
+        }
+        let timeout = self.units[0].deadline.saturating_since(self.units[0].submitted);
+        match &self.refusal {
+Some(error) => error.clone().into(),
+None if self.effort.fills(now, timeout) => Limit::Duration.error(format!(
+                "ERR the command, transaction or script had no effect: it needs more than its timeout of {} ms; split \
+                 it, or raise `resp_timeout`", timeout.as_millis())),
+None => failure,
+}
     }
 
     /// Whether no write of this job can still be applied.
@@ -237,6 +257,7 @@ impl Job {
     }
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
+        self.effort = Effort::default();
         self.release(cx);
         let first_missed = std::mem::take(&mut self.first_missed);
         if !first_missed.is_empty() && self.may_requeue() {
@@ -279,6 +300,7 @@ impl Job {
                     .or_else(|failure| self.retry_without_guesses(failure))
             }
             Phase::Listing(mut lister) => {
+                self.effort.end(cx.now);
                 lister.handle_answer(outcome)?;
                 self.list(cx, lister)
             }
@@ -321,7 +343,7 @@ impl Job {
             };
             self.evaluation
                 .results
-                .push(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect()));
+                .push(Ok(Done::Watches(self.inputs.needs.keys().zip(round.seen).map(watch).collect())));
             Ok(Progress::Done)
         } else {
             self.note_changes(cx, &round);

@@ -47,6 +47,7 @@ fn listed(reply: &Reply) -> Result<Listed, Failure> {
     let name = |item: &Reply| if let Reply::Bulk(name) = item { Some(name.clone()) } else { None };
     Ok(match reply {
         Reply::Error(text) => Listed::Error(text.to_string()),
+        Reply::Refused(error) => Listed::Refused(error.clone()),
         Reply::Integer(count) => Listed::Count(*count),
         Reply::Array(items) => match &items[..] {
             [Reply::Bulk(cursor), Reply::Array(names)] => {

@@ -19,8 +19,10 @@ use super::cursors::{
 };
 use super::keyspace::Keyspace;
 use crate::commands::context::integer;
+use crate::commands::context::pattern_too_long;
 use crate::commands::glob;
 use crate::limits::{PATTERN_BYTES_MAX, RESULT_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
@@ -90,7 +92,7 @@ impl Walk {
     /// A walk over the keys that match the pattern.
     pub(crate) fn new(goal: Goal, mut keyspace: Keyspace, pattern: Option<Bytes>) -> Result<Self, Reply> {
         if pattern.as_ref().is_some_and(|pattern| pattern.len() > PATTERN_BYTES_MAX) {
-            return Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")));
+            return Err(pattern_too_long());
         }
         keyspace.narrow(&pattern.as_deref().map(glob::prefix).unwrap_or_default().into());
         Ok(Self {
@@ -344,9 +346,9 @@ impl Walk {
             Goal::Scan(_) => self.goal = Goal::Scan(0),
             _ if self.bytes <= RESULT_BYTES_MAX => {}
             _ => {
-                return Err(Failure::Refused(Reply::error(format!(
-                    "ERR the keys exceed {RESULT_BYTES_MAX} bytes; use SCAN"
-                ))));
+                return Err(
+                    Limit::DataSize.error(format!("ERR the keys exceed {RESULT_BYTES_MAX} bytes; use SCAN"))
+                );
             }
         }
         Ok(())

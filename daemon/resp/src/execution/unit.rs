@@ -45,6 +45,8 @@ pub(crate) struct Unit {
     pub(crate) owner: ConnectionId,
     pub(crate) steps: Vec<Step>,
     pub(crate) watches: Vec<Watch>,
+    /// When the executor got the unit.
+    pub(super) submitted: Instant,
     pub(crate) deadline: Instant,
     /// Whether this unit is a `WATCH`, which returns [`Done::Watches`].
     pub(crate) is_watch: bool,
@@ -148,6 +150,7 @@ impl Unit {
             owner,
             steps,
             watches: Vec::new(),
+            submitted: deadline,
             deadline,
             is_watch: false,
             must_read: false,

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::limit::{Limit, LimitError};
+
 /// Most bytes of a client's word that an error repeats.
 const ECHOED_BYTES_MAX: usize = 128;
 /// An upper bound on the framing bytes of one value.
@@ -25,8 +27,10 @@ pub enum Protocol {
 pub enum Reply {
     /// A line of text. Line breaks in it become spaces.
     Status(Cow<'static, str>),
-    /// An error line, which begins with its code. Line breaks become spaces.
+    /// An error that Redis has too, or the failure of a whole unit. It begins with its code. Line breaks become spaces.
     Error(Cow<'static, str>),
+    /// Any other error. It fails the transaction or script in which it occurs.
+    Refused(LimitError),
     /// A number.
     Integer(i64),
     /// A string.
@@ -74,11 +78,18 @@ pub(crate) fn wrong_arity(command: &str) -> Reply {
 }
 
 pub(crate) fn unknown_subcommand(words: &[Bytes], supported: &str) -> Reply {
-    Reply::error(format!("ERR unknown subcommand '{}'. Supported here: {supported}", echoed(&words[1])))
+    Limit::Subcommand
+        .error(format!("ERR unknown subcommand '{}'. Supported here: {supported}", echoed(&words[1])))
+}
+
+impl From<LimitError> for Reply {
+    fn from(error: LimitError) -> Self {
+        Self::Refused(error)
+    }
 }
 
 impl Reply {
-    /// An error reply with this text.
+    /// An error that Redis has too. For any other, use [`Limit::error`].
     pub fn error(text: impl Into<Cow<'static, str>>) -> Self {
         Self::Error(text.into())
     }
@@ -126,6 +137,7 @@ impl Reply {
         FRAMING_BYTES
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),
+                Self::Refused(error) => error.text.len(),
                 Self::Bulk(bytes) | Self::Encoded(bytes) => bytes.len(),
                 Self::Text(text) | Self::BigNumber(text) => text.len(),
                 Self::Array(items) | Self::Set(items) => items.iter().map(Self::size).sum(),
@@ -142,6 +154,7 @@ impl Reply {
         match self {
             Self::Status(text) => put_line(out, b'+', text),
             Self::Error(text) => put_line(out, b'-', text),
+            Self::Refused(error) => put_line(out, b'-', &error.text),
             Self::Integer(number) => put_number(out, b':', *number),
             Self::Bulk(bytes) => put_string(out, b'$', bytes),
             Self::Text(text) if is_v3 => put_string(out, b'=', format!("txt:{text}").as_bytes()),

@@ -3,7 +3,7 @@
 use mlua::{Lua, Value};
 
 use super::Settings;
-use crate::library::{DEPTH_MAX, Error};
+use crate::library::{DEPTH_MAX, Error, too_deep};
 
 enum Token {
     Scalar(Value),
@@ -26,7 +26,7 @@ struct Decoder<'a> {
 }
 
 pub(super) fn document(lua: &Lua, text: &[u8]) -> Result<Value, Error> {
-    let depth_max = Settings::of(lua).decode_depth.min(DEPTH_MAX);
+    let depth_max = Settings::of(lua).decode_depth;
     let mut decoder = Decoder { lua, text, at: 0, error_at: 0, buffer: Vec::new(), depth_max };
     let first = decoder.token()?;
     let value = decoder.value(first, 0)?;
@@ -75,6 +75,7 @@ impl Decoder<'_> {
                 depth + 1,
                 self.at
             ))),
+            Token::Mark(b'[' | b'{') if depth == DEPTH_MAX => Err(too_deep()),
             Token::Mark(b'[') => self.array(depth + 1),
             Token::Mark(b'{') => self.object(depth + 1),
             other => Err(self.expected("value", &other)),

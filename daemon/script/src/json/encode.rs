@@ -1,10 +1,9 @@
 //! Writes Lua values as JSON. Metatables are ignored, so no code of the script runs meanwhile.
 
-use haystack_resp::limits::RESULT_BYTES_MAX;
 use mlua::{Function, Lua, LuaString, Table, Value};
 
 use super::settings::{PRECISION_MAX, Settings};
-use crate::library::{DEPTH_MAX, Error};
+use crate::library::{DEPTH_MAX, Error, check_length, too_deep};
 
 /// Larger integers have more than 14 digits, and are written with an exponent.
 const PLAIN_INTEGER_MAX: u64 = 99_999_999_999_999;
@@ -47,9 +46,7 @@ fn array_length(table: &Table, settings: &Settings) -> Result<i64, Error> {
 impl Encoder<'_> {
     /// The text needs its own limit, because it is outside Lua's memory and can repeat a table any number of times.
     fn put(&mut self, bytes: &[u8]) -> Result<(), Error> {
-        if self.text.len() + bytes.len() > RESULT_BYTES_MAX {
-            return Err(refusal("value", &format!("the JSON is longer than {RESULT_BYTES_MAX} bytes")));
-        }
+        check_length(self.text.len() + bytes.len())?;
         self.text.extend_from_slice(bytes);
         Ok(())
     }
@@ -61,9 +58,10 @@ impl Encoder<'_> {
             Value::Integer(_) | Value::Number(_) => self.number(value),
             Value::Boolean(true) => self.put(b"true"),
             Value::Boolean(false) => self.put(b"false"),
-            Value::Table(_) if depth == self.settings.encode_depth.min(DEPTH_MAX) => {
+            Value::Table(_) if depth == self.settings.encode_depth => {
                 Err(Error::Invalid(format!("Cannot serialise, excessive nesting ({})", depth + 1)))
             }
+            Value::Table(_) if depth == DEPTH_MAX => Err(too_deep()),
             Value::Table(table) => match array_length(table, &self.settings)? {
                 0 => self.object(table, depth + 1),
                 length => self.array(table, length, depth + 1),

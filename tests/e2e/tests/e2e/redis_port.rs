@@ -8,6 +8,7 @@ mod contention;
 mod databases;
 mod differential;
 mod library;
+mod limits;
 mod monitoring;
 mod ordinary;
 mod pubsub;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::script::{Batch, BatchId};
-use haystack_resp::{ConnectionId, Gateway, Port, Reply};
+use haystack_resp::{ConnectionId, Gateway, Limit, Port, Reply};
 use haystack_script::Interpreter;
 use haystack_wire::Instant;
 
@@ -156,7 +156,7 @@ impl Driver {
             let mut budget =
                 0..if self.dice.chance(PARTIAL_BATCHES) { self.dice.magnitude(1, 8) } else { u64::MAX };
             let outcome = if is_aborted {
-                Err("aborted".to_owned())
+                Err(Limit::Internal.abort("aborted"))
             } else {
                 Ok(call.run(|call| budget.next().map(|_| self.interpreter.run(call))))
             };

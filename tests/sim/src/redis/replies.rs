@@ -7,7 +7,12 @@ use super::ledger::WriteOutcome;
 use crate::check::Violation;
 
 pub(super) fn fate(reply: &Reply) -> Result<WriteOutcome, Violation> {
-    let definite = ["TRYAGAIN", "OOM", "ERR the script had no effect: aborted"];
+    let definite = [
+        "TRYAGAIN",
+        "OOM",
+        "ERR the script had no effect: aborted",
+        "ERR the command, transaction or script had no effect",
+    ];
     match reply {
         Reply::Error(text) if text.starts_with("UNCERTAIN") => Ok(WriteOutcome::Unknown),
         Reply::Error(text) if definite.iter().any(|start| text.starts_with(start)) => Ok(WriteOutcome::Never),

@@ -9,6 +9,7 @@ use haystack_wire::message::rows::{Index, Row, Type};
 
 use super::ranks::{LARGE_READ_BYTES, SMALL_READ_BYTES};
 use crate::commands::context::integer;
+use crate::commands::context::pattern_too_long;
 use crate::commands::family::Request;
 use crate::commands::glob;
 use crate::commands::view::{Collection, View};
@@ -45,7 +46,7 @@ impl<'a> Options<'a> {
             }
         }
         if options.pattern.len() > PATTERN_BYTES_MAX {
-            return Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")));
+            return Err(pattern_too_long());
         }
         Ok(options)
     }

@@ -108,7 +108,11 @@ fn hincrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     }
     let mut hash = open(request, view)?;
     let old = Float::parse(get(&mut hash, name).as_deref().unwrap_or(b"0"));
-    let new = Bytes::from(old.map_err(|_| Reply::error("ERR hash value is not a float"))?.add(increment)?);
+    let old = old.map_err(|error| match error {
+        Reply::Error(_) => Reply::error("ERR hash value is not a float"),
+        refused => refused,
+    });
+    let new = Bytes::from(old?.add(increment)?);
     set(&mut hash, name, new.clone());
     Ok(Reply::Bulk(new))
 }

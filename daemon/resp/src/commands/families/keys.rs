@@ -11,6 +11,7 @@ use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Value;
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::view::{Entry, View};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
@@ -88,7 +89,8 @@ fn object(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         (b"encoding", [_]) => Ok(entry().map_or(Reply::Nil, |entry| Reply::bulk(encoding(entry)))),
         (b"refcount", [_]) => Ok(entry().map_or(Reply::Nil, |_| Reply::Integer(1))),
         (b"freq" | b"idletime", _) => {
-            Err(Reply::error("ERR stormy-haystack never evicts keys, so it does not track their use"))
+            Err(Limit::Subcommand
+                .error("ERR stormy-haystack never evicts keys, so it does not track their use"))
         }
         (name @ (b"encoding" | b"refcount"), _) => Err(wrong_arity(&format!("object|{}", echoed(name)))),
         _ => Err(unknown_subcommand(&request.words, "ENCODING or REFCOUNT")),

@@ -10,6 +10,7 @@ use haystack_wire::message::rows::{End, Row, Type};
 use super::{hash, list, ranks, set};
 use crate::commands::access::check_key;
 use crate::commands::context::integer;
+use crate::commands::context::pattern_too_long;
 use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Preview;
 use crate::commands::family::{Definition, Keys, Request, command};
@@ -43,7 +44,7 @@ enum Pattern<'a> {
 impl<'a> Pattern<'a> {
     fn parse(word: &'a [u8]) -> Result<Self, Reply> {
         if word.len() > PATTERN_BYTES_MAX {
-            return Err(Reply::error(format!("ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")));
+            return Err(pattern_too_long());
         }
         let Some(star) = word.iter().position(|byte| *byte == b'*') else { return Ok(Self::Constant) };
         let (prefix, rest) = (&word[..star], &word[star + 1..]);

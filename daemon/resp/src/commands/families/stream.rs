@@ -17,6 +17,7 @@ use crate::commands::family::Prefetch::{self, Head, Preview};
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::view::{Collection, View, over_limit};
 use crate::limits::RESULT_BYTES_MAX;
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, wrong_arity};
 use crate::protocol::words::lowercase;
 use ids::NewId;
@@ -94,7 +95,7 @@ fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     }
     let value = stream::row_value(rest);
     if value.len() > ROW_BYTES_MAX {
-        return Err(Reply::error(format!(
+        return Err(Limit::ValueSize.error(format!(
             "ERR the entry has {} bytes, and the maximum is {ROW_BYTES_MAX}; split it across entries",
             value.len()
         )));

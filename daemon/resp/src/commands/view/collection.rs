@@ -14,10 +14,9 @@ use super::pending::RowChange;
 use super::stored::FACT_OVERHEAD;
 use super::{Draft, Need, View, Write, key_work};
 use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
-/// The start of every error from [`over_limit`].
-pub(super) const OVER_LIMIT: &str = "ERR the command would ";
 /// Rows that a leader compares count as work too, so that a transaction with many searches cannot hold its list for long.
 const SEARCHED_ROWS_PER_WORK: u64 = 3;
 
@@ -28,10 +27,9 @@ pub(crate) struct Collection<'a> {
     pub(super) kind: Type,
 }
 
-/// The error of a command that exceeds a limit on rows. Redis would have run the command, so no application expects its
-/// other writes to apply without it. This error therefore fails a whole transaction or script that writes.
+/// The error of a command that exceeds a limit on rows.
 pub(crate) fn over_limit(excess: &str) -> Reply {
-    Reply::error(format!("{OVER_LIMIT}{excess}"))
+    Limit::Elements.error(format!("ERR the command would {excess}"))
 }
 
 /// Refuses a command that would change this many rows, before it reads or changes any.
@@ -187,7 +185,7 @@ impl Collection<'_> {
         match pending[index as usize].range(stored.index(index), &ranks) {
             Ok(rows) if rows.len() as u64 == count => self.view.spend(0, row_bytes(&rows)).map(|()| rows),
             // A wrong guess has this effect, but then the reply is discarded.
-            Ok(_) => Err(Reply::error("ERR the key's rows are inconsistent; delete the key")),
+            Ok(_) => Err(Limit::Internal.error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
                 let (select, is_walk) = stored.index(index).missing(index, &needed);
                 self.need().select_rest(select, count, ahead.max(is_walk.into()));

@@ -14,7 +14,6 @@ pub(crate) struct Effects {
     misses: Misses,
     pub(crate) publications: Vec<(Database, Publication)>,
     lacks_token: bool,
-    limit_error: Option<String>,
     is_exhausted: bool,
 }
 
@@ -66,7 +65,6 @@ impl View {
             misses: std::mem::take(&mut self.misses),
             publications: std::mem::take(&mut self.outbox.publications),
             lacks_token: self.lacks_token,
-            limit_error: self.limit_error.take(),
             is_exhausted: self.is_exhausted(),
         }
     }
@@ -74,10 +72,9 @@ impl View {
     /// Repeats a script's effects in the view that it borrowed from.
     pub(crate) fn replay(
         &mut self,
-        Effects { writes, misses, publications, lacks_token, limit_error, is_exhausted }: Effects,
+        Effects { writes, misses, publications, lacks_token, is_exhausted }: Effects,
     ) {
         self.lacks_token |= lacks_token;
-        self.limit_error = self.limit_error.take().or(limit_error);
         self.misses.has_interrupted |= misses.has_interrupted;
         self.misses.listings.extend(misses.listings);
         for (key, need) in misses.needs {

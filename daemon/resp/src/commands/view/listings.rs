@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cell, View};
 use crate::commands::glob;
+use crate::protocol::limit::LimitError;
 use crate::protocol::reply::Reply;
 use crate::protocol::words::{lowercase, size_of_words};
 
@@ -32,6 +33,7 @@ pub(crate) enum Listed {
     Page { cursor: Bytes, names: Vec<Bytes> },
     Count(i64),
     Error(String),
+    Refused(LimitError),
 }
 
 /// The listings that a job has read.
@@ -94,6 +96,7 @@ impl View {
         };
         match &*listed {
             Listed::Error(text) => Err(Reply::error(text.clone())),
+            Listed::Refused(error) => Err(error.clone().into()),
             Listed::Count(count) => {
                 let (created, deleted) = self.changed_names(listing, None)?;
                 Ok(Reply::Integer((count + created.len() as i64 - deleted).max(0)))

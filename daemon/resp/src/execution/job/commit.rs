@@ -16,10 +16,14 @@ use crate::execution::unit::Step;
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
     pub(super) fn conclude(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        let (seen, view) = (&self.inputs.seen, &self.evaluation.view);
-        if !view.misses.is_empty() {
+        if !self.evaluation.view.misses.is_empty() {
             return self.supplement(cx);
         }
+        if self.evaluation.undo_refused(&self.units, &self.inputs) {
+            return self.evaluate(cx);
+        }
+        self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
+        let (seen, view) = (&self.inputs.seen, &self.evaluation.view);
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
@@ -71,7 +75,7 @@ impl Job {
         if self.units.iter().flat_map(|unit| &unit.doubted).any(|key| database_of_mailbox(key).is_some()) {
             return Err(Failure::Unsettled);
         }
-        add_post(&mut transaction, &self.evaluation.view.outbox.publications).map_err(Failure::Refused)?;
+        add_post(&mut transaction, &self.evaluation.view.outbox.publications)?;
         // A database's messages stay in order only if another command's keys do not divert them to another mailbox.
         let chosen = transaction.post().and_then(|(mailbox, ..)| database_of_mailbox(mailbox));
         if self.is_merged()

@@ -46,7 +46,7 @@ impl Job {
 
     /// Replaces the replies that a compact commit has not validated.
     pub(super) fn take_compact_results(&mut self, results: &[OpResult]) {
-        let [Done::Replies(replies)] = &mut self.evaluation.results[..] else { return };
+        let [Ok(Done::Replies(replies))] = &mut self.evaluation.results[..] else { return };
         let mut results = results.iter();
         for (step, reply) in self.units[0].steps.iter().zip(replies) {
             let Step::Op(op) = step else { continue };

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 use haystack_wire::message::rows::Select;
 
 use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
@@ -15,7 +16,7 @@ use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Step, Unit};
 use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
-use crate::protocol::reply::Reply;
+use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
 const EVALUATION_TIME_MAX: Duration = Duration::from_millis(20);
@@ -64,7 +65,7 @@ impl Job {
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.evaluation_start = cx.now;
-        if self.evaluation.advance(&self.units, &self.inputs)? {
+        if self.evaluation.advance(&self.units, &self.inputs) {
             self.conclude(cx)
         } else {
             Ok(Progress::Calls)
@@ -72,7 +73,13 @@ impl Job {
     }
 
     /// Adds the scripts that the job waits for to an interpreter's batch, and returns how many it added.
-    pub(in crate::execution) fn add_scripts(&mut self, batch: &mut Batch, unix_ms: u64) -> usize {
+    pub(in crate::execution) fn add_scripts(
+        &mut self,
+        batch: &mut Batch,
+        now: Instant,
+        unix_ms: u64,
+    ) -> usize {
+        self.effort.begin_scripts(now);
         // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
         let unix_ms = *self.unix_ms.get_or_insert(unix_ms);
         let guessing = match self.passes {
@@ -94,8 +101,9 @@ impl Job {
     pub(in crate::execution) fn handle_scripts(
         &mut self,
         cx: &mut Context<'_>,
-        outcomes: Vec<Result<Outcome, String>>,
+        outcomes: Vec<Result<Outcome, LimitError>>,
     ) -> Result<Progress, Failure> {
+        self.effort.end(cx.now);
         let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
         if let (Some(Ok(first)), Some(Step::Script(call))) = (outcomes.first(), self.units[0].steps.first())
             && self.evaluation.position() == (0, 0)
@@ -107,8 +115,8 @@ impl Job {
                 return Ok(Progress::Calls);
             }
             self.is_suspect &= outcome.is_ok();
-            self.evaluation.handle_script(&self.units, outcome)?;
-            if self.evaluation.advance(&self.units, &self.inputs)? {
+            self.evaluation.handle_script(&self.units, outcome);
+            if self.evaluation.advance(&self.units, &self.inputs) {
                 return self.conclude(cx);
             }
         }
@@ -123,10 +131,10 @@ impl Job {
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.passes += 1;
         if self.passes > PASSES_MAX {
-            return Err(Failure::Refused(Reply::error(format!(
+            return Err(Limit::ReadRounds.error(format!(
                 "ERR the transaction or script needs more than {PASSES_MAX} rounds of reads that depend on each other; \
                  declare its keys, or split it"
-            ))));
+            )));
         }
         if let Some(failure) =
             self.units[0].guessed_failure.clone().filter(|_| self.passes > STRICT_PASSES_MAX)
@@ -163,6 +171,7 @@ impl Job {
             Err(Failure::too_large())
         } else if let Some(request) = request {
             cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
+            self.effort.begin_read(cx.now);
             (self.phase, self.supplement_start) = (Phase::Listing(lister), cx.now);
             Ok(Progress::Waits)
         } else if self.evaluation.view.misses.is_empty() {
@@ -221,6 +230,7 @@ impl Job {
         }
         let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { Mode::Peek };
         self.supplement_start = cx.now;
+        self.effort.begin_read(cx.now);
         self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
         Ok(Progress::Waits)
     }
@@ -243,6 +253,7 @@ impl Job {
 
     /// Continues with the state that was read for each missed key.
     pub(super) fn add_missed(&mut self, cx: &mut Context<'_>, read: Vec<Seen>) -> Result<Progress, Failure> {
+        self.effort.end(cx.now);
         let misses = std::mem::take(&mut self.evaluation.view.misses);
         self.stalled.retain(|group| misses.needs.keys().all(|key| cx.backend.partition(key) != Some(*group)));
         if misses.has_interrupted {

@@ -172,7 +172,7 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
         ("local s = 'x' while true do s = s .. s end", either),
         ("local s = ('x'):rep(1e3):rep(1e3) table.concat({s, s, s, s, s, s, s, s, s}, s):rep(100)", memory),
         ("local t = {} while true do t = {t, t} end", either),
-        ("while true do pcall(string.rep, 'x', 2^30) end", time),
+        ("while true do pcall(string.rep, 'x', 2^30) end", memory),
         ("local t = {} for i = 1, 100 do t = {t, t} end return t", either),
         ("local s = ('x'):rep(1e3):rep(1e3) while true do redis.call('set', KEYS[1], s) end", "ERR"),
     ];

@@ -43,6 +43,7 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
     // Applications drain a key by reading and deleting it. The deletion must not apply without the read.
     for commands in [
         "MULTI; LRANGE l 0 -1; DEL l; EXEC",
+        "MULTI; LRANGE l 0 -1; LLEN l; EXEC",
         "MULTI; DEL kept; ZRANGESTORE kept z 0 -1; EXEC",
         "MULTI; SRANDMEMBER s -300000; EVAL redis.call('del','s') 0; EXEC",
         "EVAL redis.pcall('lrange','l',0,-1)redis.call('del','l') 0",
@@ -55,7 +56,6 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
         );
     }
     check(redis, "INCR {l}n; LRANGE l 0 -1; INCR {l}n; MGET {l}n other", "*2 $1 2 $1 1");
-    assert_eq!(run(&mut connect(), "MULTI; LRANGE l 0 -1; LLEN l; EXEC").items[1].line, ":210000");
     check(redis, "MULTI; LLEN l; ZCARD z; GET kept; EXEC", "*3 :210000 :70000 $1 1");
 
     // A search may pass more elements than a command may read.

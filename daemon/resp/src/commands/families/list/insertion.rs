@@ -9,6 +9,7 @@ use haystack_wire::message::rows::{End, Index, Row, SUBKEY_BYTES_MAX};
 
 use crate::commands::families::ranks::{LARGE_READ_BYTES, REWRITTEN_BYTES_MAX};
 use crate::commands::view::{Collection, row_bytes};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 const DIGIT_BYTES: usize = size_of::<u64>();
@@ -44,7 +45,8 @@ impl Gap {
             has_diverged |= low < high;
             prefix.extend(low.to_be_bytes());
         }
-        Err(Reply::error("ERR the list has no room at this position; push its elements to a new list"))
+        Err(Limit::Elements
+            .error("ERR the list has no room at this position; push its elements to a new list"))
     }
 
     fn position(&self, digit: u64) -> Bytes {

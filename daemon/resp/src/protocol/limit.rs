@@ -1,0 +1,104 @@
+//! The errors that Redis does not have (docs/reference/limits.md#redis-port).
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+macro_rules! limits {
+    ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
+        /// A reason to refuse a request that Redis would have run.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+        pub enum Limit {
+            $($(#[$doc])* $variant,)*
+        }
+
+        impl Limit {
+            /// All limits, in the order of their discriminants.
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// The limit's label in metrics and logs.
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$variant => $name,)*
+                }
+            }
+        }
+    };
+}
+
+limits! {
+    /// The size of a value, element, message, number or script.
+    ValueSize = "value_size",
+    /// The length of a key, channel, pattern or connection name.
+    NameSize = "name_size",
+    /// The bytes or words of a request or a queued transaction.
+    RequestSize = "request_size",
+    /// The number of keys used or watched.
+    Keys = "keys",
+    /// The elements that one command reads, searches or changes.
+    Elements = "elements",
+    /// The data that a unit reads, writes or returns in all.
+    DataSize = "data_size",
+    /// The rounds of reads that depend on each other.
+    ReadRounds = "read_rounds",
+    /// A unit's own work has used up its timeout.
+    Duration = "duration",
+    /// A script's processor time.
+    ScriptTime = "script_time",
+    /// A script's memory, or the size of what a Lua library produces.
+    ScriptMemory = "script_memory",
+    /// The store's memory.
+    StoreFull = "store_full",
+    /// A daemon's connections, or the memory of their buffers, blocked commands or subscriptions.
+    Connections = "connections",
+    /// A key with a reserved prefix.
+    ReservedKey = "reserved_key",
+    /// The cluster's feature level.
+    FeatureLevel = "feature_level",
+    /// A command or Lua function that is missing, or not available in a transaction or script.
+    Unsupported = "unsupported",
+    /// An unknown subcommand or a fixed setting. Libraries routinely probe for these when they connect.
+    Subcommand = "subcommand",
+    /// A lost interpreter, or inconsistent data.
+    Internal = "internal",
+}
+
+/// An error that Redis does not have.
+///
+/// No application expects one in the middle of a transaction or script. Unlike an ordinary error reply, it therefore
+/// fails the whole unit without effect, and a script cannot catch it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitError {
+    /// The limit that the request has met.
+    pub limit: Limit,
+    /// The error line, which begins with its code. It is logged, so it must not quote keys or values.
+    pub text: Box<str>,
+}
+
+impl Limit {
+    /// The error with this line, as any type that can hold one.
+    pub fn error<T: From<LimitError>>(self, text: impl Into<Box<str>>) -> T {
+        LimitError { limit: self, text: text.into() }.into()
+    }
+
+    /// The error of a script that was stopped for this reason.
+    pub fn abort(self, reason: impl fmt::Display) -> LimitError {
+        self.error(format!("ERR the script had no effect: {reason}"))
+    }
+}
+
+impl LimitError {
+    /// The error of the transaction or script in which this one has occurred.
+    pub(crate) fn of_whole_unit(&self) -> Self {
+        const SUFFIX: &str = ". The whole transaction or script had no effect";
+        self.limit.error([self.text.trim_end_matches(SUFFIX), SUFFIX].concat())
+    }
+}
+
+impl fmt::Display for LimitError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.text)
+    }
+}
+
+impl std::error::Error for LimitError {}
