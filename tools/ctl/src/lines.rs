@@ -10,6 +10,8 @@
 //! Keys with a hash tag, such as `{user7}.name`, are therefore plain lines. Invalid JSON is an error. So is a plain
 //! line that ends with a carriage return, which would otherwise silently become part of the value.
 
+pub(crate) mod redis;
+
 use std::borrow::Cow;
 use std::fmt;
 use std::io::{self, BufRead as _, BufReader, Read};
@@ -301,11 +303,11 @@ pub(crate) fn write_key(key: &[u8], out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// Writes a dump that format detection cannot mistake for CSV or JSON.
+/// Writes a dump that format detection cannot mistake for CSV, JSON or Redis commands.
 ///
 /// One `key<TAB>value` line is enough for detection to recognize a dump, but keys with empty values are normally
 /// written without a tab. If no tab has been written yet and most keys so far resemble CSV or JSON, the writer appends
-/// a tab to the current key.
+/// a tab to the current key. A key that resembles a command always gets one.
 #[derive(Debug, Default)]
 pub(crate) struct DumpWriter {
     has_tab: bool,
@@ -318,12 +320,14 @@ impl DumpWriter {
     pub(crate) fn write(&mut self, record: &Record, out: &mut Vec<u8>) {
         let (Record { key, value, .. }, start) = (record, out.len());
         write(record, out);
-        if self.has_tab || looks_like_json(&out[start..]) {
+        if looks_like_json(&out[start..]) {
             return;
         }
-        self.has_tab = !value.is_empty();
-        self.margin += if key.iter().any(|byte| b",;\"[".contains(byte)) { -1 } else { 1 };
-        if !self.has_tab && self.margin < 0 {
+        self.has_tab |= !value.is_empty();
+        if !self.has_tab {
+            self.margin += if key.iter().any(|byte| b",;\"[".contains(byte)) { -1 } else { 1 };
+        }
+        if (!self.has_tab && self.margin < 0) || (value.is_empty() && redis::is_command(key)) {
             out.insert(out.len() - 1, b'\t');
             self.has_tab = true;
         }

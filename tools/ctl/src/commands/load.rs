@@ -96,6 +96,10 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         error => context.failure(error, true),
     });
     let exit = report.exit(stop.as_ref());
+    // This is no error, because the dump of an empty cluster is empty too.
+    if exit == Exit::Done && report.lines == 0 {
+        say(&format!("warning: {name} has no records; check that its export succeeded"));
+    }
     say(&report.text(stop.as_ref(), &name));
     if context.json {
         output::json(&report.to_json(stop.as_ref(), exit))?;

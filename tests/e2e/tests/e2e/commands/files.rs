@@ -57,3 +57,20 @@ fn a_restore_keeps_the_time_to_live_and_completes_although_keys_expire_meanwhile
     run(target, "restore -", backup, 0);
     assert_eq!(ok(target, "list"), "key\n");
 }
+
+#[test]
+fn load_refuses_commands_and_warns_of_input_that_probably_lacks_its_data() {
+    let cluster = cluster();
+    assert!(run(&cluster, "load -", "SELECT 0\nset a 1\n", 2).1.contains("redis-cli"));
+    assert_eq!(ok(&cluster, "list"), "");
+    for (line, input, warning) in [
+        ("load -", "", "no records"),
+        ("load -", "a\t1\n\t2\n", "line 2 has an empty key"),
+        ("load - --format csv", "key,value\n,1\n,2\n", "line 2 has an empty key"),
+        ("load -", "a\t1\tnote\n", "several tabs"),
+        ("load -", "a\t1\nSET b 2\n", "line 2 looks like a Redis command"),
+    ] {
+        let (_, said) = run(&cluster, line, input, 0);
+        assert!(said.contains(warning), "{said}");
+    }
+}

@@ -2,7 +2,7 @@
 
 const EXTRACT: &str = "extract it first, or save a spreadsheet as CSV";
 const EXPORT: &str = "export the records as CSV or JSON lines";
-const IMPORT: &str = "start a `redis-server` on it, and use `haystackctl import`";
+pub(super) const IMPORT: &str = "start a `redis-server` on it, and use `haystackctl import`";
 const FROM_UTF32: &str = "convert it with `iconv -f UTF-32 -t UTF-8`";
 
 /// Known binary formats: the offset and bytes of the signature, the format's name, and advice for the user.
@@ -28,13 +28,15 @@ const SIGNATURES: &[(usize, &[u8], &str, &str)] = &[
     (0, b"\0\0\xfe\xff", "UTF-32 text", FROM_UTF32),
 ];
 
-/// Whether the sample begins with a RESP command, perhaps after the timestamp of an append-only file.
+/// Whether the sample begins with a RESP command, perhaps after comments such as the timestamp of an append-only file.
 fn is_redis_protocol(sample: &[u8]) -> bool {
-    let mut lines = sample.split(|byte| *byte == b'\n').skip_while(|line| line.starts_with(b"#TS:"));
-    [b"*", b"$"].into_iter().all(|marker| {
-        let length = lines.next().and_then(|line| line.strip_prefix(marker)?.strip_suffix(b"\r"));
-        length.is_some_and(|digits| !digits.is_empty() && digits.iter().all(u8::is_ascii_digit))
-    })
+    // An editor may have removed the carriage returns.
+    let lines = sample.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
+    let mut lines =
+        lines.skip_while(|line| line.is_empty() || line.starts_with(b"#") && !line.contains(&b'\t'));
+    let mut length = |marker| str::from_utf8(lines.next()?).ok()?.strip_prefix(marker)?.parse::<usize>().ok();
+    let name_length = length('*').and_then(|_| length('$'));
+    lines.next().is_some_and(|name| Some(name.len()) == name_length)
 }
 
 /// Rejects a sample that is not text, or holds Redis commands. Legacy 8-bit encodings pass: keys and values are bytes.

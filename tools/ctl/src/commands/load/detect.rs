@@ -10,6 +10,7 @@ use serde::de::IgnoredAny;
 use super::json::Schema;
 use super::{binary, table};
 use crate::cli::{Format, Load};
+use crate::lines::redis::{self, Verdict};
 use crate::lines::{self, looks_like_json};
 
 /// How the input is parsed.
@@ -108,6 +109,11 @@ impl<'a> Sample<'a> {
             && self.count(is_pair) == 0
     }
 
+    /// Whether further lines could well show that the input holds Redis commands.
+    pub(super) fn may_begin_commands(&self) -> bool {
+        redis::verdict(&self.lines) == Verdict::Undecided
+    }
+
     fn is_etcd(&self) -> bool {
         [r#"{"header":{"#, r#"{"kvs":["#, r#"{"count":"#].iter().any(|start| self.opens_with(start))
     }
@@ -127,7 +133,11 @@ pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String>
     }
     let format = match args.format {
         Format::Auto if args.delimiter.is_some() => Format::Csv,
-        Format::Auto => detect(sample, &extension(&args.file))?,
+        Format::Auto => match detect(sample, &extension(&args.file)) {
+            // Commands with commas or JSON in their values also resemble other formats, whose remedies would mislead.
+            detected @ (Ok(Format::Tsv) | Err(_)) => reject_commands(sample).and(detected)?,
+            Ok(format) => format,
+        },
         format => format,
     };
     let header = (args.header || args.no_header).then_some(args.header);
@@ -148,6 +158,28 @@ pub(super) fn parser(sample: &Sample<'_>, args: &Load) -> Result<Parser, String>
         Format::Consul => Parser::Json(Schema::Consul),
         Format::ConsulNamespaces => Parser::Json(Schema::ConsulNamespaces),
     })
+}
+
+/// Rejects Redis commands, which would otherwise become keys without values.
+fn reject_commands(sample: &Sample<'_>) -> Result<(), String> {
+    const RUN: &str = "against the cluster's Redis port with `redis-cli -h HOST -p PORT < FILE`";
+    let is_manifest_line = |line: &[u8]| {
+        let words = Vec::from_iter(line.trim_ascii().split(|byte| *byte == b' '));
+        matches!(words[..], [b"file", _, b"seq", _, b"type", b"b" | b"h" | b"i", ..])
+    };
+    let problem = match redis::verdict(&sample.lines) {
+        Verdict::Commands => format!("it holds Redis commands. Run them {RUN}"),
+        Verdict::Transcript => {
+            format!(
+                "it is a transcript or script of Redis commands. Keep only the commands, and run them {RUN}"
+            )
+        }
+        _ if !sample.lines.is_empty() && sample.all(is_manifest_line) => {
+            format!("it is the manifest of a Redis append-only directory; {}", binary::IMPORT)
+        }
+        Verdict::Data | Verdict::Undecided => return Ok(()),
+    };
+    Err(format!("{problem}. If the lines are keys, use --format tsv"))
 }
 
 /// The lower-case extension, ignoring a final `.gz`.

@@ -231,6 +231,63 @@ fn ambiguous_or_unsupported_input_yields_no_record_and_names_the_remedy() {
 }
 
 #[test]
+fn redis_commands_yield_no_record_in_any_spelling() {
+    for text in [
+        "SET user:1 alice\nRPUSH queue a b\nHSET job:1 name mail\nEXPIRE user:1 60\n",
+        "set a 1",
+        "  Set 'a b' \"c \\\" d\" ex 5\n",
+        "\"HSET\" \"h\" \"f\" \"v\"\n",
+        "# seed\n\nSELECT 1\nflushdb\nMULTI\nsadd s a,b\nEXEC\n",
+        "SET a {\"b\": 1, \"c\": 2}\n",
+        "SET a \"b\tc\"\n",
+        "SET\ta\t1\nSET\tb\t2\n",
+        "SET a 1\nSET b 2\nSET c\t3\n",
+        "set user:1 Ada Lovelace\n",
+        "JSON.SET a $ 1\n",
+        "SET a 1\nOK\nINCR a\n(integer) 2\n",
+        "127.0.0.1:6379[2]> keys *\n1) \"a\"\n2) \"b\"\n",
+        "$ redis-cli\nredis> SET a 1\n\"OK\"\n",
+        "OK\n1700000000.000001 [0 127.0.0.1:50000] \"set\" \"a\" \"1\"\n",
+        "#!/bin/sh\nredis-cli -n 1 set a 1\n",
+        "#TS:1700000000\n*3\n$3\nSET\n$1\na\n$1\n1\n",
+        "file appendonly.aof.1.base.rdb seq 1 type b\n",
+    ] {
+        let crlf = text.replace('\n', "\r\n");
+        for bytes in [text.into(), format!("\u{feff}{crlf}").into(), gzip(&utf16(&crlf, u16::to_le_bytes))] {
+            for (records, error) in
+                [load("f.dump", &bytes[..]), stream("-", Trickle(Cursor::new(bytes)), true)]
+            {
+                assert!(records.is_empty() && error.contains("`redis-"), "{text}: {records:?} {error}");
+            }
+        }
+    }
+}
+
+#[test]
+fn keys_that_only_resemble_redis_commands_load() {
+    for (line, text) in [
+        ("-", "set\nget\ndel\nhset\n"),
+        ("-", "set up\nget well soon\nset the record straight\nDel Mar\n"),
+        ("-", "set in stone\nunder the weather\n"),
+        ("-", "GET /index.html\nGET /about\n"),
+        ("-", "SET a 1\tstores a string\nDEL a\tdeletes it\n"),
+        ("-", "SET\ta 1\nDEL\ta\n"),
+        ("-", "set\tverb\tto put\n"),
+        ("-", "SET a 1\nSET b 2\nc\t3\n"),
+        ("f.csv", "SET a 1,x\nSET b 2,y\n"),
+        ("- --format tsv", "SET a 1\n"),
+    ] {
+        let (records, error) = load(line, text);
+        assert_eq!((records.len(), &*error), (text.lines().count(), ""), "{text}");
+    }
+    for key in ["SET a 1", "redis> get a"] {
+        let mut dump = Vec::new();
+        DumpWriter::default().write(&Record::string(key.into(), "".into()), &mut dump);
+        assert_eq!(load("-", dump), clean(&[&format!("{key}=")]));
+    }
+}
+
+#[test]
 fn truncated_or_damaged_input_is_an_error_and_yields_no_partial_record() {
     let long = gzip(TSV.repeat(30_000).as_bytes());
     let wide = utf16(TSV, u16::to_le_bytes);

@@ -8,7 +8,7 @@ use std::thread;
 use super::detect::{Parser, Syntax};
 use super::{json, table};
 use crate::context::say;
-use crate::lines::{BadLine, Found, Lines, Record, is_blank, looks_like_json, parse, parse_json};
+use crate::lines::{BadLine, Found, Lines, Record, is_blank, looks_like_json, parse, parse_json, redis};
 
 /// The maximum number of lines per batch.
 const BATCH_LINES: usize = 256;
@@ -16,6 +16,9 @@ const BATCH_LINES: usize = 256;
 const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum number of batches to read ahead. At the maximum line length of 10 MiB, they take 40 MiB.
 const BATCHES: usize = 4;
+/// The warning for a row whose key column is empty.
+pub(super) const EMPTY_KEY: &str =
+    "has an empty key; such rows overwrite each other, so check the key column";
 
 /// What a line holds.
 #[derive(Debug)]
@@ -136,6 +139,8 @@ fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sin
 fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
     if is_first && line.eq_ignore_ascii_case(b"key\tvalue") {
         Some("looks like a header but is loaded as a record; --header skips it")
+    } else if !line.contains(&b'\t') && redis::is_command(line) {
+        Some("looks like a Redis command but is loaded as one key; `redis-cli` runs commands")
     } else if is_first
         && !line.contains(&b'\t')
         && !looks_like_json(line)
@@ -144,6 +149,10 @@ fn warning(line: &[u8], is_first: bool) -> Option<&'static str> {
         Some("has no tab and is loaded as one key; --format csv splits such lines")
     } else if is_first && line.starts_with(b"\"") && line.ends_with(b"\"") {
         Some("is loaded with its quotes; --delimiter tab removes CSV-style quoting")
+    } else if line.starts_with(b"\t") && !is_blank(line) && !looks_like_json(line.trim_ascii_start()) {
+        Some(EMPTY_KEY)
+    } else if is_first && !looks_like_json(line) && line.split(|byte| *byte == b'\t').count() > 2 {
+        Some("has several tabs, and all after the first belong to the value; --delimiter tab reads columns")
     } else if line.starts_with(b" ") && is_blank(line) {
         Some("has only spaces and is skipped; --format dump loads such lines as keys")
     } else if !looks_like_json(line) && looks_like_json(line.trim_ascii_start()) {

@@ -58,8 +58,10 @@ pub(super) fn open(mut reader: Reader, is_pipe: bool, args: &Load) -> Result<Sou
         if is_final || (is_early && start.contains(&b'\n') && !start.trim_ascii().is_empty()) {
             let sample = Sample::new(start.strip_prefix(BYTE_ORDER_MARK).unwrap_or(&start), is_complete);
             let parser = detect::parser(&sample, args);
-            let is_clear =
-                |parser: &Parser| args.format != Format::Auto || matches!(parser, Parser::Lines { .. });
+            let is_clear = |parser: &Parser| {
+                args.format != Format::Auto
+                    || (matches!(parser, Parser::Lines { .. }) && !sample.may_begin_commands())
+            };
             if is_final || parser.as_ref().is_ok_and(is_clear) {
                 break parser?;
             }

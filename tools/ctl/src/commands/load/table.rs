@@ -5,7 +5,8 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::input::{Content, Sink};
+use super::input::{Content, EMPTY_KEY, Sink};
+use crate::context::say;
 use crate::lines::{BadLine, LINE_LIMIT, Record};
 
 /// Delimiters that are detected in CSV.
@@ -124,6 +125,7 @@ pub(super) fn read(input: impl Read, layout: Layout, sink: &Sink) -> io::Result<
     let mut reader = reader(Strict::new(input, layout.delimiter), layout.delimiter);
     let mut row = ByteRecord::new();
     let mut expects_header = layout.has_header;
+    let mut has_warned = false;
     while reader.read_byte_record(&mut row)? {
         let content = if width(&row) == 0 {
             Content::Blank
@@ -132,6 +134,10 @@ pub(super) fn read(input: impl Read, layout: Layout, sink: &Sink) -> io::Result<
         } else {
             record(&row, layout).into()
         };
+        if !has_warned && matches!(&content, Content::Record(record) if record.key.is_empty()) {
+            say(&format!("warning: line {} {EMPTY_KEY}", reader.get_ref().row_line));
+            has_warned = true;
+        }
         sink.push(reader.get_ref().row_line, reader.position().byte(), content)?;
     }
     Ok(())
