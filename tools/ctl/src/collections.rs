@@ -7,9 +7,11 @@ pub(crate) mod reader;
 pub(crate) mod spool;
 pub(crate) mod writer;
 
+use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
-use haystack_client::{Connection, Error, Refusal};
-use haystack_wire::database::Database;
+use haystack_client::{BlockingClient, ClientError, Connection, Error, ListOptions, Refusal};
+use haystack_wire::database::{CLAIMS_PREFIX, Database};
+use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::data::Query;
 
 use crate::context::Context;
@@ -28,6 +30,14 @@ pub(crate) fn check_database(database: Database, context: &Context) -> Result<()
         Ok(_) | Err(Error::Refused(Refusal::Forbidden)) => Ok(()),
         Err(error) => Err(context.failure(&error, false)),
     }
+}
+
+/// The stored keys of the queues whose popped elements are kept for redelivery. A queue may occur several times.
+pub(crate) fn claimed_queues(
+    client: &BlockingClient,
+) -> impl Iterator<Item = Result<Bytes, ClientError>> + use<> {
+    let claims = client.list_with(ListOptions::prefix(CLAIMS_PREFIX).keys_only());
+    claims.filter_map(|entry| entry.map(|it| claimed_queue(&it.key).map(Bytes::copy_from_slice)).transpose())
 }
 
 /// Sends a request and waits for its answer. Late answers to abandoned requests are skipped.

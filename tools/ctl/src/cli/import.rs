@@ -14,10 +14,11 @@ const HELP: &str = "SOURCE:
     system's certificates or $SSL_CERT_FILE
 
 EXIT STATUS:
-    0        every key of the source is in the cluster, with the same contents and expiry
-    1        some keys differ or cannot be stored, or a signal stopped the import; the report gives the remedies
+    0        every key of the source is in the cluster, with the same contents and expiry. With --mirror, the
+             imported databases have no other keys
+    1        some keys differ or cannot be copied, or a signal stopped the import; the report gives the remedies
     2, 3, 5  as for other commands; nothing was written
-    4        the import stopped after writing some keys; run it again";
+    4        the import stopped after writing or deleting some keys; run it again";
 
 /// Arguments of `import`.
 #[derive(Debug, StructOpt)]
@@ -34,6 +35,9 @@ pub(crate) struct Import {
     /// Replace keys that exist in the cluster [default: keep them, and report those that differ]
     #[structopt(long)]
     pub(crate) overwrite: bool,
+    /// Like --overwrite, and also DELETE the keys that only the cluster has in the imported databases
+    #[structopt(long)]
+    pub(crate) mirror: bool,
     /// Copy the URL's database into database N, from 0 to 15 [default: the same number]
     #[structopt(long, value_name = "N", parse(try_from_str = database), allow_hyphen_values = true)]
     pub(crate) db: Option<Database>,

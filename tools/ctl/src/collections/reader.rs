@@ -95,6 +95,19 @@ pub(crate) fn read(connection: &mut Connection, keys: &[Bytes], visit: Visit<'_>
     Ok(())
 }
 
+/// Those of `keys` that do not exist.
+pub(crate) fn absent(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<Bytes>, Error> {
+    let mut absent = Vec::new();
+    for keys in batches(keys, Bytes::len) {
+        let states = fetch(connection, &Vec::from_iter(keys.iter().map(|key| (key, None))))?;
+        for (key, state) in keys.iter().zip(states) {
+            let state = if matches!(state, State::Unread) { inspect(connection, key)? } else { state };
+            absent.extend(matches!(state, State::Absent).then(|| key.clone()));
+        }
+    }
+    Ok(absent)
+}
+
 /// The type of the collection that a key holds now, or `None` if it holds none.
 pub(crate) fn type_of(connection: &mut Connection, key: &Bytes) -> Result<Option<Type>, Error> {
     match inspect(connection, key) {
@@ -111,7 +124,7 @@ fn inspect(connection: &mut Connection, key: &Bytes) -> Result<State, Error> {
 }
 
 /// Divides `items` into runs within [`BATCH_KEYS`] and [`BATCH_BYTES`].
-fn batches<T>(items: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
+pub(crate) fn batches<T>(items: &[T], size: impl Fn(&T) -> usize) -> impl Iterator<Item = &[T]> {
     let mut rest = items;
     std::iter::from_fn(move || {
         let mut bytes = 0;

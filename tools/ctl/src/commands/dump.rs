@@ -6,12 +6,14 @@ use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
 use haystack_wire::database::Database;
+use haystack_wire::internal::is_listed;
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
 use indicatif::ProgressBar;
 
 use super::walk::{Order, Page, Pages, Walk, slots_of};
 use crate::cli::Dump;
 use crate::clock::now;
+use crate::collections::claimed_queues;
 use crate::collections::reader::ReadError;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -75,7 +77,8 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
     let stopped = |failure: Failure, tally: Tally| {
         failure.prefixed(&format!("the dump is NOT complete: it stopped after {}", tally.text()))
     };
-    let mut entries = context.client()?.list_with(ListOptions::prefix(prefix).with_collections()).peekable();
+    let client = context.client()?;
+    let mut entries = client.list_with(ListOptions::prefix(prefix).with_collections()).peekable();
     let (mut connection, mut page, mut bytes) = (context.open()?, Page::default(), 0);
     while let Some(entry) = entries.next() {
         let Entry { key, value, version, ttl, collection: kind, .. } =
@@ -90,6 +93,14 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
                 Err(error) => return Err(stopped(error.failure(context), tally)),
             }
         }
+    }
+    if let Some(queue) = claimed_queues(&client).map_while(Result::ok).find(|queue| is_listed(prefix, queue))
+    {
+        say(&format!(
+            "warning: the dump lacks the unacknowledged elements of queues such as {}. Stop their workers first, or dump \
+             without --prefix and --db",
+            output::quoted_key(&queue)
+        ));
     }
     if tally.keys == 0 {
         super::prefix::warn_of_glob(Database::split(prefix).1);

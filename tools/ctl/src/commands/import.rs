@@ -1,5 +1,6 @@
 //! `import`: copies the keys of a running Redis, and verifies the copy (docs/operations/import.md).
 
+mod databases;
 mod digest;
 mod keys;
 mod report;
@@ -18,7 +19,8 @@ use crate::collections::writer::Mode;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count};
-use source::Source;
+use report::Cause;
+use source::{Shard, Source};
 use transfer::Transfer;
 
 /// Copies and verifies, and prints a report even if it cannot finish.
@@ -27,8 +29,9 @@ use transfer::Transfer;
 /// If the source or the cluster is unsuitable. Nothing was written then.
 pub(crate) fn import(asked: &Import, context: &Context) -> Result<Exit, Failure> {
     let source = Source::open(asked, context.timeout)?;
-    let mode = if asked.overwrite { Mode::Overwrite } else { Mode::Keep };
+    let mode = if asked.overwrite || asked.mirror { Mode::Overwrite } else { Mode::Keep };
     let mut transfer = Transfer::new(mode, check_cluster(&source, context)?, context)?;
+    transfer.report.is_mirror = asked.mirror;
     let stop = run(&source, asked.db, &mut transfer).err();
     let report = transfer.finish(stop);
     say(&report.text(&source.name));
@@ -57,23 +60,37 @@ fn check_cluster(source: &Source, context: &Context) -> Result<usize, Failure> {
 }
 
 fn run(source: &Source, renumbered: Option<Database>, transfer: &mut Transfer<'_>) -> Result<(), Failure> {
-    let target = |number| renumbered.or(Database::new(number));
+    let target = |shard: &Shard<'_>| renumbered.or(Database::new(shard.number));
     let shards = source.shards()?;
     transfer.report.total = shards.iter().map(|shard| shard.keys).sum();
-    say(&format!("importing about {} from {}", count(transfer.report.total, "key"), source.name));
+    say(&match transfer.report.total {
+        0 => format!("importing from {}, which reports no keys", source.name),
+        keys => format!("importing about {} from {}", count(keys, "key"), source.name),
+    });
     let mut copies = Vec::new();
-    for (shard, database) in shards.iter().filter_map(|shard| Some((shard, target(shard.number)?))) {
-        transfer.count_extra(shard, database)?;
-        if shard.keys > 0 {
-            copies.push((shard, database, transfer.copy(shard, database)?));
+    for (shard, database) in shards.iter().filter(|it| it.exists).filter_map(|it| Some((it, target(it)?))) {
+        copies.push((shard, database, transfer.copy(shard, database)?));
+    }
+    // This precedes the verification, so that an element which is just being redelivered is seen by one of the two.
+    if transfer.report.is_mirror {
+        transfer.find_claims(&Vec::from_iter(copies.iter().map(|(_, database, _)| *database)))?;
+    }
+    // The verification finds the databases anew, instead of relying on the copy's list.
+    let (current, mut extras) = (source.shards()?, Vec::new());
+    for (shard, database, names) in copies {
+        transfer.find_deleted(shard, database, names)?;
+    }
+    for shard in &current {
+        match target(shard) {
+            Some(database) if shard.exists => {
+                extras.push((shard, database, transfer.verify(shard, database)?))
+            }
+            Some(database) => transfer.count_foreign(shard, database)?,
+            None if shard.keys > 0 => {
+                transfer.report.add_database(shard.number, shard.keys, Cause::Database.into())
+            }
+            None => {}
         }
     }
-    // Ask again which databases have keys, since one may have got its first key meanwhile.
-    for shard in source.shards()?.iter().filter(|shard| shard.keys > 0) {
-        match target(shard.number) {
-            Some(database) => transfer.verify(shard, database)?,
-            None => transfer.report.skip_database(shard.number, shard.keys),
-        }
-    }
-    copies.into_iter().try_for_each(|(shard, database, names)| transfer.find_deleted(shard, database, names))
+    extras.into_iter().try_for_each(|(shard, database, names)| transfer.settle_extra(shard, database, names))
 }

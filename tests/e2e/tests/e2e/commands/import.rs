@@ -1,7 +1,9 @@
 //! `haystackctl import` from a real `redis-server`.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{Shutdown, TcpListener, TcpStream};
+mod unreliable;
+
+use std::io::Write as _;
+use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
@@ -47,6 +49,50 @@ impl Redis {
     fn fill(&mut self, elements: u32) {
         redis::cmd("EVAL").arg((FILL, 0, elements)).exec(&mut self.connection).unwrap();
     }
+}
+
+/// Starts a proxy for `upstream`, and returns its address. `intercept` sees each command, and may answer it in RESP.
+fn proxy(
+    upstream: &str,
+    intercept: impl FnMut(&[String]) -> Option<&'static str> + Send + 'static,
+) -> String {
+    let upstream = redis::Client::open(format!("redis://{upstream}")).unwrap();
+    let (address, intercept) = (ports::address(), Arc::new(Mutex::new(intercept)));
+    let listener = TcpListener::bind(&address).unwrap();
+    thread::spawn(move || {
+        for mut client in listener.incoming().map(Result::unwrap) {
+            let (mut server, intercept) = (upstream.get_connection().unwrap(), Arc::clone(&intercept));
+            thread::spawn(move || {
+                client.set_nodelay(true).unwrap();
+                let mut parser = redis::Parser::new();
+                while let Ok(request) = parser.parse_value(&client) {
+                    let words: Vec<String> = redis::from_redis_value_ref(&request).unwrap();
+                    let fixed = intercept.lock().unwrap()(&words);
+                    let reply = fixed.map(Vec::from).unwrap_or_else(|| {
+                        server.send_packed_command(&encode(&request)).unwrap();
+                        encode(&server.recv_response().unwrap())
+                    });
+                    client.write_all(&reply).unwrap();
+                }
+            });
+        }
+    });
+    address
+}
+
+fn encode(value: &redis::Value) -> Vec<u8> {
+    use redis::Value::{Array, BulkString, Int, Nil, Okay, ServerError, SimpleString};
+    let (line, rest) = match value {
+        Nil => ("$-1".to_owned(), Vec::new()),
+        Okay => ("+OK".to_owned(), Vec::new()),
+        Int(number) => (format!(":{number}"), Vec::new()),
+        SimpleString(text) => (format!("+{text}"), Vec::new()),
+        ServerError(error) => (format!("-{} {}", error.code(), error.details().unwrap()), Vec::new()),
+        BulkString(bytes) => (format!("${}", bytes.len()), [&bytes[..], b"\r\n"].concat()),
+        Array(items) => (format!("*{}", items.len()), items.iter().flat_map(encode).collect()),
+        other => panic!("{other:?} is not RESP2"),
+    };
+    [line.as_bytes(), b"\r\n", &rest].concat()
 }
 
 #[track_caller]
@@ -101,6 +147,45 @@ fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_reque
 }
 
 #[test]
+fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databases() {
+    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    redis.fill(3);
+    redis.run(&format!("MSET{}", String::from_iter((0..2500).map(|n| format!(" k{n} v")))));
+    redis.run("SELECT 1; RPUSH queue a b; SELECT 2; SET two v");
+    let script: String = call(&mut ours, "SCRIPT LOAD return(7)");
+    import(&cluster, &redis.address, 0);
+    redis.run("FLUSHALL; SELECT 0; SET list3 text");
+
+    let script_line = format!("{{haystack}}.script.{script}\n");
+    let deleted = |rest| import(&cluster, &format!("{}{rest} --mirror", redis.address), 0)["deleted"].clone();
+    let keys = || [0, 1, 2].map(|db| ok(&cluster, &format!("list --db {db}")).replace(&script_line, ""));
+    assert_eq!(deleted("/0"), 2504);
+    assert_eq!(keys(), ["list3\n", "queue\n", "two\n"]);
+    assert_eq!(deleted("/0 --db 2"), 1);
+    assert_eq!(keys(), ["list3\n", "queue\n", "list3\n"]);
+    assert_eq!([deleted(""), deleted("")], [2, 0]);
+    assert_eq!(keys(), ["list3\n", "", ""]);
+    assert_eq!(ok(&cluster, "get list3"), "text");
+    assert_eq!(call::<i64>(&mut ours, &format!("EVALSHA {script} 0")), 7);
+}
+
+#[test]
+fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
+    // Without a Redis port, nothing requeues the claim.
+    let (cluster, redis) = (cluster(), Redis::start(&[]));
+    let claims =
+        json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
+    run(&cluster, "load -", claims.to_string(), 0);
+    assert_eq!(
+        problems(&import(&cluster, &format!("{} --mirror", redis.address), 1)),
+        json!({ "claimed": 1 })
+    );
+    import(&cluster, &format!("{}/1 --mirror", redis.address), 0);
+    let warns = |line| run(&cluster, line, "", 0).1.contains("unacknowledged");
+    assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(warns), [true, true, false]);
+}
+
+#[test]
 fn whatever_the_cluster_cannot_hold_is_reported() {
     let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
     redis.run(
@@ -125,33 +210,16 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
 fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.fill(3);
-    let (proxy, upstream) = (TcpListener::bind(ports::address()).unwrap(), redis.address.clone());
-    let (address, state) = (proxy.local_addr().unwrap(), Arc::new(Mutex::new((redis, 0))));
-    thread::spawn(move || {
-        for mut client in proxy.incoming().map(Result::unwrap) {
-            let (mut server, state) = (TcpStream::connect(&upstream).unwrap(), Arc::clone(&state));
-            let [mut from, mut to] = [&server, &client].map(|stream| stream.try_clone().unwrap());
-            thread::spawn(move || io::copy(&mut from, &mut to));
-            thread::spawn(move || {
-                let mut request = [0; 4096];
-                while let Ok(len @ 1..) = client.read(&mut request) {
-                    // The verification begins with the second `INFO keyspace`.
-                    if text(&request[..len]).contains("keyspace") {
-                        let (redis, seen) = &mut *state.lock().unwrap();
-                        *seen += 1;
-                        redis.run(if *seen == 2 {
-                            "HSET hash3 f1 x; DEL list3; SELECT 9; SET new v"
-                        } else {
-                            "PING"
-                        });
-                    }
-                    server.write_all(&request[..len]).unwrap();
-                }
-                server.shutdown(Shutdown::Both)
-            });
+    let (upstream, mut seen) = (redis.address.clone(), 0);
+    let address = proxy(&upstream, move |words| {
+        // The verification begins with the second `INFO keyspace`.
+        if words == ["INFO", "keyspace"] {
+            seen += 1;
+            redis.run(if seen == 2 { "HSET hash3 f1 x; DEL list3; SELECT 9; SET new v" } else { "PING" });
         }
+        None
     });
-    let report = import(&cluster, &address.to_string(), 1);
+    let report = import(&cluster, &address, 1);
     assert_eq!((counts(&report), problems(&report)), ([5, 0, 3], json!({ "changed": 3 })));
 }
 
@@ -172,6 +240,14 @@ fn every_primary_of_a_redis_cluster_is_imported() {
     }
     assert_eq!(counts(&import(&cluster, &low.address, 0)), [2, 0, 2]);
     assert_eq!(import(&cluster, &high.address, 0)["extra"]["keys"], 0);
+
+    // Each primary answers for its own slots, and none for a database that a Redis Cluster cannot have.
+    low.run("DEL bar");
+    ok(&cluster, "put other v --db 1");
+    let disguised = unreliable::lying(&low, &[("INFO", "$17\r\ncluster_enabled:0\r\n")]);
+    let report = import(&cluster, &format!("{disguised} --mirror"), 0);
+    assert_eq!([&report["verified"], &report["deleted"], &report["extra"]["keys"]], [1, 1, 1]);
+    assert_eq!([ok(&cluster, "list"), ok(&cluster, "list --db 1")], ["foo\n", "other\n"]);
 }
 
 #[test]
@@ -217,7 +293,12 @@ fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
     call::<()>(&mut redis, "SET k v");
     let port: u16 = call::<redis::InfoDict>(&mut redis, "INFO").get("tcp_port").unwrap();
     fails(&own, &format!("import redis://127.0.0.1:{port}"), 2, "own Redis port");
-    assert_eq!(counts(&import(&cluster(), &format!("127.0.0.1:{port}"), 0)), [1, 0, 1]);
+    let other = cluster();
+    assert_eq!(counts(&import(&other, &format!("127.0.0.1:{port}"), 0)), [1, 0, 1]);
+    // Neither a loaded script nor a count that INFO has cached passes for a hidden key.
+    call::<()>(&mut redis, "SCRIPT LOAD return(7)");
+    call::<()>(&mut redis, "DEL k");
+    assert_eq!(import(&other, &format!("127.0.0.1:{port} --mirror"), 0)["deleted"], 1);
     let file = tempfile::NamedTempFile::new().unwrap();
     fails(&own, &format!("import {}", file.path().display()), 2, "start a `redis-server`");
 }

@@ -51,6 +51,8 @@ struct Reading {
     name: Bytes,
     /// `None` for a string.
     kind: Option<Type>,
+    /// The bytes of a string, or the elements of a collection, before the read.
+    length: u64,
     /// The expected memory of one reply.
     bytes: u64,
     /// The number of elements per page, or `None` if one command reads them all.
@@ -124,13 +126,19 @@ impl Reader {
         Ok(keys)
     }
 
-    fn classify(&self, name: &Bytes, reply: Value) -> Result<Option<Reading>, Problem> {
+    /// Fails if the cluster cannot store a key with this name.
+    pub(super) fn check_name(&self, name: &[u8]) -> Result<(), Problem> {
         let limit = KEY_LIMIT - self.database.prefix().len();
         if let Some(prefix) = reserved_prefix(name, true) {
             return Err(Cause::Name.with(format!("begins with {prefix}")));
         } else if name.len() > limit {
             return Err(Cause::Name.with(format!("the maximum is {limit} bytes")));
         }
+        Ok(())
+    }
+
+    fn classify(&self, name: &Bytes, reply: Value) -> Result<Option<Reading>, Problem> {
+        self.check_name(name)?;
         let text: String = decode(reply)?;
         match (Type::ALL.into_iter().find(|kind| kind.name() == text), &*text) {
             (_, "none") => Ok(None),
@@ -186,7 +194,9 @@ impl Reader {
     ) -> Result<bool, Problem> {
         let key = self.database.key(&reading.name);
         let Some(kind) = reading.kind else {
-            let Some(value) = decode::<Option<Vec<u8>>>(page)? else { return Ok(false) };
+            let value =
+                decode::<Option<Vec<u8>>>(page)?.ok_or_else(|| Cause::Changed.with("it has no value"))?;
+            batch.problems.extend(reading.shortfall(value.len()).map(|problem| (key.clone(), problem)));
             if matches!(value[..], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]) {
                 batch.problems.push((key.clone(), Cause::HyperLogLog.into()));
             }
@@ -195,6 +205,9 @@ impl Reader {
         };
         let (elements, is_last) = reading.elements(kind, page)?;
         elements.iter().try_for_each(|element| self.check_size(element.longest()))?;
+        if is_last {
+            batch.problems.extend(reading.shortfall(elements.len()).map(|problem| (key.clone(), problem)));
+        }
         if elements.is_empty() && !(is_last && (reading.offset > 0 || kind == Type::Stream)) {
             return Ok(!is_last);
         }
@@ -242,7 +255,7 @@ impl Reading {
             length = fact("length");
         }
         let length = u64::from(decode::<u32>(length)?);
-        self.bytes = length;
+        (self.length, self.bytes) = (length, length);
         if let Some(memory) = memory {
             let element = decode(memory).map_or(ELEMENT_BYTES_GUESS, |bytes: u64| bytes / length.max(1))
                 + ELEMENT_OVERHEAD;
@@ -250,6 +263,14 @@ impl Reading {
             (self.page, self.bytes) = ((length > page).then_some(page), length.min(page) * element);
         }
         Ok(())
+    }
+
+    /// The problem if the key ends early with a last page of this length. Comparing two reads cannot find a source that
+    /// truncates its replies.
+    fn shortfall(&self, page: usize) -> Option<Problem> {
+        let (read, length) = (self.offset + page as u64, self.length);
+        (read < length)
+            .then(|| Cause::Changed.with(format!("its length was {length}, but the source returned {read}")))
     }
 
     fn page_command(&self) -> Cmd {

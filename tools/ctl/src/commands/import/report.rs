@@ -26,6 +26,8 @@ pub(super) enum Cause {
     Name,
     Database,
     Unreadable,
+    Unlisted,
+    Claimed,
     ConsumerGroups,
     FieldExpiry,
     HyperLogLog,
@@ -46,8 +48,8 @@ impl Cause {
         match self {
             Self::Changed => (
                 "changed",
-                "changed during the import. Stop the writers of both sides, import again with --overwrite, and delete \
-                 the keys that the source no longer has",
+                "changed during the import. Stop the writers of both sides, and import again with --mirror, which \
+                 also deletes the keys that only the cluster has, or with --overwrite",
             ),
             Self::Conflict => (
                 "conflict",
@@ -71,6 +73,16 @@ impl Cause {
             Self::Unreadable => (
                 "unreadable",
                 "NOT readable in the source. Grant the user `~* +@read`, let any resharding finish, and import again",
+            ),
+            Self::Unlisted => (
+                "unlisted",
+                "NOT listed by the source's SCAN. Stop its writers, and name the primary instead of a proxy or replica. If \
+                 its counts are stale, refresh them (Kvrocks: DBSIZE SCAN)",
+            ),
+            Self::Claimed => (
+                "claimed",
+                "with popped elements that the cluster may redeliver. Stop the cluster's workers, wait until the elements \
+                 have returned, and import again",
             ),
             Self::ConsumerGroups => (
                 "consumer_groups",
@@ -122,8 +134,8 @@ impl Affected {
     fn text(&self, message: &str) -> String {
         let mut text = format!("\n{} {message}", count(self.keys, "key"));
         for Example { database, name, detail } in self.examples.iter().take(EXAMPLES_SHOWN) {
-            let name = name.as_deref().map_or_else(|| "all keys".to_owned(), quoted);
-            text += &format!("\n  database {database}: {name}");
+            text += &format!("\n  database {database}");
+            text.extend(name.as_deref().map(|name| format!(": {}", quoted(name))));
             text.extend(detail.as_ref().map(|detail| format!(" ({detail})")));
         }
         if self.examples.len() > EXAMPLES_SHOWN {
@@ -144,6 +156,9 @@ impl Affected {
 
 #[derive(Default)]
 pub(super) struct Report {
+    /// Whether the keys that only the cluster has are to be deleted.
+    pub(super) is_mirror: bool,
+    pub(super) deleted: u64,
     /// The number of keys that the source reported at the start.
     pub(super) total: u64,
     pub(super) copied: u64,
@@ -156,7 +171,7 @@ pub(super) struct Report {
     pub(super) elapsed: Duration,
     /// Why the import ended early.
     pub(super) stop: Option<Failure>,
-    /// Keys that the cluster had before the import, and the source did not.
+    /// Keys that only the cluster has, and that were kept.
     extra: Affected,
     problems: BTreeMap<Cause, Affected>,
     /// A hash of each key with a problem, and whether its data was copied. This keeps a key from being counted twice.
@@ -186,17 +201,26 @@ impl Report {
         );
     }
 
-    pub(super) fn skip_database(&mut self, database: u32, keys: u64) {
-        self.problems
-            .entry(Cause::Database)
-            .or_default()
-            .add(keys, Example { database, name: None, detail: None });
+    /// Notes a problem of `keys` keys of the source's `database`, without their names.
+    pub(super) fn add_database(&mut self, database: u32, keys: u64, Problem { cause, detail }: Problem) {
+        self.problems.entry(cause).or_default().add(keys, Example { database, name: None, detail });
+    }
+
+    /// The number of named keys that are missing or different.
+    pub(super) fn failed_keys(&self) -> u64 {
+        self.reported.iter().filter(|(_, _, is_copied)| !is_copied).count() as u64
+    }
+
+    /// Whether extra keys are deleted. A source that changes or hides keys may be the wrong one, or have lost its data.
+    pub(super) fn may_delete(&self) -> bool {
+        let doubts = [Cause::Changed, Cause::Unreadable, Cause::Unlisted];
+        self.is_mirror && !doubts.iter().any(|cause| self.problems.contains_key(cause))
     }
 
     pub(super) fn exit(&self) -> Exit {
         match &self.stop {
             // Statuses 2, 3 and 5 mean that nothing was changed.
-            Some(stop) if self.copied > 0 && stop.exit != Exit::No => Exit::Unknown,
+            Some(stop) if self.copied + self.deleted > 0 && stop.exit != Exit::No => Exit::Unknown,
             Some(stop) => stop.exit,
             None if self.problems.is_empty() => Exit::Done,
             None => Exit::No,
@@ -207,13 +231,17 @@ impl Report {
         let (copied, seconds) = (count(self.copied, "key"), self.elapsed.as_secs_f64());
         let mut text =
             format!("copied {copied} from {source} and verified {} in {seconds:.2} s", self.verified);
-        for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept)] {
+        for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept), ("deleted", self.deleted)]
+        {
             text.extend((keys > 0).then(|| format!("; {verb} {}", count(keys, "existing key"))));
         }
         if self.extra.keys > 0 {
-            text += &self
-                .extra
-                .text("found only in the cluster, and kept. Delete any that are left from an earlier import");
+            let reason = match (self.is_mirror, self.may_delete()) {
+                (false, _) => ". If they are left from an earlier import, --mirror deletes them",
+                (true, false) => ", because the source changed or could not be read completely",
+                (true, true) => ", because the source has no such database",
+            };
+            text += &self.extra.text(&format!("found only in the cluster, and kept{reason}"));
         }
         text.extend(self.problems.iter().map(|(cause, affected)| affected.text(cause.describe().1)));
         match &self.stop {
@@ -240,6 +268,7 @@ impl Report {
             "copied": self.copied,
             "overwritten": self.overwritten,
             "kept": self.kept,
+            "deleted": self.deleted,
             "verified": self.verified,
             "seconds": self.elapsed.as_secs_f64(),
             "extra": self.extra.to_json(),

@@ -1,6 +1,6 @@
 //! Connects to the source, and finds its primaries and databases. No message contains the URL, which may hold a password.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -14,11 +14,15 @@ use redis::{
     ProtocolVersion, RedisError, Value, cmd,
 };
 
+use super::databases::{self, Size};
 use crate::cli::Import;
+use crate::context::say;
 use crate::failure::{Exit, Failure};
 
 /// The number of keys that one `SCAN` looks at.
 const SCAN_COUNT: usize = 2048;
+/// The number of arbitrary names that are looked up to see whether a server redirects to others.
+const REDIRECT_PROBES: usize = 64;
 /// Errors that concern the whole server rather than one key.
 const FATAL_CODES: [&str; 5] = ["NOAUTH", "LOADING", "BUSY", "MASTERDOWN", "CLUSTERDOWN"];
 
@@ -31,6 +35,7 @@ pub(super) struct Source {
     nodes: Vec<Node>,
     /// The database that the URL names.
     only: Option<u32>,
+    is_mirror: bool,
 }
 
 #[derive(Clone)]
@@ -38,14 +43,27 @@ struct Node {
     info: ConnectionInfo,
     slots: Vec<RangeInclusive<u16>>,
     timeout: Duration,
+    /// Whether `INFO` may still count deleted keys, as that of stormy-haystack does.
+    caches_info: bool,
 }
 
 /// One database of one server.
 pub(super) struct Shard<'a> {
     node: &'a Node,
     pub(super) number: u32,
-    /// The number of keys that the server reported.
+    /// The number of keys that the server reported, which may be wrong.
     pub(super) keys: u64,
+    /// False for a database that only the cluster has.
+    pub(super) exists: bool,
+}
+
+/// Whether a server has a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Present,
+    Absent,
+    /// The server answered with an error, such as a redirection or a missing right.
+    Unknown,
 }
 
 impl Source {
@@ -55,7 +73,7 @@ impl Source {
         // This fails only if a provider is installed already.
         drop(provider.install_default());
         let (info, only) = parse(asked)?;
-        let node = Node { info, slots: vec![0..=SLOTS - 1], timeout };
+        let mut node = Node { info, slots: vec![0..=SLOTS - 1], timeout, caches_info: false };
         let mut server = node.connect(0)?;
         let facts: InfoDict = server.query(&cmd("INFO"))?;
         let is = |name, value: &str| facts.get::<String>(name).is_some_and(|found| found == value);
@@ -71,23 +89,34 @@ impl Source {
         }
         // A database that does not exist must not pass for an empty one.
         only.map(|number| node.connect(number)).transpose()?;
-        let nodes = if is("cluster_enabled", "1") { node.primaries(&mut server)? } else { vec![node] };
-        Ok(Self { name: server.name, cluster_id: facts.get("haystack_cluster_id"), nodes, only })
+        let cluster_id: Option<String> = facts.get("haystack_cluster_id");
+        node.caches_info = cluster_id.is_some();
+        if cluster_id.is_some() && is("cluster_enabled", "1") && only.is_none() {
+            say(
+                "warning: this port of the source shows only database 0; name its `resp` port to import the others too",
+            );
+        }
+        let nodes = if is("cluster_enabled", "1") || server.redirects()? {
+            node.primaries(&mut server)?
+        } else {
+            vec![node]
+        };
+        Ok(Self { name: server.name, cluster_id, nodes, only, is_mirror: asked.mirror })
     }
 
     /// The databases to import, including empty ones.
     pub(super) fn shards(&self) -> Result<Vec<Shard<'_>>, Failure> {
         let mut shards = Vec::new();
         for node in &self.nodes {
-            let keyspace: String = node.connect(0)?.query(cmd("INFO").arg("keyspace"))?;
-            let mut sizes: BTreeMap<u32, u64> =
-                (0..Database::COUNT.into()).chain(self.only).map(|it| (it, 0)).collect();
-            sizes.extend(keyspace.lines().filter_map(|line| -> Option<(u32, u64)> {
-                let (number, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-                Some((number.parse().ok()?, rest.split(',').next()?.parse().ok()?))
-            }));
-            sizes.retain(|number, _| self.only.is_none_or(|only| only == *number));
-            shards.extend(sizes.into_iter().map(|(number, keys)| Shard { node, number, keys }));
+            if let Some(number) = self.only {
+                let keys = node.size(&mut node.connect(number)?, number)?.keys;
+                shards.push(Shard { node, number, keys, exists: true });
+                continue;
+            }
+            let found = databases::find(node.connect(0)?, self.is_mirror)?;
+            let absent = (0..u32::from(Database::COUNT)).filter(|number| !found.contains_key(number));
+            shards.extend(absent.map(|number| Shard { node, number, keys: 0, exists: false }));
+            shards.extend(found.into_iter().map(|(number, keys)| Shard { node, number, keys, exists: true }));
         }
         Ok(shards)
     }
@@ -154,6 +183,13 @@ impl Node {
         Ok(server)
     }
 
+    /// The size of the selected database `number`: the larger of what `INFO` and `DBSIZE` report.
+    fn size(&self, server: &mut Server, number: u32) -> Result<Size, Failure> {
+        let size =
+            databases::reported(server)?.remove(&number).filter(|_| !self.caches_info).unwrap_or_default();
+        Ok(Size { keys: size.keys.max(databases::dbsize(server)?), ..size })
+    }
+
     /// The primaries of the cluster to which this node belongs.
     fn primaries(&self, server: &mut Server) -> Result<Vec<Self>, Failure> {
         let mut primaries = BTreeMap::<_, Vec<_>>::new();
@@ -179,7 +215,7 @@ impl Node {
             {
                 (*host, *port) = (announced.unwrap_or_else(|| host.clone()), announced_port);
             }
-            Self { info: self.info.clone().set_addr(address), slots, timeout: self.timeout }
+            Self { info: self.info.clone().set_addr(address), slots, ..*self }
         };
         Ok(primaries.into_iter().map(node).collect())
     }
@@ -188,6 +224,11 @@ impl Node {
 impl Shard<'_> {
     pub(super) fn connect(&self) -> Result<Server, Failure> {
         self.node.connect(self.number)
+    }
+
+    /// Asks `server`, a connection to this database, for the current size.
+    pub(super) fn size(&self, server: &mut Server) -> Result<Size, Failure> {
+        self.node.size(server, self.number)
     }
 
     /// Whether this server would hold a key with this name.
@@ -204,7 +245,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
         command.query(&mut self.connection).map_err(|error| failure(&self.name, &error))
     }
 
@@ -242,18 +283,36 @@ impl Server {
         }
     }
 
-    /// Those of `names` that the server does not confirm to have.
-    pub(super) fn missing(&mut self, names: Vec<Bytes>) -> Result<Vec<Bytes>, Failure> {
-        let replies = self.run(names.iter().map(|name| command("EXISTS", name, &[])))?;
-        Ok(names
-            .into_iter()
-            .zip(replies)
-            .filter(|(_, reply)| *reply != Value::Int(1))
-            .map(|(name, _)| name)
-            .collect())
+    /// Asks whether the server has each name. A key is absent only if two different commands say so.
+    pub(super) fn look_up(&mut self, names: Vec<Bytes>) -> Result<Vec<(Bytes, Presence)>, Failure> {
+        let replies =
+            self.run(names.iter().flat_map(|name| ["EXISTS", "TYPE"].map(|verb| command(verb, name, &[]))))?;
+        let presence = |[exists, kind]: &[Value; 2]| match (
+            exists,
+            String::from_redis_value_ref(kind).map(|kind| kind != "none"),
+        ) {
+            (Value::Int(1), _) | (_, Ok(true)) => Presence::Present,
+            (Value::Int(0), Ok(false)) => Presence::Absent,
+            _ => Presence::Unknown,
+        };
+        Ok(names.into_iter().zip(replies.as_chunks().0.iter().map(presence)).collect())
     }
 
-    fn refusal(&self, reason: impl Display) -> Failure {
+    /// The distinct results of `count` calls of `RANDOMKEY`. There are none if the server refuses the command.
+    pub(super) fn random_names(&mut self, count: usize) -> Result<Vec<Bytes>, Failure> {
+        let name = |reply| if let Value::BulkString(name) = reply { Some(Bytes::from(name)) } else { None };
+        let replies = self.run(std::iter::repeat_n(cmd("RANDOMKEY"), count))?;
+        Ok(Vec::from_iter(BTreeSet::from_iter(replies.into_iter().filter_map(name))))
+    }
+
+    /// Whether other servers hold some of the keys, whatever `INFO` says.
+    fn redirects(&mut self) -> Result<bool, Failure> {
+        let replies =
+            self.run((0..REDIRECT_PROBES).map(|it| command("EXISTS", it.to_string().as_bytes(), &[])))?;
+        Ok(replies.iter().any(|reply| matches!(reply, Value::ServerError(error) if error.code() == "MOVED")))
+    }
+
+    pub(super) fn refusal(&self, reason: impl Display) -> Failure {
         Failure::new(Exit::Refused, format!("cannot import from {}: {reason}", self.name))
     }
 }

@@ -1,20 +1,23 @@
 //! The passes of an import over one database of one server.
 
+mod mirror;
+mod verify;
+
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use haystack_client::{BlockingClient, Connection, ListOptions};
-use haystack_wire::database::{Database, reserved_prefix};
+use haystack_client::{BlockingClient, Connection};
+use haystack_wire::database::Database;
 use haystack_wire::message::data::TTL_MAX_MS;
 
 use super::super::meter::Meter;
 use super::digest::{Digest, difference};
 use super::keys::{Batch, Reader};
 use super::report::{Cause, Report};
-use super::source::{Server, Shard};
+use super::source::{Presence, Server, Shard};
 use crate::clock::now;
 use crate::collections::reader;
 use crate::collections::spool::Spool;
@@ -26,13 +29,11 @@ use crate::signals::stop_after_cleanup;
 
 /// A copied key expires later than its original by the time that its write took, which can include a change of leader.
 const EXPIRY_TOLERANCE_MS: u64 = 5000;
-/// The number of the cluster's keys that are looked up in the source at once.
-const LOOKUP_KEYS: usize = 2048;
 
 pub(super) struct Transfer<'a> {
     context: &'a Context,
     connection: Connection,
-    /// Lists the keys that the cluster has before the copy.
+    /// Lists and deletes the cluster's keys.
     client: BlockingClient,
     writer: Writer,
     value_limit: usize,
@@ -62,31 +63,9 @@ impl<'a> Transfer<'a> {
 
     pub(super) fn finish(mut self, stop: Option<Failure>) -> Report {
         self.writer.discard_drafts(&mut self.connection);
-        self.report.elapsed = now() - self.start;
+        self.report.elapsed = self.elapsed();
         self.report.stop = stop;
         self.report
-    }
-
-    /// Counts the keys that the cluster has, and the source does not.
-    pub(super) fn count_extra(&mut self, shard: &Shard<'_>, database: Database) -> Result<(), Failure> {
-        // A database without keys may not exist in the source.
-        let mut server = (shard.keys > 0).then(|| shard.connect()).transpose()?;
-        let mut list = self.client.list_with(ListOptions::prefix(database.prefix()).keys_only());
-        loop {
-            self.progress(&[])?;
-            let names = list.by_ref().take(LOOKUP_KEYS).map(|entry| Ok(name_of(&entry?.key)));
-            let mut names: Vec<Bytes> = names
-                .collect::<Result<_, _>>()
-                .map_err(|error| self.context.client_failure(&error, false))?;
-            if names.is_empty() {
-                return Ok(());
-            }
-            names.retain(|name| shard.owns(name) && reserved_prefix(name, true).is_none());
-            if let Some(server) = &mut server {
-                names = server.missing(names)?;
-            }
-            names.iter().for_each(|name| self.report.add_extra(database, name));
-        }
     }
 
     /// Copies all keys, and returns their names for [`Self::find_deleted`].
@@ -104,15 +83,7 @@ impl<'a> Transfer<'a> {
         Ok(spool)
     }
 
-    /// Compares every key of the source with the cluster's.
-    pub(super) fn verify(&mut self, shard: &Shard<'_>, database: Database) -> Result<(), Failure> {
-        shard.connect()?.scan(|server, names| {
-            self.report.verified += self.compare(server, database, names, Cause::Changed)?;
-            Ok(())
-        })
-    }
-
-    /// Reports the copied keys that the source has deleted since, which [`Self::verify`] cannot find.
+    /// Reports the copied keys that the source has deleted since, which [`Self::verify`] would take for extra keys.
     pub(super) fn find_deleted(
         &mut self,
         shard: &Shard<'_>,
@@ -122,11 +93,17 @@ impl<'a> Transfer<'a> {
         let (mut server, context) = (shard.connect()?, self.context);
         let failed = |error| context.failure(&error, false);
         for batch in names.batches().map_err(failed)? {
-            let missing =
-                server.missing(batch.map_err(failed)?.into_iter().map(|record| record.key).collect())?;
+            let mut names =
+                server.look_up(batch.map_err(failed)?.into_iter().map(|record| record.key).collect())?;
+            names.retain(|(_, presence)| *presence != Presence::Present);
+            let missing = names.into_iter().map(|(name, _)| name).collect();
             self.compare(&mut server, database, missing, Cause::Changed)?;
         }
         Ok(())
+    }
+
+    fn elapsed(&self) -> Duration {
+        now() - self.start
     }
 
     const fn reader(&self, database: Database) -> Reader {

@@ -1,0 +1,77 @@
+//! Sources that miscount, hide or truncate their keys.
+
+use super::*;
+
+const UNKNOWN: &str = "-ERR unknown command\r\n";
+const NO_INFO: (&str, &str) = ("INFO", "$10\r\n# Keyspace\r\n");
+const NO_DBSIZE: (&str, &str) = ("DBSIZE", UNKNOWN);
+const NO_RANDOMKEY: (&str, &str) = ("RANDOMKEY", UNKNOWN);
+/// Lists the key `a` and no other.
+const SHORT_SCAN: (&str, &str) = ("SCAN", "*2\r\n$1\r\n0\r\n*1\r\n$1\r\na\r\n");
+
+/// Starts a proxy that gives fixed replies to some commands, and returns its address.
+pub(super) fn lying(redis: &Redis, replies: &[(&'static str, &'static str)]) -> String {
+    let replies = replies.to_vec();
+    proxy(&redis.address, move |words| replies.iter().find(|(name, _)| *name == words[0]).map(|it| it.1))
+}
+
+#[test]
+fn every_database_is_imported_although_the_source_counts_no_keys() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
+    redis.run("MSET a 1 b 2; SELECT 15; SET c 3");
+    // Kvrocks also ignores SELECT, which must not multiply the keys.
+    let source =
+        lying(&redis, &[("INFO", "$10\r\ndb0:keys=0\r\n"), ("DBSIZE", ":0\r\n"), ("SELECT", "+OK\r\n")]);
+    assert_eq!(counts(&import(&cluster, &source, 0)), [2, 0, 2]);
+    let source = lying(&redis, &[NO_INFO, NO_DBSIZE, NO_RANDOMKEY]);
+    assert_eq!(counts(&import(&cluster, &source, 0)), [1, 2, 3]);
+    redis.run("SELECT 19; SET d 4");
+    assert_eq!(problems(&import(&cluster, &source, 1)), json!({ "database": 1 }));
+}
+
+#[test]
+fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    redis.run("SET a 1; ACL SETUSER default -select");
+    let uncounted = lying(&redis, &[NO_INFO]);
+    fails(&cluster, &format!("import redis://{uncounted}"), 3, "+select");
+    fails(&cluster, &format!("import redis://{} --mirror", redis.address), 3, "+select");
+    import(&cluster, &format!("{uncounted}/0"), 0);
+    import(&cluster, &redis.address, 0);
+}
+
+#[test]
+fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    redis.run("SET a 1; RPUSH b x y");
+    ok(&cluster, "put stale v");
+    for (replies, kind) in [
+        // Each of INFO, DBSIZE and RANDOMKEY suffices to expose the listing.
+        (&[SHORT_SCAN, NO_DBSIZE, NO_RANDOMKEY][..], "unlisted"),
+        (&[SHORT_SCAN, NO_INFO, NO_RANDOMKEY], "unlisted"),
+        (&[SHORT_SCAN, NO_INFO, NO_DBSIZE], "unlisted"),
+        (&[NO_INFO, NO_DBSIZE, ("TYPE", "+none\r\n"), ("EXISTS", ":0\r\n")], "unreadable"),
+        (&[("LRANGE", "*1\r\n$1\r\nx\r\n")], "changed"),
+        (&[("GET", "$-1\r\n")], "changed"),
+        (&[("EXISTS", "-ERR backend down\r\n")], "unreadable"),
+        // So does the cluster's own listing, now that it has `b`.
+        (&[SHORT_SCAN, NO_INFO, NO_DBSIZE, NO_RANDOMKEY], "unlisted"),
+    ] {
+        let report = import(&cluster, &format!("{}/0 --mirror", lying(&redis, replies)), 1);
+        assert!(problems(&report)[kind].is_u64() && report["deleted"] == 0, "{replies:?}: {report}");
+    }
+    import(&cluster, &format!("{} --mirror", lying(&redis, &[("SCAN", UNKNOWN)])), 3);
+    assert_eq!(ok(&cluster, "list"), "a\nb\nstale\n");
+}
+
+#[test]
+fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    redis.run("SET a 1; SET b 2 EX 900");
+    let report = import(&cluster, &format!("{}/0", lying(&redis, &[SHORT_SCAN])), 1);
+    assert_eq!(problems(&report), json!({ "unlisted": 1 }));
+    // A paused server removes no expired key.
+    redis.run("MULTI; SET brief v PX 1; CLIENT PAUSE 900000 WRITE; EXEC");
+    poll("the expiry", || (!call::<bool>(&mut redis.connection, "EXISTS brief")).then_some(()));
+    assert_eq!(counts(&import(&cluster, &format!("{} --mirror", redis.address), 0)), [2, 0, 2]);
+}

@@ -1,0 +1,93 @@
+//! Finds the databases of a source server by selecting them.
+//!
+//! The server's counts never rule a database out: Kvrocks and some proxies report none, or zero.
+
+use std::collections::BTreeMap;
+
+use haystack_wire::database::Database;
+use redis::{FromRedisValue as _, Value, cmd};
+
+use super::source::Server;
+use crate::failure::Failure;
+
+/// Databases from this number on are found only through `INFO`.
+const PROBED_MAX: u32 = 1024;
+/// A database that no server has.
+const IMPOSSIBLE: u32 = i32::MAX as u32;
+/// Phrases of the errors which say that no client can select a database.
+const ABSENT: [&str; 6] =
+    ["out of range", "invalid db", "cluster mode", "unknown command", "unsupported", "not supported"];
+
+/// The size of a database according to its server. Zero may mean that the server does not count.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Size {
+    pub(super) keys: u64,
+    /// The keys with a time to live, including expired ones that the server has not removed yet.
+    pub(super) expiring: u64,
+}
+
+/// The sizes in `INFO keyspace`, by database.
+pub(super) fn reported(server: &mut Server) -> Result<BTreeMap<u32, Size>, Failure> {
+    let keyspace: String = server.query(cmd("INFO").arg("keyspace"))?;
+    let parse = |line: &str| {
+        let (number, fields) = line.strip_prefix("db")?.split_once(':')?;
+        let field =
+            |name: &str| fields.split(',').find_map(|field| field.strip_prefix(name)?.parse::<u64>().ok());
+        Some((number.parse().ok()?, Size { keys: field("keys=")?, expiring: field("expires=").unwrap_or(0) }))
+    };
+    Ok(keyspace.lines().filter_map(parse).collect())
+}
+
+/// The size of the selected database, or zero if the server refuses to tell.
+pub(super) fn dbsize(server: &mut Server) -> Result<u64, Failure> {
+    Ok(server.run([cmd("DBSIZE")])?.pop().and_then(|reply| u64::from_redis_value(reply).ok()).unwrap_or(0))
+}
+
+/// The server's databases, with their approximate numbers of keys.
+///
+/// # Errors
+/// If the server may have databases that this user cannot select. Unless `is_strict`, an `INFO` that does count keys
+/// is accepted as evidence that they are empty.
+pub(super) fn find(mut server: Server, is_strict: bool) -> Result<BTreeMap<u32, u64>, Failure> {
+    let counted = reported(&mut server)?.into_iter().map(|(number, size)| (number, size.keys));
+    let mut found = BTreeMap::from_iter(counted.filter(|(_, keys)| *keys > 0));
+    let trusts_info = !is_strict && !found.is_empty();
+    // A server that ignores `SELECT` shows the keys of database 0 under every number.
+    let ignores_select = select(&mut server, IMPOSSIBLE)?.is_ok() && count_listed(&mut server)? > 0;
+    for number in 0..if ignores_select { 1 } else { PROBED_MAX } {
+        // Database 0 needs no `SELECT`, so it exists even if the command is refused.
+        if let (Err(error), 1..) = (select(&mut server, number)?, number) {
+            if trusts_info || ABSENT.iter().any(|phrase| error.to_lowercase().contains(phrase)) {
+                break;
+            }
+            return Err(server.refusal(format!(
+                "database {number} may have keys, but SELECT failed: {error}. Grant the user `+select`, or end the URL \
+                 with /0 to import only database 0"
+            )));
+        }
+        // No later pass lists a database that the cluster cannot hold.
+        let listed = if Database::new(number).is_none() { count_listed(&mut server)? } else { 0 };
+        let keys = found.entry(number).or_default();
+        *keys = dbsize(&mut server)?.max(listed).max(*keys);
+    }
+    Ok(found)
+}
+
+/// Selects a database. The inner error is the server's refusal.
+fn select(server: &mut Server, number: u32) -> Result<Result<(), String>, Failure> {
+    Ok(match &server.run([cmd("SELECT").arg(number).clone()])?[..] {
+        [Value::ServerError(error)] => {
+            Err(format!("{} {}", error.code(), error.details().unwrap_or_default()))
+        }
+        _ => Ok(()),
+    })
+}
+
+fn count_listed(server: &mut Server) -> Result<u64, Failure> {
+    let mut keys = 0;
+    server.scan(|_, names| {
+        keys += names.len() as u64;
+        Ok(())
+    })?;
+    Ok(keys)
+}
