@@ -73,6 +73,10 @@ impl Connection {
             }
             _ => self.gate(shared, command, words),
         };
+        if matches!(gate, Some(Gate::Subscribe(_))) {
+            // Taken before the wait, since some clients publish without waiting for the reply to `SUBSCRIBE`.
+            self.subscriber.horizon = shared.pubsub.horizon(&shared.backend.audience);
+        }
         if gate.is_none_or(|gate| {
             shared.pubsub.pass(shared.now, &mut shared.backend, self.id, gate, self.deadline)
         }) {
@@ -192,7 +196,7 @@ impl Connection {
         if is_wanted {
             shared.stats.subscribers += u64::from(self.subscriber.topics().len() == 1);
             self.subscriber.is_unannounced = true;
-            shared.pubsub.subscribe(&shared.backend.audience, self.id, topic);
+            shared.pubsub.subscribe(&shared.backend.audience, self.id, topic, &self.subscriber.horizon);
         } else {
             shared.stats.subscribers -= u64::from(!self.subscriber.is_subscribed());
             shared.pubsub.unsubscribe(&shared.backend.audience, self.id, topic);

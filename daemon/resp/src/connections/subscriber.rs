@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::commands::pubsub::{Topic, TopicKind};
+use crate::execution::pubsub::Horizon;
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
@@ -16,6 +17,8 @@ pub(super) struct Subscriber {
     pub(super) is_provisional: bool,
     /// Whether the next request has already waited at its gate.
     pub(super) has_waited: bool,
+    /// The messages that preceded the latest command that subscribes.
+    pub(super) horizon: Horizon,
     /// Whether the unsent output confirms a subscription that other daemons do not know yet.
     pub(super) is_unannounced: bool,
 }

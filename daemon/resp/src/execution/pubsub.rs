@@ -20,7 +20,7 @@ use crate::commands::pubsub::Topic;
 use follower::{Follower, Gap};
 use roster::Roster;
 pub(crate) use setting::Setting;
-pub(crate) use subscriptions::Push;
+pub(crate) use subscriptions::{Horizon, Push};
 use subscriptions::{PostId, Subscriptions};
 
 /// A gateway keeps following a feed for this long after it was last needed.
@@ -121,7 +121,7 @@ impl PubSub {
 
     /// The gate that opens once this daemon's acknowledged messages on a topic, or on any topic, are delivered.
     pub(crate) fn delivery_gate(&self, audience: &Audience, topic: Option<&Topic>) -> Gate {
-        Gate::Delivery(self.subscriptions.undelivered(&audience.local().read(), topic).collect())
+        Gate::Delivery(self.subscriptions.undelivered(audience.local().read().acknowledged(topic)).collect())
     }
 
     /// Returns whether a gate is open. If not, [`Self::take_released`] returns the connection by the deadline.
@@ -190,12 +190,23 @@ impl PubSub {
         released
     }
 
+    /// The messages that a `SUBSCRIBE` must skip if it arrives now.
+    pub(crate) fn horizon(&self, audience: &Audience) -> Horizon {
+        self.subscriptions.horizon(&audience.local().read())
+    }
+
     /// Adds a subscription that the connection does not have yet.
-    pub(crate) fn subscribe(&mut self, audience: &Audience, connection: ConnectionId, topic: &Topic) {
+    pub(crate) fn subscribe(
+        &mut self,
+        audience: &Audience,
+        connection: ConnectionId,
+        topic: &Topic,
+        horizon: &Horizon,
+    ) {
         let mut local = audience.local().write();
         local.subscriptions.replace(topic, 0, 1);
         local.weight += topic.weight();
-        let skipped = self.subscriptions.undelivered(&local, Some(topic)).collect();
+        let skipped = self.subscriptions.skipped(horizon);
         self.subscriptions.subscribers.update(topic, |subscribers| {
             subscribers.insert(connection, skipped);
             true

@@ -26,8 +26,33 @@ const PUSH_COST: usize = 1024;
 
 /// The mailbox and the log index of a post.
 pub(crate) type PostId = (Database, LogIndex);
-/// The subscribers of each topic. A subscriber skips the listed posts and all earlier ones in their mailboxes.
-pub(super) type Subscribers = Topics<BTreeMap<ConnectionId, Box<[PostId]>>>;
+/// The subscribers of each topic.
+pub(super) type Subscribers = Topics<BTreeMap<ConnectionId, Skipped>>;
+
+/// The messages that are known to precede a `SUBSCRIBE`.
+#[derive(Debug, Default)]
+pub(crate) struct Horizon {
+    /// The number of items that the gateway had received.
+    received: u64,
+    /// For each mailbox, the latest post that the daemon had acknowledged.
+    acknowledged: Vec<(Database, Position)>,
+}
+
+/// The part of a [`Horizon`] that was not delivered yet when the subscription began.
+#[derive(Debug)]
+pub(super) struct Skipped {
+    received: u64,
+    /// These posts, and all earlier ones in their mailboxes.
+    posts: Box<[PostId]>,
+}
+
+impl Skipped {
+    /// Whether the subscriber skips an item. The first item that the gateway received has the number 1.
+    fn covers(&self, number: u64, post: Option<PostId>) -> bool {
+        number <= self.received
+            || post.is_some_and(|post| self.posts.iter().any(|last| post.0 == last.0 && post.1 <= last.1))
+    }
+}
 
 #[derive(Debug)]
 enum Item {
@@ -57,6 +82,8 @@ pub(super) struct Subscriptions {
     pub(super) subscribers: Subscribers,
     inbox: VecDeque<Item>,
     inbox_bytes: usize,
+    /// The number of items that have ever entered the inbox.
+    received: u64,
     /// For each mailbox, the position below which all posts are delivered.
     delivered: BTreeMap<Database, Position>,
     /// The message that is being delivered, and the topics that remain to be tried.
@@ -78,10 +105,19 @@ impl Subscriptions {
 
     fn queue(&mut self, item: Item) {
         self.inbox_bytes += item.bytes();
+        self.received += 1;
         self.inbox.push_back(item);
     }
 
+    fn mark_delivered(&mut self, slots: SlotRange, end: Position) {
+        self.delivered.extend(Database::all().filter(|it| has_mailbox(slots, *it)).map(|it| (it, end)));
+    }
+
     pub(super) fn add_posts(&mut self, page: Page) {
+        // A first page has no posts. Its position must be known before anyone subscribes, even if delivery is paused.
+        if page.is_first {
+            return self.mark_delivered(page.slots, page.next);
+        }
         for event in page.events {
             if let (Some(database), EventKind::Put(post)) = (database_of_mailbox(&event.key), event.kind) {
                 messages_of(&post)
@@ -102,12 +138,30 @@ impl Subscriptions {
 
     /// Drops the undelivered messages.
     pub(super) fn clear(&mut self) {
-        *self = Self { subscribers: std::mem::take(&mut self.subscribers), ..Self::default() };
+        *self = Self {
+            subscribers: std::mem::take(&mut self.subscribers),
+            received: self.received,
+            ..Self::default()
+        };
     }
 
-    /// The latest posts that this daemon has acknowledged, that may concern a topic, and that are not delivered yet.
-    pub(super) fn undelivered(&self, local: &Local, topic: Option<&Topic>) -> impl Iterator<Item = PostId> {
-        local.acknowledged(topic).filter_map(|(database, at)| {
+    pub(super) fn horizon(&self, local: &Local) -> Horizon {
+        Horizon { received: self.received, acknowledged: local.acknowledged(None).collect() }
+    }
+
+    pub(super) fn skipped(&self, horizon: &Horizon) -> Skipped {
+        Skipped {
+            received: horizon.received,
+            posts: self.undelivered(horizon.acknowledged.iter().copied()).collect(),
+        }
+    }
+
+    /// Those of the posts that this gateway has yet to deliver.
+    pub(super) fn undelivered(
+        &self,
+        posts: impl Iterator<Item = (Database, Position)>,
+    ) -> impl Iterator<Item = PostId> {
+        posts.filter_map(|(database, at)| {
             let end = self.delivered.get(&database)?;
             (end.lineage == at.lineage && end.index <= at.index).then_some((database, at.index))
         })
@@ -137,10 +191,7 @@ impl Subscriptions {
         let item = self.inbox.pop_front()?;
         self.inbox_bytes -= item.bytes();
         match item {
-            Item::End(slots, end) => {
-                self.delivered
-                    .extend(Database::all().filter(|it| has_mailbox(slots, *it)).map(|it| (it, end)));
-            }
+            Item::End(slots, end) => self.mark_delivered(slots, end),
             Item::Message(message, post) => {
                 self.topics.push_back(message.channel.clone());
                 self.topics.extend(self.subscribers.candidates(&message.channel).cloned());
@@ -159,9 +210,10 @@ impl Subscriptions {
         let Some(subscribers) = matches.then(|| self.subscribers.all().get(&topic)).flatten() else {
             return Some(cost);
         };
-        let covers = |skipped: &PostId| post.is_some_and(|post| post.0 == skipped.0 && post.1 <= skipped.1);
-        self.targets
-            .extend(subscribers.iter().filter(|(_, skipped)| !skipped.iter().any(covers)).map(|(id, _)| *id));
+        let number = self.received - self.inbox.len() as u64;
+        self.targets.extend(
+            subscribers.iter().filter(|(_, skipped)| !skipped.covers(number, *post)).map(|(id, _)| *id),
+        );
         let label = Bytes::from(match topic.kind {
             TopicKind::Channel => "message",
             TopicKind::Shard => "smessage",

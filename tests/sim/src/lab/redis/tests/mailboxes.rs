@@ -94,6 +94,37 @@ fn an_unavailable_mailbox_fails_only_its_database_and_delivery_resumes() {
     for_each_gateway(sim, |driver| driver.close()).unwrap();
 }
 
+/// A gateway keeps the messages that arrive while its first subscriber waits for an unavailable mailbox.
+#[test]
+fn waiting_subscribers_get_exactly_the_messages_that_follow_their_commands() {
+    for gateway in [0, 1] {
+        let (ref mut sim, host) = start(0);
+        configure(sim, |gateways| gateways.has_faults = true);
+        publish(sim, 2, "unheard");
+        sim.world.kill(host);
+        let subscribers = Rc::new(RefCell::new(Vec::new()));
+        for (pause, payload) in [(300, "first"), (20, "second")] {
+            let subscribers = Rc::clone(&subscribers);
+            connect(sim, gateway, |mut io| async move {
+                io.ask(commands("SELECT 2")).await?;
+                io.subscribe("*").await?;
+                subscribers.borrow_mut().push(io);
+                Ok(())
+            });
+            sim.pass(pause * MILLIS).unwrap();
+            connect(sim, 0, |mut io| async move {
+                io.ask(commands(&format!("SELECT 2; PUBLISH c {payload}"))).await.map(drop)
+            });
+            sim.pass(150 * MILLIS).unwrap();
+        }
+        assert!(subscribers.borrow().is_empty(), "both subscribers still wait");
+        sim.pass(2 * SECONDS).unwrap();
+        let mut received = Vec::from_iter(subscribers.borrow().iter().map(|it| payloads(it).join(" ")));
+        received.sort();
+        assert_eq!(received, ["first second", "second"], "on gateway {gateway}");
+    }
+}
+
 /// Scripts in database 2 publish the values of a counter. They share jobs with transactions that also use database 0.
 #[test]
 fn a_shared_job_keeps_the_messages_of_a_database_in_order() {
