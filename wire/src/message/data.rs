@@ -342,7 +342,8 @@ pub enum Query {
     },
     /// Counts a partition's keys by database. It needs feature level 4. Answered by [`Response::Census`].
     Census {
-        /// Any slot of the partition.
+        /// Any slot of the partition. The slot of one of databases 1 to 15 asks about that database alone, unless it is
+        /// the partition's first: the other counts may then lack transactions that still hold their locks.
         slot: Slot,
     },
     /// Waits for changes. Answered by [`Response::Changes`], [`Response::HistoryLost`] or [`Response::TooManyWatchers`].

@@ -19,6 +19,8 @@ use crate::store::Obstacle;
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
 /// would need a newer tick, and might never be served.
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long after its arrival a count may wait for locks. Each retry would have to wait for newer locks too.
+const COUNT_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long after its arrival a request may wait for a key. Shorter than the 100 ms after which clients resend.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of waiting requests per group. This bounds the cost of checking them all after every batch of
@@ -40,7 +42,11 @@ pub(super) struct Waiter {
 impl Waiter {
     fn deadline(&self) -> Instant {
         self.reply_to.received
-            + if matches!(self.obstacle, Obstacle::Clock(_)) { TICK_WAIT_MAX } else { WAIT_MAX }
+            + match self.obstacle {
+                Obstacle::Lock(_) => WAIT_MAX,
+                Obstacle::EarlierLock(..) => COUNT_WAIT_MAX,
+                Obstacle::Clock(_) => TICK_WAIT_MAX,
+            }
     }
 }
 
@@ -73,7 +79,10 @@ impl Blocked {
 
     /// Queues a blocked request, or refuses it if the queue is full.
     fn block(&mut self, cx: &mut Context<'_>, waiter: Waiter) {
-        let is_full = self.waiters.len() >= WAITERS_MAX || self.bytes + waiter.target.bytes() > BYTES_MAX;
+        // One stuck lock holds up all counts, which must leave room for the reads of other keys.
+        let divisor = if matches!(waiter.obstacle, Obstacle::EarlierLock(..)) { 2 } else { 1 };
+        let is_full = self.waiters.len() >= WAITERS_MAX / divisor
+            || self.bytes + waiter.target.bytes() > BYTES_MAX / divisor;
         let lacks_tick = matches!(waiter.obstacle, Obstacle::Clock(time) if !cx.clock.advance_clock_to(cx.now, cx.replica, time));
         if is_full || lacks_tick {
             cx.refuse(waiter.reply_to, waiter.id, Refusal::Overloaded);
@@ -111,6 +120,7 @@ impl Blocked {
             let Some(store) = cx.replica.store() else { return };
             let is_blocked = match &waiter.obstacle {
                 Obstacle::Lock(key) => store.is_locked(key),
+                Obstacle::EarlierLock(key, end) => store.is_locked_before(key, *end),
                 Obstacle::Clock(time) => store.clock() < *time,
             };
             let Waiter { reply_to, id, time, .. } = waiter;

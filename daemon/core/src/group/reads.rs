@@ -43,10 +43,10 @@ pub(super) enum Target {
     WaitTimeout,
     /// Nothing: the `Take` of this turn waits elsewhere, and only needs the confirmation. This read gets no reply.
     Turn(u64),
-    /// The number of keys.
-    Count(SlotRange),
-    /// The number of keys in each database. The group must own the slot.
-    Census(Slot),
+    /// The number of keys, once the locks taken below the index are released. The read's round sets the index.
+    Count(SlotRange, LogIndex),
+    /// Like [`Self::Count`], for each database. The group must own the slot.
+    Census(Slot, LogIndex),
     /// A page of keys.
     Page {
         /// Must equal the group's slot range exactly.
@@ -73,7 +73,7 @@ impl Target {
         match self {
             Self::Get(key) => key.len(),
             Self::Leadership | Self::WaitTimeout | Self::Turn(_) => 0,
-            Self::Count(_) | Self::Census(_) => COUNT_BYTES,
+            Self::Count(..) | Self::Census(..) => COUNT_BYTES,
             Self::Items(keys) => key_bytes(keys),
             Self::Fetch(keys, selections) => key_bytes(keys) + selection_bytes(selections),
             Self::Page { after, limit, list, .. } => {

@@ -159,9 +159,11 @@ impl Requests {
                 return self.on_read(cx, reply_to, id, Target::Fetch(keys, Vec::new()));
             }
             Ok(Query::Count { slots }) => {
-                return self.on_read(cx, reply_to, id, Target::Count(slots));
+                return self.on_read(cx, reply_to, id, Target::Count(slots, LogIndex::ZERO));
             }
-            Ok(Query::Census { slot }) => return self.on_read(cx, reply_to, id, Target::Census(slot)),
+            Ok(Query::Census { slot }) => {
+                return self.on_read(cx, reply_to, id, Target::Census(slot, LogIndex::ZERO));
+            }
             Ok(Query::ListTyped { slots, prefix, after, limit, values }) => {
                 let list = Some(ListOptions { prefix, values, is_typed: true });
                 return self.on_read(cx, reply_to, id, Target::Page { slots, after, limit, list });
@@ -511,7 +513,10 @@ impl Requests {
         );
         let time = cx.clock.time(cx.now, cx.replica);
         prefetch_reads(cx.replica, asked.reads.iter());
-        for read in asked.reads.drain(..) {
+        for mut read in asked.reads.drain(..) {
+            if let Target::Count(_, confirmed) | Target::Census(_, confirmed) = &mut read.target {
+                *confirmed = asked.at;
+            }
             match read.target {
                 Target::Turn(turn) => self.turns.iter_mut().for_each(|turns| turns.confirm(turn)),
                 _ => self.blocked.serve_read(cx, read, time),

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
+use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
@@ -71,11 +72,20 @@ pub(super) fn evaluate(
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
-        Target::Count(slots) => {
+        Target::Count(slots, confirmed) => {
             store.has_slots(*slots)?;
+            store.check_count(*confirmed, time, |_| true).map_err(Unserved::Blocked)?;
             Response::Count(store.count(time)).into()
         }
-        Target::Census(slot) => Response::Census(store.census(*slot, time)?).into(),
+        Target::Census(slot, confirmed) => {
+            let census = store.census(*slot, time)?;
+            // A stuck transaction in one database must not keep another from being counted.
+            let only = Database::all().find(|it| it.slot() == Some(*slot) && *slot != census.slots.first);
+            let is_counted =
+                |key: &[u8]| Database::showing(key).is_some_and(|it| only.is_none_or(|only| only == it));
+            store.check_count(*confirmed, time, is_counted).map_err(Unserved::Blocked)?;
+            Response::Census(census).into()
+        }
         Target::Page { slots, after, limit, list } => {
             if !mutated!(store.limits(), PageIgnoresSplit) {
                 store.has_slots(*slots)?;

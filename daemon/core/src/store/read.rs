@@ -2,6 +2,7 @@
 //! the clock of the applied state.
 
 use bytes::{Bytes, BytesMut};
+use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Item, Listed, Observed};
 
@@ -22,6 +23,8 @@ pub(super) const BYTES_PER_SKIP: usize = 64;
 pub enum Obstacle {
     /// A transaction has locked this key, and may already have committed a change to it.
     Lock(Bytes),
+    /// Like [`Self::Lock`], but a lock that is taken at or after this index is no obstacle.
+    EarlierLock(Bytes, LogIndex),
     /// A key's deadline has passed, but it expires only once an entry with this time stamp is decided.
     Clock(u64),
 }
@@ -93,6 +96,25 @@ impl Store {
         }
         let is_overdue = self.deadline(key).is_some_and(|deadline| self.clock < deadline && deadline <= time);
         (is_overdue && !mutated!(self.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
+    }
+
+    /// Checks that a count at `time` covers every transaction that had committed when the log was decided up to
+    /// `confirmed`. Later locks belong to concurrent transactions, and a busy partition is never free of those.
+    pub(crate) fn check_count(
+        &self,
+        confirmed: LogIndex,
+        time: u64,
+        is_counted: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Obstacle> {
+        if self.has_overdue(time) {
+            return Err(Obstacle::Clock(time));
+        }
+        let lock = self
+            .table(Table::Locks)
+            .iter(None)
+            .find(|row| row.version.index < confirmed && is_counted(row.key));
+        let lock = lock.filter(|_| !mutated!(self.limits, ReadIgnoresLock));
+        lock.map_or(Ok(()), |row| Err(Obstacle::EarlierLock(row.share_key(), confirmed)))
     }
 
     /// The pairs after the key `after`, or from the start, as [`Self::list`] gives them.

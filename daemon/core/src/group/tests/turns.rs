@@ -13,6 +13,7 @@ use super::splits::{OLD, Three};
 use super::*;
 
 mod collections;
+mod counts;
 mod fairness;
 mod options;
 mod waits;
