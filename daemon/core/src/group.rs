@@ -9,6 +9,7 @@ mod blocked;
 mod clock;
 mod context;
 mod fetches;
+mod guards;
 mod image;
 mod inputs;
 mod lagging;

@@ -271,6 +271,8 @@ mutations! {
         TurnReplacesValidation,
         /// A job posts its messages separately, before it knows whether its commit succeeds.
         PublishBeforeCommit,
+        /// A commit tests only that a watched key is absent, not that it has stayed so.
+        WatchUnguarded,
         /// A job commits a pass that has wrongly guessed data to be absent.
         GuessCommitted,
         /// A commit does not check the versions of the keys that its commands missed at first.

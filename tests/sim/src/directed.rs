@@ -11,7 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
-use crate::lab::redis::{batching, blocking, progress, pubsub};
+use crate::lab::redis::{batching, blocking, progress, pubsub, watches};
 use crate::lab::{copies, durable, large, placement, splits};
 
 /// A schedule with a name.
@@ -102,6 +102,7 @@ impl Schedule {
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),
         PipelinedReadsUnvalidated => over_seeds(batching::pipelined_reads_keep_their_order),
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
+        WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
     };
 

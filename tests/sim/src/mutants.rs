@@ -25,6 +25,7 @@ const TARGETED: &str = "100";
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
+        Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
         Mutation::TurnNotTaken
         | Mutation::PartitionsNotProbed
         | Mutation::RetryLosesPlace

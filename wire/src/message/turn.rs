@@ -11,6 +11,7 @@ use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{SELECTIONS_MAX, Selection};
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
+use crate::ids::LogIndex;
 
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;
@@ -85,6 +86,26 @@ pub struct CommitOptions {
     pub is_draining: bool,
 }
 
+/// Asks a leader to refuse a call as `Forbidden` unless some of its keys have been absent ever since a read
+/// (docs/internals/operations.md#guards). Leaders before version 0.3.0 refuse a guarded call as `Malformed`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Guard {
+    /// No entry at or after this index may have set the keys.
+    pub since: LogIndex,
+    /// The keys, as positions in the keys of a `Prepare` or in the conditions of an `Execute`.
+    pub keys: Vec<u32>,
+}
+
+impl Guard {
+    /// The tag of an envelope that begins with a guard.
+    const TAG: u8 = 30;
+
+    /// The guard in the bytes of an envelope, if it has one.
+    pub fn of(envelope: &[u8]) -> Option<Self> {
+        Self::decode(&mut Reader::new(envelope.strip_prefix(&[Self::TAG])?)).ok()
+    }
+}
+
 /// A call with options. The leader appends only the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
@@ -110,6 +131,18 @@ impl Envelope {
         bytes.into()
     }
 
+    /// Like [`Self::encode_call`], for a call that may have a guard.
+    pub fn encode_guarded(guard: Option<&Guard>, options: CommitOptions, call: &Call) -> Bytes {
+        let Some(guard) = guard else { return Self::encode_call(options, call) };
+        let mut bytes =
+            Vec::with_capacity(1 + guard.encoded_len() + options.encoded_len() + call.encoded_len());
+        bytes.push(Guard::TAG);
+        guard.encode(&mut bytes);
+        options.encode(&mut bytes);
+        call.encode(&mut bytes);
+        bytes.into()
+    }
+
     /// Like [`Self::encode_call`], for a command that is already encoded.
     pub fn wrap(options: CommitOptions, command: &[u8]) -> Bytes {
         if options == CommitOptions::default() {
@@ -121,7 +154,11 @@ impl Envelope {
     /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
     #[inline]
     pub fn open(command: &Bytes) -> Option<Self> {
-        let mut reader = Reader::new(command.strip_prefix(&[Self::TAG])?);
+        let [tag @ (Self::TAG | Guard::TAG), rest @ ..] = &command[..] else { return None };
+        let mut reader = Reader::new(rest);
+        if *tag == Guard::TAG {
+            Guard::decode(&mut reader).ok()?;
+        }
         let options = CommitOptions::decode(&mut reader).ok()?;
         let call = command.slice_ref(reader.rest());
         (Call::is_prepare(&call) || Call::is_execute(&call)).then_some(Self { options, call })
@@ -134,4 +171,5 @@ tagged!(TurnRequest {
     39 => Release { turn: Fixed, key: Blob(KEY_LIMIT) },
 });
 
+record!(Guard { since: Plain, keys: Many::of(KEYS_MAX, 1, Amount) });
 record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });

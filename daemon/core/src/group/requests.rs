@@ -10,11 +10,12 @@ use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
-use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_MAX_MS, TurnRequest};
 use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
 use super::context::Context;
+use super::guards::Guards;
 use super::merged::writes_watched_key;
 use super::prefetch::prefetch_reads;
 use super::proposals::{Proposal, Proposals};
@@ -72,6 +73,7 @@ struct Submission<'a> {
     /// The request without its envelope.
     command: &'a Bytes,
     options: CommitOptions,
+    guard: Option<&'a Guard>,
 }
 
 /// The client requests that a leader has accepted and not yet answered.
@@ -82,6 +84,8 @@ pub(super) struct Requests {
     blocked: Blocked,
     /// `None` unless a writer has recently held or waited for a key.
     turns: Option<Box<Turns>>,
+    /// `None` once the entries that guards were checked against are applied.
+    guards: Option<Box<Guards>>,
     watchers: Watchers,
     /// `None` unless clients wait for collections.
     waits: Option<Box<Waits>>,
@@ -100,6 +104,7 @@ impl Requests {
             reads,
             blocked,
             turns: None,
+            guards: None,
             waits: None,
             watchers,
             subscribes: VecDeque::new(),
@@ -285,7 +290,8 @@ impl Requests {
             }
             verdict => verdict,
         };
-        let submission = Submission { reply_to, id, request, command, options };
+        let guard = envelope.as_ref().and_then(|_| Guard::of(request));
+        let submission = Submission { reply_to, id, request, command, options, guard: guard.as_ref() };
         if self.turns.as_ref().is_some_and(|turns| turns.has_places())
             || options.turn.is_some()
             || Call::is_prepare(command)
@@ -308,7 +314,7 @@ impl Requests {
         submission: Submission<'_>,
         mut verdict: Result<Admitted, Refusal>,
     ) {
-        let Submission { reply_to, id, request, command, options } = submission;
+        let Submission { reply_to, id, request, command, options, .. } = submission;
         let writer = Writer::of(command);
         if let (Some(writer), Some(store)) = (&writer, cx.replica.store()) {
             let is_blocked = match verdict {
@@ -351,7 +357,7 @@ impl Requests {
     fn submit(
         &mut self,
         cx: &mut Context<'_>,
-        Submission { reply_to, id, command, options, .. }: Submission<'_>,
+        Submission { reply_to, id, command, options, guard, .. }: Submission<'_>,
         verdict: Result<Admitted, Refusal>,
     ) -> Result<Option<LogIndex>, Refusal> {
         let admission = match verdict.map_err(|refusal| cx.replica.with_epoch(refusal))? {
@@ -364,6 +370,9 @@ impl Requests {
         };
         if let Some((answer, needed)) = cx.replica.lacks_writers() {
             return Err(Refusal::TooFewReplicas { answer, needed });
+        }
+        if let Some(guard) = guard {
+            self.guards.get_or_insert_default().check(cx.replica, guard, command)?;
         }
         let proposed = if needs_stamp(cx.replica, command) {
             cx.clock.propose_stamped(cx.now, cx.replica, command)
@@ -380,6 +389,8 @@ impl Requests {
             self.subscribes.push_back(index);
         }
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
+        // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
+        let is_immediate = is_immediate || guard.is_some();
         self.proposals.push(
             cx.now,
             Proposal { index, reply_to, id, is_merged, is_immediate, is_draining },
@@ -529,6 +540,7 @@ impl Requests {
     #[inline]
     pub(super) fn unblock(&mut self, cx: &mut Context<'_>) -> bool {
         self.blocked.unblock(cx);
+        self.guards.take_if(|guards| guards.end <= cx.replica.broadcast.applied());
         if let Some(turns) = &mut self.turns {
             turns.advance(cx, &mut self.blocked);
             self.turns.take_if(|turns| turns.is_idle());
@@ -597,6 +609,8 @@ impl Requests {
 
     /// Refuses the reads, the watches and the queued writers, and drops all turns.
     pub(super) fn refuse_waiting(&mut self, replica: &Replica, why: &Refusal, sink: &mut Sink) {
+        // Another leader may replace the unapplied entries.
+        self.guards = None;
         for attempt in self.turns.take().into_iter().flat_map(|turns| turns.into_attempts()) {
             replica.refuse(attempt.reply_to, attempt.id, why.clone(), sink);
         }

@@ -10,6 +10,24 @@ use xxhash_rust::xxh3::xxh3_64;
 
 const BUCKETS_MIN: usize = 256;
 
+/// The removals of the keys that share a bucket. Each bound is the position after the newest write whose record was
+/// removed. One key has a bound of its own, so it takes two other keys to make a key appear changed.
+#[derive(Clone, Copy, Debug)]
+struct Bucket {
+    /// The hash of the key with the highest bound.
+    hash: u64,
+    highest: LogIndex,
+    /// The bound of all other keys.
+    others: LogIndex,
+}
+
+impl Bucket {
+    fn merge(self, other: Self) -> Self {
+        let (new, old) = if self.highest < other.highest { (other, self) } else { (self, other) };
+        Self { others: new.others.max(if old.hash == new.hash { old.others } else { old.highest }), ..new }
+    }
+}
+
 /// Keys are hashed into buckets. A collision can only cause a false report of a change.
 #[derive(Clone, Debug)]
 pub(super) struct Removals {
@@ -17,8 +35,8 @@ pub(super) struct Removals {
     floor: LogIndex,
     /// The number of buckets, which is a power of two.
     count: usize,
-    /// Per bucket, the position after the newest write whose record was removed. Empty until the first removal.
-    buckets: Vec<LogIndex>,
+    /// Empty until the first removal.
+    buckets: Vec<Bucket>,
 }
 
 /// At least one bucket per slot, so that collisions are no more frequent in a cluster with few partitions.
@@ -31,25 +49,66 @@ impl Removals {
         Self { floor, count: bucket_count(slots), buckets: Vec::new() }
     }
 
-    fn bucket(&self, key: &[u8]) -> usize {
-        xxh3_64(key) as usize & (self.count - 1)
+    const fn bucket(&self, hash: u64) -> usize {
+        hash as usize & (self.count - 1)
     }
 
     pub(super) fn note(&mut self, key: &[u8], written: LogIndex) {
-        let at = self.bucket(key);
-        self.buckets.resize(self.count, self.floor);
-        self.buckets[at] = self.buckets[at].max(written + 1);
+        let hash = xxh3_64(key);
+        let at = self.bucket(hash);
+        self.buckets.resize(self.count, Bucket { hash: 0, highest: self.floor, others: self.floor });
+        self.buckets[at] =
+            self.buckets[at].merge(Bucket { hash, highest: written + 1, others: LogIndex::ZERO });
     }
 
     /// An exclusive upper bound on the log indexes at which removed records of this key were written.
     pub(super) fn bound(&self, key: &[u8]) -> LogIndex {
-        self.buckets.get(self.bucket(key)).copied().unwrap_or(self.floor)
+        let hash = xxh3_64(key);
+        let bound = |bucket: &Bucket| if bucket.hash == hash { bucket.highest } else { bucket.others };
+        self.buckets.get(self.bucket(hash)).map_or(self.floor, bound)
     }
 
     /// Merges buckets after a split has left the partition with only these slots.
     pub(super) fn shrink_to(&mut self, slots: SlotRange) {
         self.count = bucket_count(slots);
-        let merged = |at| self.buckets.iter().skip(at).step_by(self.count).max().copied();
+        let merged = |at| self.buckets.iter().skip(at).step_by(self.count).copied().reduce(Bucket::merge);
         self.buckets = (0..self.count).map_while(merged).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::ids::Slot;
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+
+    const fn slots(count: u16) -> SlotRange {
+        SlotRange { first: Slot(0), last: Slot(count - 1) }
+    }
+
+    #[test]
+    fn one_busy_key_makes_no_other_key_appear_changed() {
+        let mut removals = Removals::new(slots(1), LogIndex(5));
+        (10..20).for_each(|index| removals.note(b"busy", LogIndex(index)));
+        assert_eq!(removals.bound(b"busy"), LogIndex(20));
+        assert!((0..10_000_u32).all(|key| removals.bound(&key.to_be_bytes()) == LogIndex(5)));
+    }
+
+    #[test]
+    fn bounds_cover_every_removal_through_collisions_and_splits() {
+        let (mut rng, mut exact) = (Rng::from_u64(1), vec![LogIndex(100); 2000]);
+        let mut removals = Removals::new(slots(2048), LogIndex(100));
+        for count in [2048, 1024, 1] {
+            for _ in 0..2000 {
+                let (key, written) = (rng.below(2000) as usize, LogIndex(rng.below(1000)));
+                removals.note(&key.to_be_bytes(), written);
+                exact[key] = exact[key].max(written + 1);
+            }
+            removals.shrink_to(slots(count));
+            assert!(
+                exact.iter().enumerate().all(|(key, bound)| removals.bound(&key.to_be_bytes()) >= *bound)
+            );
+        }
     }
 }

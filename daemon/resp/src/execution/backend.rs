@@ -5,7 +5,7 @@ use std::mem::take;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::{Absences, Answer, Request};
 use haystack_client::core::{self, Client, OpId, Operation};
 use haystack_client::{ClientError, Error, Ticket, Usage};
 use haystack_wire::Instant;
@@ -135,7 +135,9 @@ enum Purpose {
     Read,
     /// A read that does not show whether the partition has a majority.
     Peek,
-    Write,
+    Write {
+        is_guarded: bool,
+    },
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
     Resolve(Doubt),
@@ -338,12 +340,14 @@ impl Backend {
         self.answered.get(&group).is_none_or(|at| *at + AVAILABLE_TIME <= now).then_some(group)
     }
 
+    /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`].
     pub(super) fn commit(
         &mut self,
         now: Instant,
         owner: Owner,
         transaction: Transaction,
         mut options: CommitOptions,
+        absences: Absences,
         deadline: Deadline,
     ) {
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
@@ -351,8 +355,13 @@ impl Backend {
         let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
         let is_plain = options == CommitOptions::default();
-        let request =
-            if is_plain { Request::Transaction(transaction) } else { Request::Commit(transaction, options) };
+        let request = if !absences.is_empty() {
+            Request::Guarded(transaction, options, absences)
+        } else if is_plain {
+            Request::Transaction(transaction)
+        } else {
+            Request::Commit(transaction, options)
+        };
         if !is_large {
             return self.submit(now, owner, request, deadline);
         }
@@ -395,10 +404,13 @@ impl Backend {
                 .push_back((owner, Err(Failure::timeout("its keys were busy or unavailable for too long"))));
         }
         let (purpose, until) = match &request {
-            Request::Transaction(transaction) | Request::Commit(transaction, _)
+            Request::Transaction(transaction)
+            | Request::Commit(transaction, _)
+            | Request::Guarded(transaction, ..)
                 if !transaction.is_read_only() =>
             {
-                (Purpose::Write, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
+                let purpose = Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)) };
+                (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
             _ if matches!(owner, Owner::Wait(_) | Owner::PubSub(_)) => (Purpose::Peek, attempt),
@@ -406,7 +418,9 @@ impl Backend {
         };
         let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
         let post = match &request {
-            Request::Transaction(transaction) | Request::Commit(transaction, _) => transaction.post(),
+            Request::Transaction(transaction)
+            | Request::Commit(transaction, _)
+            | Request::Guarded(transaction, ..) => transaction.post(),
             _ => None,
         };
         let post = post
@@ -436,7 +450,7 @@ impl Backend {
             return self.ended.push_back((owner, Err(Failure::cancelled())));
         }
         let is_its_write =
-            |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write);
+            |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
         if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
             self.client.give_up(now, *op);
         }
@@ -532,14 +546,17 @@ impl Backend {
                 self.old_leaders_until = now + OLD_LEADER_TIME;
                 Err(Failure::OldLeader)
             }
-            (Purpose::Write, Err(Error::Unknown(ticket))) => {
+            (Purpose::Write { is_guarded: true }, Err(Error::Refused(Refusal::Forbidden))) => {
+                Ok(Answer::NeverApplies)
+            }
+            (Purpose::Write { .. }, Err(Error::Unknown(ticket))) => {
                 return self.fence(
                     now,
                     ticket.clone(),
                     Flight { owner, purpose: Purpose::Settle(ticket), is_new: false, post, deadline },
                 );
             }
-            (Purpose::Write, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),
+            (Purpose::Write { .. }, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),
             (Purpose::Settle(_), Ok(Answer::NeverApplies)) => {
                 Err(Failure::timeout("its partition did not answer in time"))
             }

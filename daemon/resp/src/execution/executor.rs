@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client::core::data::{Absences, Answer};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Action, Transaction, Verdict, Wanted};
@@ -249,7 +249,7 @@ impl Executor {
             CommitOptions { is_merged, ..CommitOptions::default() },
             Deadline::new(now, unit.deadline, unit.is_pipeline),
         );
-        backend.commit(now, Owner::Direct(unit.owner), transaction, options, deadline);
+        backend.commit(now, Owner::Direct(unit.owner), transaction, options, Absences::new(), deadline);
         self.direct.insert(unit.owner, unit);
     }
 

@@ -114,6 +114,8 @@ pub(super) struct Job {
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.
     is_compact: bool,
+    /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
+    is_unguarded: bool,
     read_bytes: usize,
     evaluation: Evaluation,
     evaluation_start: Instant,
@@ -225,7 +227,7 @@ None => failure,
             {
                 Ok(self.take_turn(cx))
             }
-            // A commit cannot validate that a watched key was absent throughout, so `WATCH` needs a current read.
+            // A stale read could precede the `WATCH`, and a leader before version 0.3.0 cannot guard absent keys.
             _ if may_write && self.units.iter().all(|unit| unit.watches.is_empty()) => {
                 Ok(self.read(cx, Mode::Peek))
             }
@@ -313,7 +315,7 @@ None => failure,
                 Ok(Progress::Waits)
             }
             Phase::Locking => self.on_locked_read(cx, outcome?),
-            Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome?),
+            Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome),
         }
     }
 

@@ -49,6 +49,11 @@ impl Seen {
         self.item.as_ref().map(|item| item.version)
     }
 
+    /// The position of the read, if it found no key.
+    pub(super) fn absent_at(&self) -> Option<LogIndex> {
+        self.item.is_none().then_some(self.at)
+    }
+
     pub(super) fn into_entry(self) -> Option<Entry> {
         self.item.map(|item| Entry { kind: self.collection.map(|stored| stored.kind), ..item.into() })
     }

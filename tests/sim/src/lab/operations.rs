@@ -299,7 +299,7 @@ pub(super) fn while_stalled(
 }
 
 /// Runs until `reached` holds, polling more often than the shortest message delay.
-fn step_until(sim: &mut Cluster, what: &str, reached: impl Fn(&World) -> bool) -> Check {
+pub(super) fn step_until(sim: &mut Cluster, what: &str, reached: impl Fn(&World) -> bool) -> Check {
     let until = sim.world.now() + 10 * SECONDS;
     while !reached(&sim.world) {
         ensure!(sim.world.now() < until, Live, "timed out waiting until {what}: {}", sim.world);

@@ -6,6 +6,7 @@ pub(crate) mod progress;
 pub(crate) mod pubsub;
 #[cfg(test)]
 mod tests;
+pub(crate) mod watches;
 
 use std::time::Duration;
 

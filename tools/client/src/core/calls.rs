@@ -20,7 +20,7 @@ use haystack_wire::queue::Queue as _;
 use haystack_wire::slot::slot_of;
 
 use super::coordinator::Coordinator;
-use super::data::{self, Answer, Completion, Invalid, Request};
+use super::data::{self, Absences, Answer, Completion, Invalid, Request};
 use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
 use super::participants::{Part, Participants};
@@ -172,7 +172,7 @@ impl Data {
             Self::Query(query) => encode_whole(query),
             Self::Turn(request) | Self::Release(request) => encode_whole(request),
             Self::Backup(request) => encode_whole(&**request),
-            Self::Part(part) => Envelope::encode_call(part.options, &part.call),
+            Self::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
         }
     }
 }
@@ -181,7 +181,9 @@ impl Request {
     /// The value of [`Data::bytes`] for this request once it is submitted.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Self::Transaction(transaction) | Self::Commit(transaction, _) => transaction.encoded_len(),
+            Self::Transaction(transaction)
+            | Self::Commit(transaction, _)
+            | Self::Guarded(transaction, ..) => transaction.encoded_len(),
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
@@ -216,9 +218,9 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
         return Err(Invalid::TooLarge { bytes: request.bytes(), limit: TRANSACTION_BYTES_MAX });
     }
     match request {
-        Request::Transaction(transaction) | Request::Commit(transaction, _) => {
-            data::check(transaction, limits)
-        }
+        Request::Transaction(transaction)
+        | Request::Commit(transaction, _)
+        | Request::Guarded(transaction, ..) => data::check(transaction, limits),
         Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
         Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > KEYS_MAX => {
             Err(Invalid::TooManyKeys { count: keys.len(), limit: KEYS_MAX })
@@ -285,10 +287,13 @@ impl Client {
             },
         })?;
         let operation = |data| Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
-        let commit =
-            |transaction, options| operation(Data::Transaction(Coordinator::new(transaction, options)));
+        let commit = |transaction, options| {
+            operation(Data::Transaction(Coordinator::new(transaction, options, Absences::new())))
+        };
         let op = match request {
-            Request::Transaction(transaction) | Request::Commit(transaction, _)
+            Request::Transaction(transaction)
+            | Request::Commit(transaction, _)
+            | Request::Guarded(transaction, ..)
                 if transaction.keys().next().is_none() =>
             {
                 let key = self.register(commit(transaction, CommitOptions::default()))?;
@@ -298,6 +303,9 @@ impl Client {
             }
             Request::Transaction(transaction) => commit(transaction, CommitOptions::default()),
             Request::Commit(transaction, options) => commit(transaction, options),
+            Request::Guarded(transaction, options, absences) => {
+                operation(Data::Transaction(Coordinator::new(transaction, options, absences)))
+            }
             Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),

@@ -24,11 +24,11 @@ use haystack_wire::message::data::{
     Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::calls::{Data, decode_decision, fence, span, take_response, work_time};
-use super::data::{Answer, Completion};
+use super::data::{Absences, Answer, Completion};
 use super::ops::{Key, Op, State};
 use super::participants::{Locking, Participants};
 use super::{Client, OpId};
@@ -42,6 +42,7 @@ pub(super) const PARTICIPANTS_MAX: usize = 16_384;
 pub(super) struct Coordinator {
     transaction: Transaction,
     pub(super) options: CommitOptions,
+    pub(super) absences: Absences,
     /// The transaction's encoded length.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
@@ -81,13 +82,14 @@ pub(super) const TOO_LARGE: Answer =
     Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Failed(Failure::TooLarge) };
 
 impl Coordinator {
-    pub(super) fn new(transaction: Transaction, options: CommitOptions) -> Self {
+    pub(super) fn new(transaction: Transaction, options: CommitOptions, absences: Absences) -> Self {
         let slots = span(transaction.keys().map(|(key, _)| slot_of(key)));
         let slots = slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) });
         let bytes = transaction.encoded_len();
         Self {
             transaction,
             options: CommitOptions { is_immediate: false, ..options },
+            absences,
             bytes,
             slots,
             local: slots,
@@ -138,10 +140,11 @@ impl Coordinator {
             return fence(session, seq, &self.home_key());
         }
         let remote = self.participants.as_ref().map_or_else(Vec::new, |all| all.remote());
+        let guard = guard(&self.absences, self.local, self.transaction.conditions.iter().map(|it| &it.key));
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
         let call = Call::Execute { session, seq, ack_below, transaction, remote };
-        let bytes = Envelope::encode_call(self.options, &call);
+        let bytes = Envelope::encode_guarded(guard.as_ref(), self.options, &call);
         if let Call::Execute { transaction, .. } = call {
             self.transaction = transaction;
         }
@@ -175,6 +178,25 @@ impl Coordinator {
             verdict: self.transaction.evaluate_typed(read, is_collection).0,
         })
     }
+}
+
+/// The guard of a call that lists `keys`, and goes to the partition with these slots.
+pub(super) fn guard<'k>(
+    absences: &Absences,
+    slots: SlotRange,
+    keys: impl Iterator<Item = &'k Bytes>,
+) -> Option<Guard> {
+    let mut guard = None;
+    for (position, key) in (0..).zip(keys) {
+        if let Some(&since) = absences.get(key)
+            && (slots.first..=slots.last).contains(&slot_of(key))
+        {
+            let guard = guard.get_or_insert_with(|| Guard { since, keys: Vec::new() });
+            guard.since = guard.since.min(since);
+            guard.keys.push(position);
+        }
+    }
+    guard
 }
 
 /// Each key of a transaction once, in key order.

@@ -15,11 +15,12 @@ mod task;
 mod token;
 mod watcher;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::{GroupId, SessionId, Version};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
 use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
@@ -64,7 +65,14 @@ pub enum Request {
     /// Like [`Self::Transaction`], with options for its admission by the leaders. `is_immediate` is ignored: the client
     /// sets it on the calls that it sends in parallel.
     Commit(Transaction, CommitOptions),
+    /// Like [`Self::Commit`], but refused as `Forbidden` if one of the absent keys may have been set meanwhile. The
+    /// transaction must write, and have a condition on each of those keys. Leaders before version 0.3.0 refuse it as
+    /// `Malformed`.
+    Guarded(Transaction, CommitOptions, Absences),
 }
+
+/// Keys that were read as absent, each with the log position of that read.
+pub type Absences = BTreeMap<Bytes, LogIndex>;
 
 impl Request {
     /// How long the leader may hold the request. Its deadline should allow for this on top of the usual timeout.

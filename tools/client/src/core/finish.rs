@@ -92,6 +92,7 @@ fn finishes(
         unchanged.extend(key);
     }
     let part = |(slots, updates, unchanged)| Part {
+        guard: None,
         parent,
         slots,
         call: Call::Finish { id, updates, unchanged },

@@ -13,12 +13,13 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Base;
-use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::message::turn::{CommitOptions, Guard};
 use haystack_wire::slot::slot_of;
 
 use super::calls::Data;
 use super::calls::work_time;
-use super::coordinator::distinct_keys;
+use super::coordinator::{distinct_keys, guard};
+use super::data::Absences;
 use super::operation::Work;
 use super::ops::{Bound, Key, Op};
 
@@ -100,6 +101,7 @@ pub(super) struct Part {
     pub(super) slots: SlotRange,
     pub(super) call: Call,
     pub(super) options: CommitOptions,
+    pub(super) guard: Option<Guard>,
 }
 
 impl Part {
@@ -220,7 +222,13 @@ impl Participants {
         (last < self.id.home).then(|| start..self.keys.partition_point(|planned| planned.slot <= last))
     }
 
-    pub(super) fn prepare(&self, parent: Key, range: Range<usize>, options: CommitOptions) -> Part {
+    pub(super) fn prepare(
+        &self,
+        parent: Key,
+        range: Range<usize>,
+        options: CommitOptions,
+        absences: &Absences,
+    ) -> Part {
         let keys = &self.keys[range];
         let call = Call::Prepare {
             id: self.id,
@@ -229,7 +237,8 @@ impl Participants {
             keys: keys.iter().map(|planned| planned.wanted.clone()).collect(),
         };
         let slots = SlotRange { first: keys[0].slot, last: keys[keys.len() - 1].slot };
-        Part { parent: Some(parent), slots, call, options }
+        let guard = guard(absences, slots, keys.iter().map(|planned| &planned.wanted.key));
+        Part { parent: Some(parent), slots, call, options, guard }
     }
 
     /// If a participant has started a new history since it locked its keys, and so may have lost the locks, returns

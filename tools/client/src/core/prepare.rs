@@ -80,8 +80,8 @@ impl Client {
         if is_immediate {
             deadline = deadline.min(now + PARALLEL_WAIT_MIN.max(self.answer_time.bound() * 2));
         }
-        let part =
-            participants.prepare(key, range.clone(), CommitOptions { is_immediate, ..coordinator.options });
+        let options = CommitOptions { is_immediate, ..coordinator.options };
+        let part = participants.prepare(key, range.clone(), options, &coordinator.absences);
         let bound =
             map.partition_of(part.slots.last).map(|at| Bound { cluster: map.cluster, history: at.history });
         let prepare = self.ops.insert(part.into_op(deadline, bound));

@@ -15,6 +15,7 @@ use super::*;
 mod collections;
 mod counts;
 mod fairness;
+mod guards;
 mod options;
 mod waits;
 

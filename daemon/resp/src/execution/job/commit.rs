@@ -1,7 +1,7 @@
 //! Ends a job: commits its writes and messages, or validates its reads.
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::{Absences, Answer, Request};
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::CommitOptions;
@@ -11,7 +11,7 @@ use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::view::Need;
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
-use crate::execution::unit::Step;
+use crate::execution::unit::{Done, Step};
 
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
@@ -101,6 +101,16 @@ impl Job {
         Ok(self.submit(cx, Phase::Committing, transaction))
     }
 
+    /// The absent keys that the evaluated transactions watch. They have no version that a condition could test.
+    fn absences(&self) -> Absences {
+        let evaluated = self.units.iter().zip(&self.evaluation.results);
+        evaluated
+            .filter(|(_, done)| !matches!(done, Ok(Done::Aborted)))
+            .flat_map(|(unit, _)| &unit.watches)
+            .filter_map(|watch| self.inputs.seen[&watch.key].absent_at().map(|at| (watch.key.clone(), at)))
+            .collect()
+    }
+
     pub(super) fn submit(
         &mut self,
         cx: &mut Context<'_>,
@@ -115,13 +125,38 @@ impl Job {
                 && transaction.then.iter().any(|op| self.inputs.is_drained_by(op)),
             ..CommitOptions::default()
         };
-        cx.backend.commit(cx.now, Owner::Part(Reader::Job(self.id), 0), transaction, options, self.deadline);
+        let is_unguarded = self.is_unguarded
+            || cx.backend.has_old_leaders(cx.now)
+            || cx.backend.mutation.is("WatchUnguarded");
+        let absences = if is_unguarded { Absences::new() } else { self.absences() };
+        let owner = Owner::Part(Reader::Job(self.id), 0);
+        cx.backend.commit(cx.now, owner, transaction, options, absences, self.deadline);
         self.phase = phase;
         Progress::Waits
     }
 
-    pub(super) fn on_committed(&mut self, cx: &mut Context<'_>, answer: Answer) -> Result<Progress, Failure> {
-        match answer {
+    pub(super) fn on_committed(
+        &mut self,
+        cx: &mut Context<'_>,
+        outcome: Result<Answer, Failure>,
+    ) -> Result<Progress, Failure> {
+        if outcome.as_ref().is_err_and(Failure::is_level_too_low)
+            && !self.is_unguarded
+            && !self.absences().is_empty()
+        {
+            self.is_unguarded = true;
+            return Ok(self.take_turn(cx));
+        }
+        match outcome? {
+            // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
+            Answer::NeverApplies if self.has_turn() && self.evaluation.writers.len() > 1 => {
+                Err(Failure::Unmergeable)
+            }
+            // A guard also fails for a write that turns out to change nothing, so only the next read may abort `EXEC`.
+            Answer::NeverApplies => {
+                self.conflicts += 1;
+                Ok(self.take_turn(cx))
+            }
             Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
             Answer::Executed { verdict, .. } => {
                 // The commit has ended the turn in every partition.
@@ -146,7 +181,10 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if self.units[0].is_queued && (self.has_turn() || cx.backend.has_old_leaders(cx.now)) {
+        } else if self.units[0].is_queued && (self.has_turn() || cx.backend.has_old_leaders(cx.now))
+            // A locking read would not tell whether a watched key was set and deleted again.
+            && self.absences().is_empty()
+        {
             // Even during a turn, keys expire and an absent key appears changed if it shares a bucket with a deleted one.
             let read = |(key, need): (&Bytes, &Need)| Op {
                 key: key.clone(),

@@ -1,11 +1,11 @@
 //! The same requests get the same replies from a cluster and from a real server.
 //!
 //! `HAYSTACK_REDIS_SERVER` overrides the reference server (default `redis-server`), and `HAYSTACK_REDIS_SEEDS` the
-//! number of random seeds. A few seeds beyond the default range hit a documented difference: WATCH does not notice when
-//! a single commit creates and deletes a key.
+//! number of random seeds.
 
 mod collections;
 mod pubsub;
+mod watches;
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command, Stdio};

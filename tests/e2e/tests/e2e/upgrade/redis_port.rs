@@ -94,6 +94,9 @@ fn string_commands_work_throughout_an_upgrade_from_the_second_release() {
             let commands =
                 format!("SET {key} '' GET; GETSET {key} 1; TYPE {key}; APPEND {key} 2; GETDEL {key}");
             assert_eq!(redis.pipeline(&commands), "$-1; $0; +string; :2; $2 12");
+            // An old leader does not understand the guard of an absent key.
+            let replies = redis.pipeline(&format!("WATCH {key}; MULTI; INCR {key}; EXEC; DEL {key}"));
+            assert_eq!(replies, "+OK; +OK; +QUEUED; *1 :1; :1");
         }
         // This transaction has the most operations that level 3 allows.
         let absent: String = (0..9_996).map(|key| format!(" {key}")).collect();

@@ -43,5 +43,12 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
         assert_eq!(Envelope::wrap(options, &encoded), bytes);
         assert_eq!(Envelope::open(&bytes), Some(Envelope { options, call: encoded.clone() }));
         assert_eq!((Kind::of(&bytes), read::<Call>(&bytes).ok()), (Kind::Call, None));
+        assert_eq!(Guard::of(&bytes), None);
     }
+    let guard = Guard { since: LogIndex(9), keys: vec![0, 3] };
+    let bytes = Envelope::encode_guarded(Some(&guard), plain, &call);
+    assert_eq!(bytes, unhex("1e 09 02 00 03 00 00 00 00 11 05 40c8 07 0102 43e8 00 00"));
+    assert_eq!(Guard::of(&bytes), Some(guard));
+    assert_eq!(Envelope::open(&bytes), Some(Envelope { options: plain, call: encoded }));
+    assert_eq!((Kind::of(&bytes), read::<Call>(&bytes).ok()), (Kind::Call, None));
 }
