@@ -10,6 +10,7 @@ pub mod data;
 pub mod directory;
 pub mod election;
 pub(crate) mod format;
+pub mod forward;
 pub mod maintenance;
 pub mod membership;
 pub mod memory;

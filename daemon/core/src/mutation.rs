@@ -202,6 +202,19 @@ mutations! {
         /// missed it.
         HistoryDroppedSilently,
     }
+    /// Mutations of forwarded commands.
+    FORWARDING {
+        /// A transaction commits although the number of one of its receipts is used or fenced.
+        ReceiptUnchecked,
+        /// A transaction commits without caching the replies of its receipts.
+        ReceiptNotStored,
+        /// The replies of receipts are cached although a condition of their transaction has failed.
+        ReceiptStoredOnFailure,
+        /// A partition accepts a receipt for a slot that it does not own.
+        ReceiptOfForeignSlot,
+        /// An origin sends a payload again although an earlier attempt is unanswered.
+        PayloadResent,
+    }
     /// Mutations of automatic splits.
     SPLITS {
         /// A partition is split although one slot has nearly all of its bytes or load.

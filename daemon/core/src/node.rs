@@ -27,6 +27,7 @@ use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
+use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::view::ViewMessage;
@@ -178,6 +179,26 @@ impl Node {
     /// If `keys` contains no cluster key, or the node was started without keys. The previous keys then stay in use.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
         self.transport.set_keys(now, keys)
+    }
+
+    /// Sets whether this daemon has an executor for forwarded commands; at first it has none. Commands that were already
+    /// taken can be answered either way.
+    pub const fn set_executor(&mut self, has_executor: bool) {
+        self.worker.set_executor(has_executor);
+    }
+
+    /// The next forwarded command for the executor. Commands arrive in [`Self::handle_datagram`].
+    #[inline]
+    pub fn poll_forwarded(&mut self) -> Option<Forwarded> {
+        self.worker.poll_forwarded()
+    }
+
+    /// Sends the executor's answer to a command's origin. The command's receipt must be committed, or else the command
+    /// must never have an effect. With `None`, or an oversized answer, the number is fenced and the log decides.
+    /// A handle that has timed out is ignored.
+    pub fn answer_forwarded(&mut self, now: Instant, handle: u64, answer: Option<Bytes>) {
+        self.worker.answer_forwarded(handle, answer);
+        self.drain_worker(now);
     }
 
     /// Records the size of the driver's buffers, for the metrics.

@@ -81,6 +81,7 @@ mod overlays;
 mod pending;
 mod prefetch;
 mod read;
+mod receipts;
 mod records;
 mod removals;
 mod restore;

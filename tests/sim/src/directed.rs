@@ -12,7 +12,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
 use crate::lab::redis::{batching, blocking, progress, pubsub, watches};
-use crate::lab::{copies, durable, large, placement, splits};
+use crate::lab::{copies, durable, forwarding, large, placement, splits};
 
 /// A schedule with a name.
 #[derive(Clone, Copy, Debug)]
@@ -71,6 +71,11 @@ impl Schedule {
         TailUnscaled => in_both_modes(large::a_failover_with_a_lagging_follower),
         SplitAtOnce => over_seeds(large::a_split_with_a_straggler),
         SplitLoggedEarly => once(large::a_straggler_that_loses_power),
+        ReceiptUnchecked => over_seeds(forwarding::a_receipt_behind_its_fence),
+        ReceiptNotStored => over_seeds(forwarding::an_executor_that_dies_after_its_commit),
+        ReceiptStoredOnFailure => over_seeds(forwarding::a_receipt_whose_condition_fails),
+        ReceiptOfForeignSlot => over_seeds(forwarding::a_receipt_in_the_wrong_half),
+        PayloadResent => over_seeds(forwarding::an_executor_beside_a_deposed_leader),
         ClockFromUptime => over_seeds(operations::an_expiry_under_changing_leaders),
         ReadIgnoresLock => with_seed_0(operations::a_read_between_commit_and_finish),
         ExpiredWithoutTick => over_seeds(operations::an_expiry_before_a_blackout),

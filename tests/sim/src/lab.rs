@@ -3,6 +3,7 @@
 pub(crate) mod copies;
 pub(crate) mod durable;
 pub(crate) mod failover;
+pub(crate) mod forwarding;
 pub(crate) mod large;
 pub(crate) mod operations;
 pub(crate) mod placement;

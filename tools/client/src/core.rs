@@ -10,6 +10,7 @@ mod coordinator;
 pub mod data;
 mod dispatch;
 mod finish;
+mod forward;
 mod groups;
 mod operation;
 mod ops;
@@ -110,6 +111,8 @@ pub struct Client {
     parked: VecDeque<Key>,
     completions: VecDeque<Completion>,
     data_completions: VecDeque<data::Completion>,
+    /// See [`Self::poll_decided`].
+    decided: VecDeque<OpId>,
     /// The number of submitted operations whose completion has not been collected.
     held: usize,
     /// The number of sessions being closed.
@@ -141,6 +144,8 @@ pub struct Client {
     /// Incremented whenever routes or retry timeouts may change, which invalidates each cached [`Route`](dispatch::Route).
     generation: u64,
     stats: Stats,
+    /// The mutation `PayloadResent`, which only the simulator can enable.
+    resends_payloads: bool,
 }
 
 impl Client {
@@ -194,6 +199,7 @@ impl Client {
             parked: VecDeque::new(),
             completions: VecDeque::new(),
             data_completions: VecDeque::new(),
+            decided: VecDeque::new(),
             held: 0,
             closing: 0,
             finishing: 0,
@@ -211,6 +217,7 @@ impl Client {
             is_submitting: false,
             generation: 0,
             stats: Stats::default(),
+            resends_payloads: false,
         })
     }
 
@@ -428,6 +435,11 @@ impl Client {
     /// The partition map, once a daemon has sent it.
     pub const fn map(&self) -> Option<&PartitionMap> {
         self.map.as_ref()
+    }
+
+    /// A group's presumed leader, from the latest reply or hint.
+    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.groups.get(&group)?.leader
     }
 
     /// Whether the limits allow an operation now, in addition to those under way.

@@ -265,13 +265,18 @@ pub enum Outcome {
     Executed {
         /// The version of the values that it set in its home partition.
         at: Version,
-        /// An encoded [`Decision`](super::data::Decision), as its session remembers it.
+        /// An encoded [`Decision`](super::data::Decision), as its session remembers it, or the
+        /// [reply](super::forward::wrap_reply) to a forwarded command.
         decision: Bytes,
     },
     /// The answer to a query, or to any call other than `Execute`.
     Response(Box<Response>),
     /// The answer to a step of a backup.
     Backup(Box<BackupReply>),
+    /// The leader's executor still has the forwarded command. Another reply to this request may follow.
+    Held,
+    /// The executor gave no answer to the forwarded command, which may have applied. An inquiry settles that.
+    Abandoned,
 }
 
 impl From<BackupReply> for Outcome {

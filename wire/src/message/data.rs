@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::admin::SlotRange;
 use super::census::Census;
 use super::client::Pair;
+use super::forward::Receipt;
 use super::rows::{Excerpt, Type};
 use crate::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
 use crate::slot::slot_of;
@@ -276,6 +277,22 @@ pub enum Call {
     },
     /// Drops some of the oldest recorded changes, because memory is short. Only leaders propose it.
     TrimHistory,
+    /// Like [`Self::Execute`], on behalf of forwarded commands. If a receipt's number cannot be used, nothing changes,
+    /// and the verdict is `Otherwise` with the positions of all such receipts. It needs feature level 5.
+    ExecuteFor {
+        /// The replies to cache if the verdict is `Then`.
+        receipts: Vec<Receipt>,
+        /// See [`Self::Execute`].
+        session: SessionId,
+        /// See [`Self::Execute`].
+        seq: u64,
+        /// See [`Self::Execute`].
+        ack_below: u64,
+        /// See [`Self::Execute`].
+        transaction: Transaction,
+        /// See [`Self::Execute`].
+        remote: Vec<Remote>,
+    },
 }
 
 impl Call {
@@ -291,6 +308,7 @@ impl Call {
                     })
                     || remote.iter().any(|remote| remote.locked.is_collection())
             }
+            Self::ExecuteFor { .. } => true,
             Self::Prepare { keys, .. } => keys.len() > LEVEL_3_OPERATIONS_MAX,
             Self::Subscribe { pattern, .. } => matches!(pattern, Pattern::Feed(_)),
             Self::Finish { updates, unchanged, .. } => {

@@ -151,6 +151,11 @@ impl Envelope {
         [&[Self::TAG], &encode_whole(&options)[..], command].concat().into()
     }
 
+    /// Whether the bytes of a command are a [`Call::ExecuteFor`], with or without an envelope.
+    pub fn has_receipts(command: &Bytes) -> bool {
+        Call::is_execute_for(command) || Self::open(command).is_some_and(|it| Call::is_execute_for(&it.call))
+    }
+
     /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
     #[inline]
     pub fn open(command: &Bytes) -> Option<Self> {

@@ -41,9 +41,10 @@ impl Guards {
             Ok(Call::Prepare { id, keys, .. }) => {
                 ((id.session, id.seq), keys.into_iter().map(|it| it.key).collect())
             }
-            Ok(Call::Execute { session, seq, transaction, .. }) => {
-                ((session, seq), transaction.conditions.into_iter().map(|it| it.key).collect())
-            }
+            Ok(
+                Call::Execute { session, seq, transaction, .. }
+                | Call::ExecuteFor { session, seq, transaction, .. },
+            ) => ((session, seq), transaction.conditions.into_iter().map(|it| it.key).collect()),
             _ => return Err(Refusal::Malformed),
         };
         // Repeating the position of a long key would multiply the work.
@@ -82,7 +83,10 @@ impl Guards {
             return add((write.session, write.seq), write.change.key());
         }
         match decode_whole(&Bytes::copy_from_slice(command), "call") {
-            Ok(Call::Execute { session, seq, transaction, .. }) => {
+            Ok(
+                Call::Execute { session, seq, transaction, .. }
+                | Call::ExecuteFor { session, seq, transaction, .. },
+            ) => {
                 transaction
                     .ops()
                     .filter(|op| !op.action.is_read())

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{LogIndex, NodeId, ViewId};
+use haystack_wire::ids::{LogIndex, NodeId, SessionId, ViewId};
 use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
@@ -25,6 +25,7 @@ use crate::broadcast::{Role, Vote};
 use crate::directory::machine::DirectoryCommand;
 use crate::election::Election;
 use crate::mutation::mutated;
+use crate::store::Admitted;
 
 impl Group {
     #[inline]
@@ -122,6 +123,17 @@ impl Group {
                 self.requests.on_read(cx, reply_to, id, target)
             }
         }
+    }
+
+    /// Records a use of a forwarded command's session, and checks its number by admitting its `fence` without appending
+    /// it. [`Admitted::Append`] means that the number is unused so far.
+    pub(crate) fn admit_forward(
+        &mut self,
+        now: Instant,
+        session: SessionId,
+        fence: &Bytes,
+    ) -> Result<Admitted, Refusal> {
+        self.requests.admit_forward(now, &self.replica, session, fence)
     }
 
     /// Handles the bytes of a [`BackupRequest`], in any role.

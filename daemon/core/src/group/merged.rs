@@ -25,7 +25,7 @@ pub(super) fn writes_watched_key(replica: &Replica, call: &Bytes, subscribe_end:
         Ok(Call::Prepare { id, keys, .. }) => {
             keys.iter().any(|wanted| is_watched(&wanted.key) && store.lock_of(id, &wanted.key).is_none())
         }
-        Ok(Call::Execute { transaction, .. }) => transaction
+        Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => transaction
             .ops()
             .filter(|op| !matches!(op.action, Action::Post { .. }))
             .any(|op| !op.action.is_read() && is_watched(&op.key) && store.owned_slot(&op.key).is_ok()),

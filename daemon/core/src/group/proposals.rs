@@ -60,6 +60,11 @@ impl Proposals {
         self.reserved.growth
     }
 
+    /// Keeps a session from expiring that was used without a proposal of its own.
+    pub(super) fn note_use(&mut self, now: Instant, session: SessionId) {
+        self.activity.note(now, session);
+    }
+
     pub(super) fn push(&mut self, now: Instant, proposal: Proposal, admission: Admission) {
         if let Some(session) = admission.session {
             self.activity.note(now, session);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::ids::{LogIndex, SessionId, Slot};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
@@ -375,6 +375,9 @@ impl Requests {
             self.guards.get_or_insert_default().check(cx.replica, guard, command)?;
         }
         let proposed = if needs_stamp(cx.replica, command) {
+            if Call::is_execute_for(command) {
+                self.note_receipts(cx.now, command);
+            }
             cx.clock.propose_stamped(cx.now, cx.replica, command)
         } else {
             cx.replica.broadcast.propose(Entry { kind: EntryKind::Command, body: command })
@@ -397,6 +400,26 @@ impl Requests {
             admission,
         );
         Ok(Some(index))
+    }
+
+    #[inline(never)]
+    fn note_receipts(&mut self, now: Instant, call: &Bytes) {
+        for receipt in Call::receipts(call).into_iter().flatten() {
+            self.proposals.note_use(now, receipt.number.session);
+        }
+    }
+
+    /// See [`Group::admit_forward`](super::Group::admit_forward).
+    pub(super) fn admit_forward(
+        &mut self,
+        now: Instant,
+        replica: &Replica,
+        session: SessionId,
+        fence: &Bytes,
+    ) -> Result<Admitted, Refusal> {
+        let store = replica.store().ok_or(Refusal::Malformed)?;
+        self.proposals.note_use(now, session);
+        store.admit(fence, self.proposals.reservations()).map_err(|refusal| replica.with_epoch(refusal))
     }
 
     /// Decides whether a client's command may be appended.

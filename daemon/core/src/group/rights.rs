@@ -6,6 +6,7 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind};
+use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 
 /// Whether a client with these rights may make the request.
@@ -13,6 +14,10 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
     match &request.body {
         RequestBody::Command(bytes) => match Kind::of(bytes) {
             Kind::Command => rights.write,
+            Kind::Call | Kind::Query if rights == Rights::ALL => true,
+            // An executor trusts the user that a payload names, and an origin trusts the reply in a receipt.
+            Kind::Call if Envelope::has_receipts(bytes) => false,
+            Kind::Query if ForwardRequest::matches(bytes) => false,
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
             Kind::Query if TurnRequest::matches(bytes) => {
                 rights.read && rights.write || permits_turn_request(rights, bytes)
@@ -37,7 +42,9 @@ fn permits_turn_request(rights: Rights, request: &Bytes) -> bool {
 fn returns_values(call: &Bytes) -> bool {
     let envelope = Envelope::open(call);
     match decode_whole(envelope.as_ref().map_or(call, |envelope| &envelope.call), "call") {
-        Ok(Call::Execute { transaction, .. }) => transaction.ops().any(|op| op.action.is_read()),
+        Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
+            transaction.ops().any(|op| op.action.is_read())
+        }
         Ok(Call::Prepare { keys, .. }) => keys.iter().any(|wanted| wanted.needs_value),
         Ok(Call::Recover { .. } | Call::Subscribe { .. }) => true,
         Ok(Call::Finish { .. } | Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory)

@@ -7,6 +7,7 @@ mod backups;
 mod budgets;
 mod dirty;
 mod durability;
+mod forwards;
 mod histories;
 mod integrity;
 mod load;
@@ -39,7 +40,8 @@ use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBo
 use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query, Response};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
-use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS, LEVEL_MAX};
+use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
+use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
@@ -57,6 +59,7 @@ use crate::stats::Stats;
 use crate::storage::Journal;
 use dirty::Dirty;
 use durability::Durability;
+use forwards::Forwards;
 use integrity::Integrity;
 use load::LoadMeter;
 use memory::MemoryLimiter;
@@ -80,6 +83,7 @@ pub(super) struct Worker {
     timers: GroupTimers,
     reclaimer: Reclaimer,
     throttle: Throttle,
+    forwards: Forwards,
     outputs: Sink,
     /// The latest partition map, set by the control component.
     map: Option<Arc<PartitionMap>>,
@@ -121,6 +125,7 @@ impl Worker {
             timers: GroupTimers::default(),
             reclaimer: Reclaimer::default(),
             throttle: Throttle::default(),
+            forwards: Forwards::default(),
             outputs: Sink::new(),
             map: None,
             may_host: false,
@@ -144,8 +149,15 @@ impl Worker {
         self.snapshots.note_client_traffic(now);
         self.dirty.visit(&self.groups, request.group);
         let kind = if let RequestBody::Command(bytes) = &request.body { Some(Kind::of(bytes)) } else { None };
-        if kind.is_some_and(|kind| kind != Kind::Command) && !self.level_allows(request) {
-            return self.refuse(to, request, Refusal::Malformed);
+        if kind.is_some_and(|kind| kind != Kind::Command)
+            && let RequestBody::Command(command) = &request.body
+        {
+            if ForwardRequest::matches(command) {
+                return self.on_forward(now, to, rights, request, command);
+            }
+            if !self.level_allows(request.group, command) {
+                return self.refuse(to, request, Refusal::Malformed);
+            }
         }
         self.load.count(request);
         if kind == Some(Kind::Query)
@@ -205,12 +217,14 @@ impl Worker {
     /// Whether the cluster's feature level allows this call or query. Only the leader checks. A store whose clock has
     /// started has already applied such calls, which proves `LEVEL_DATA` even if this node has not learned of that
     /// level yet.
-    fn level_allows(&self, request: &Request) -> bool {
-        let id = request.group;
-        if self.mode.level >= LEVEL_MAX {
+    fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
+        if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command) {
+            return !self.groups.get(&id).is_some_and(Group::leads);
+        }
+        if self.mode.level >= LEVEL_COLLECTIONS {
             return true;
         }
-        if matches!(&request.body, RequestBody::Command(bytes) if exceeds_level(bytes, self.mode.level)) {
+        if exceeds_level(command, self.mode.level) {
             // Likewise, a store with collections proves their level.
             let has_collections = |group: &Group| group.store().is_some_and(|store| store.has_collections());
             return self.groups.get(&id).is_none_or(|group| !group.leads() || has_collections(group));
@@ -453,6 +467,7 @@ impl Worker {
         self.review_lags(now);
         self.check_storage(now, responds);
         self.expire_quarantine(now);
+        self.expire_forwards(now);
     }
 
     pub(super) const fn mode(&self) -> &ClusterMode {

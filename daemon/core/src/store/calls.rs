@@ -11,6 +11,7 @@ use haystack_wire::message::data::{
     Action, Call, Change, Decision, Expiry, Failure, Kind, Locked, Op, OpResult, Remote, Response,
     TRANSACTION_BYTES_MAX, Transaction, TransactionId, UNCOMMITTED, Update, Verdict,
 };
+use haystack_wire::message::forward::{Number, Receipt};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Store;
@@ -103,7 +104,10 @@ impl Store {
         self.advance_clock(time);
         Some(match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
-                self.execute(session, seq, ack_below, &transaction, &remotes(&remote))
+                self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &[])
+            }
+            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+                self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &receipts)
             }
             Call::Prepare { id, patience_ms, growth, keys } => self.prepare(id, patience_ms, growth, &keys),
             Call::Finish { id, updates, unchanged } => self.finish(id, &updates, &unchanged),
@@ -168,6 +172,7 @@ impl Store {
         ack_below: u64,
         transaction: &Transaction,
         remotes: &Remotes<'_>,
+        receipts: &[Receipt],
     ) -> Outcome {
         let home = self.owned(transaction.home().map_or(Slot(0), |(_, slot)| slot));
         let Some(session) = self.sessions.get(id) else { return self.unknown(home) };
@@ -190,7 +195,12 @@ impl Store {
         if local_keys(transaction, remotes).any(|key| self.blocks_writes(key)) {
             return Outcome::Refused(Refusal::Overloaded);
         }
-        let answer = Answer::Executed(Box::new((self.current_version(), self.commit(transaction, remotes))));
+        let decision = if receipts.is_empty() {
+            self.commit(transaction, remotes)
+        } else {
+            self.commit_for(Number { session: id, seq, ack_below, slot }, transaction, remotes, receipts)
+        };
+        let answer = Answer::Executed(Box::new((self.current_version(), decision)));
         self.stats.transactions += 1;
         self.remember(id, ack_below, CachedReply { seq, slot, answer })
     }
@@ -211,7 +221,7 @@ impl Store {
     }
 
     /// Evaluates a transaction, applies its local changes, and returns the encoded decision.
-    fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
+    pub(super) fn commit(&mut self, transaction: &Transaction, remotes: &Remotes<'_>) -> Bytes {
         let tested = transaction.conditions.iter().map(|condition| &condition.key);
         self.prefetch_keys(tested.chain(transaction.then.iter().map(|op| &op.key)));
         if remotes.is_empty()

@@ -17,7 +17,7 @@
 //! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
 //! written, 2 deleted nothing, 3 deleted a value, 4 mismatch with nothing, 5 mismatch with a value, 6 transaction.
 //! Kinds 3 and 5 add the version (group, index) of the record that was found. Kind 5 then adds its value, and kind 6
-//! adds the decision, each as length and bytes.
+//! adds the decision or a forwarded command's wrapped reply, each as length and bytes.
 //!
 //! Records in key order: length of the key, version (group, index), length of the value, key, value. The rows of
 //! a table look the same.

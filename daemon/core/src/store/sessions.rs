@@ -29,7 +29,7 @@ pub(super) enum Answer {
     Written(GroupId, LogIndex),
     /// A delete or a failed CAS.
     Saw(Box<(Version, Effect)>),
-    /// A transaction, and its encoded decision.
+    /// A transaction, and its encoded decision; or a forwarded command, and its wrapped reply.
     Executed(Box<(Version, Bytes)>),
 }
 

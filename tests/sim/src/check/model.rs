@@ -16,6 +16,7 @@ use haystack_wire::message::client::{
 use haystack_wire::message::data::{
     Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
 };
+use haystack_wire::message::forward::{Number, Receipt};
 use haystack_wire::slot::slot_of;
 
 #[derive(Debug, Default)]
@@ -29,7 +30,7 @@ struct Session {
 #[derive(Clone, Copy, Debug)]
 enum SessionOp<'a> {
     Write(&'a Write),
-    Execute(&'a Transaction, &'a [Remote]),
+    Execute(&'a Transaction, &'a [Remote], &'a [Receipt]),
     Fence(Slot),
 }
 
@@ -38,7 +39,7 @@ impl<'a> SessionOp<'a> {
         match self {
             Self::Fence(slot) => slot,
             Self::Write(write) => slot_of(write.key()),
-            Self::Execute(transaction, _) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
+            Self::Execute(transaction, ..) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
         }
     }
 
@@ -47,7 +48,7 @@ impl<'a> SessionOp<'a> {
         match self {
             Self::Fence(_) => Vec::new(),
             Self::Write(write) => vec![write.key()],
-            Self::Execute(transaction, remote) => {
+            Self::Execute(transaction, remote, _) => {
                 let is_local = |key: &&Bytes| remote.iter().all(|remote| remote.key != *key);
                 transaction.keys().map(|(key, _)| key).filter(is_local).collect()
             }
@@ -132,6 +133,8 @@ pub(crate) struct Model {
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
     /// The transactions that were evaluated.
     pub(crate) executed: BTreeMap<LogIndex, (Transaction, Verdict)>,
+    /// The first slot that this group owns, if it came from a split.
+    first: Slot,
     /// The last slot that this group owns.
     last: Slot,
     /// Each split's log index, and the first slot that it moved.
@@ -159,6 +162,7 @@ impl Model {
             collections: BTreeMap::new(),
             locks: BTreeMap::new(),
             executed: BTreeMap::new(),
+            first: Slot(0),
             last: Slot(u16::MAX),
             given: Vec::new(),
             sessions: BTreeMap::new(),
@@ -204,7 +208,7 @@ impl Model {
     /// Moves the slots from `at` upwards to the group `new`, after the entry at `stop`.
     pub(crate) fn split(&mut self, stop: LogIndex, at: Slot, new: GroupId) -> Self {
         let mut half = Self::new(new);
-        (half.len, half.last) = (stop.0 + 1, self.last);
+        (half.len, half.first, half.last) = (stop.0 + 1, at, self.last);
         let past = self.keys.iter().filter(|(key, _)| slot_of(key) >= at && slot_of(key) <= self.last);
         half.keys.extend(past.map(|(key, past)| (key.clone(), past.clone())));
         half.clock = self.clock;
@@ -359,20 +363,28 @@ impl Model {
                 self.writes.push(Effective { index, session: id, seq, write: write.clone() });
                 (Outcome::Applied { at: self.version(index), effect }, floor)
             }
-            SessionOp::Execute(transaction, remote) => (self.execute(index, transaction, remote), floor),
+            SessionOp::Execute(transaction, remote, receipts) => {
+                let own = Number { session: id, seq, ack_below: floor, slot };
+                (self.execute_for(index, own, transaction, remote, receipts), floor)
+            }
             SessionOp::Fence(_) => {
                 self.rare.never_applies += 1;
                 (Outcome::NeverApplies, floor.max((seq + 1).saturating_sub(SESSION_WINDOW)))
             }
         };
+        self.remember(Number { session: id, seq, ack_below: floor, slot }, &outcome);
+        outcome
+    }
+
+    fn remember(&mut self, Number { session: id, seq, ack_below, slot }: Number, outcome: &Outcome) {
         let before = self.effects.insert((id, seq), outcome.clone());
         assert!(before.is_none(), "the model itself applies {id:?} {seq} once");
         if let Some(session) = self.sessions.get_mut(&id) {
+            let floor = ack_below.max(session.ack_below);
             session.ack_below = floor;
             session.replies.retain(|seq, _| *seq >= floor);
             session.replies.insert(seq, (slot, outcome.clone()));
         }
-        outcome
     }
 
     fn write(&mut self, index: u64, write: &Write) -> Effect {

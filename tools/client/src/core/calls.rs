@@ -15,12 +15,16 @@ use haystack_wire::message::data::{
     Call, Change, Decision, EventKind, Item, KEYS_MAX, OpResult, Query, Response, TRANSACTION_BYTES_MAX,
     UNCOMMITTED, Verdict, WATCH_WAIT_MAX_MS,
 };
+use haystack_wire::message::forward::{
+    PAYLOAD_BYTES_MAX, RECEIPT_BYTES_MAX, RECEIPTS_MAX, Receipt, reply_in,
+};
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::queue::Queue as _;
 use haystack_wire::slot::slot_of;
 
 use super::coordinator::Coordinator;
-use super::data::{self, Absences, Answer, Completion, Invalid, Request};
+use super::data::{self, Absences, Answer, Completion, EXECUTE_OVERHEAD, Invalid, Request};
+use super::forward::{Forward, answer_in};
 use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
 use super::participants::{Part, Participants};
@@ -31,6 +35,7 @@ use crate::error::{Error, Ticket, Usage};
 #[derive(Debug)]
 pub(super) enum Data {
     Transaction(Coordinator),
+    Forward(Forward),
     Resolve(Ticket),
     Query(Query),
     Turn(TurnRequest),
@@ -75,6 +80,7 @@ impl Data {
             Self::Query(Query::Read { keys } | Query::Observe { keys }) => {
                 span(keys.iter().map(|wanted| slot_of(&wanted.key)))
             }
+            Self::Forward(forward) => span([slot_of(&forward.key)].into_iter()),
             Self::Query(Query::Census { slot }) => span([*slot].into_iter()),
             Self::Query(
                 Query::List { slots, .. }
@@ -104,14 +110,14 @@ impl Data {
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
     /// measures the cluster's speed.
     pub(super) fn is_prompt(&self) -> bool {
-        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }))
+        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_))
     }
 
     /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
     pub(super) const fn is_idempotent(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
-            Self::Resolve(_) => false,
+            Self::Forward(_) | Self::Resolve(_) => false,
             Self::Query(_)
             | Self::Turn(_)
             | Self::Part(_)
@@ -126,7 +132,7 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
             Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) => true,
-            Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
+            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
         }
     }
 
@@ -152,28 +158,30 @@ impl Data {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Transaction(coordinator) => coordinator.bytes,
+            Self::Forward(forward) => forward.key.len() + forward.payload.len(),
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
             Self::Part(_) | Self::Release(_) | Self::Fence(..) | Self::Backup(_) => 0,
         }
     }
+}
 
-    /// Encodes the command for the request's next attempt.
-    pub(super) fn encode(
-        &mut self,
-        session: Option<(SessionId, u64)>,
-        ack_below: u64,
-        is_fencing: bool,
-    ) -> Bytes {
-        match self {
-            Self::Transaction(coordinator) => coordinator.encode(session, ack_below, is_fencing),
-            Self::Resolve(ticket) | Self::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
-            Self::Query(query) => encode_whole(query),
-            Self::Turn(request) | Self::Release(request) => encode_whole(request),
-            Self::Backup(request) => encode_whole(&**request),
-            Self::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
-        }
+impl Op {
+    /// Encodes the command for the next attempt of a call or query.
+    pub(super) fn encode_data(&mut self) -> Option<Bytes> {
+        let may_be_held = self.may_be_appended();
+        Some(match self.work.data_mut()? {
+            Data::Transaction(coordinator) => {
+                coordinator.encode(self.session, self.ack_below, self.is_fencing)
+            }
+            Data::Forward(forward) => forward.encode(self.session?, self.ack_below, may_be_held),
+            Data::Resolve(ticket) | Data::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
+            Data::Query(query) => encode_whole(query),
+            Data::Turn(request) | Data::Release(request) => encode_whole(request),
+            Data::Backup(request) => encode_whole(&**request),
+            Data::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
+        })
     }
 }
 
@@ -184,6 +192,10 @@ impl Request {
             Self::Transaction(transaction)
             | Self::Commit(transaction, _)
             | Self::Guarded(transaction, ..) => transaction.encoded_len(),
+            Self::CommitFor(transaction, _, receipts) => {
+                transaction.encoded_len() + receipts.iter().map(Receipt::encoded_len).sum::<usize>()
+            }
+            Self::Forward { key, payload } => key.len() + payload.len(),
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
@@ -212,6 +224,10 @@ fn keys_of(query: &Query) -> impl Iterator<Item = &Bytes> {
         .chain(awaited.iter().map(|awaited| &awaited.key))
 }
 
+const fn check_size(bytes: usize, limit: usize) -> Result<(), Invalid> {
+    if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
+}
+
 fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
     // Many long keys can make a query too large for a daemon to decode.
     if matches!(request, Request::Query(_) | Request::Turn(_)) && request.bytes() > TRANSACTION_BYTES_MAX {
@@ -221,6 +237,18 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
         Request::Transaction(transaction)
         | Request::Commit(transaction, _)
         | Request::Guarded(transaction, ..) => data::check(transaction, limits),
+        Request::CommitFor(_, _, receipts) if receipts.len() > RECEIPTS_MAX => {
+            Err(Invalid::TooManyReceipts { count: receipts.len(), limit: RECEIPTS_MAX })
+        }
+        Request::CommitFor(transaction, _, receipts) => {
+            data::check(transaction, limits)?;
+            check_size(receipts.iter().map(|receipt| receipt.reply.len()).sum(), RECEIPT_BYTES_MAX)?;
+            check_size(request.bytes(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD)
+        }
+        Request::Forward { key, payload } => {
+            data::check_key(key, limits)?;
+            check_size(payload.len(), PAYLOAD_BYTES_MAX)
+        }
         Request::Resolve(ticket) => Ok(data::check_key(&ticket.key, limits)?),
         Request::Query(Query::Read { keys } | Query::Observe { keys }) if keys.len() > KEYS_MAX => {
             Err(Invalid::TooManyKeys { count: keys.len(), limit: KEYS_MAX })
@@ -290,14 +318,21 @@ impl Client {
         let commit = |transaction, options| {
             operation(Data::Transaction(Coordinator::new(transaction, options, Absences::new())))
         };
+        let receipts =
+            if let Request::CommitFor(.., receipts) = &request { receipts.len() as i64 } else { 0 };
         let op = match request {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
             | Request::Guarded(transaction, ..)
+            | Request::CommitFor(transaction, ..)
                 if transaction.keys().next().is_none() =>
             {
                 let key = self.register(commit(transaction, CommitOptions::default()))?;
-                let answer = Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) };
+                // A transaction without keys has no home that could use a receipt.
+                let unusable = (0..receipts).map(OpResult::Number).collect();
+                let verdict =
+                    if receipts == 0 { Verdict::Then(Vec::new()) } else { Verdict::Otherwise(unusable) };
+                let answer = Answer::Executed { at: UNCOMMITTED, verdict };
                 self.complete_data(now, key, Ok(answer));
                 return Ok(key.id());
             }
@@ -306,6 +341,15 @@ impl Client {
             Request::Guarded(transaction, options, absences) => {
                 operation(Data::Transaction(Coordinator::new(transaction, options, absences)))
             }
+            Request::CommitFor(transaction, options, receipts) => operation(Data::Transaction(
+                Coordinator::new(transaction, options, Absences::new()).with_receipts(receipts),
+            )),
+            Request::Forward { key, payload } => operation(Data::Forward(Forward {
+                key,
+                payload,
+                is_inquiring: false,
+                is_resent: self.resends_payloads,
+            })),
             Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),
@@ -325,7 +369,14 @@ impl Client {
     pub fn poll_data_completion(&mut self) -> Option<Completion> {
         let completion = self.data_completions.pop_oldest()?;
         self.held -= 1;
+        self.decided.retain(|op| *op != completion.op);
         Some(completion)
+    }
+
+    /// Returns the next [`Request::CommitFor`] across partitions that has committed with the verdict `Then`. Its
+    /// completion follows when its keys are unlocked. An operation is not returned after its completion was collected.
+    pub fn poll_decided(&mut self) -> Option<OpId> {
+        self.decided.pop_front()
     }
 
     /// Checks an operation against the slots `owned` by its target partition, and returns whether to send it. If the
@@ -352,6 +403,7 @@ impl Client {
         }
         let answer = match (op.work.data(), outcome) {
             (Some(Data::Fence(..)), Outcome::SessionExpired) => Some(Answer::Expired),
+            (Some(Data::Forward(_)), outcome) => return self.on_forward_outcome(now, key, attempt, outcome),
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
             (
                 Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_)),
@@ -364,7 +416,10 @@ impl Client {
                 Some(Answer::Executed { at: *at, verdict: verdict_of(effect) })
             }
             (Some(&Data::Resolve(Ticket { session, .. })), Outcome::Executed { at, decision }) => {
-                self.resolved_verdict(session, decision).map(|verdict| Answer::Executed { at: *at, verdict })
+                answer_in(decision).or_else(|| {
+                    self.resolved_verdict(session, decision)
+                        .map(|verdict| Answer::Executed { at: *at, verdict })
+                })
             }
             (Some(Data::Resolve(_)), Outcome::NeverApplies) => Some(Answer::NeverApplies),
             (Some(&Data::Resolve(Ticket { session, .. })), Outcome::SessionExpired) => {
@@ -398,6 +453,7 @@ impl Client {
         let effect = match self.resolved_verdict(ticket.session, decision) {
             Some(Verdict::Then(_)) => Effect::Written,
             Some(Verdict::Otherwise(_) | Verdict::Failed(_)) => Effect::Mismatch { actual: None },
+            None if reply_in(decision).is_some() => Effect::Written,
             None => return self.stats.malformed += 1,
         };
         self.complete(now, key, Ok(super::Answer::Applied { at, effect }));
@@ -424,7 +480,12 @@ impl Client {
             }
             _ => {}
         }
-        self.hand_back(Completion { op: key.id(), outcome, group: op.group, session: None }, op.bytes);
+        let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
+        self.hand_back(Completion { op: key.id(), outcome, group: op.group, session: op.session }, op.bytes);
+        if let Some((session, seq)) = op.session {
+            self.stats.unknown += u64::from(is_unknown);
+            self.settle(now, session, seq, is_unknown);
+        }
     }
 
     pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize) {

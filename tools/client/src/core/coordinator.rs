@@ -24,6 +24,7 @@ use haystack_wire::message::data::{
     Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, TurnRequest};
 use haystack_wire::slot::slot_of;
 
@@ -43,7 +44,9 @@ pub(super) struct Coordinator {
     transaction: Transaction,
     pub(super) options: CommitOptions,
     pub(super) absences: Absences,
-    /// The transaction's encoded length.
+    /// `None` unless the request is a `CommitFor`.
+    receipts: Option<Vec<Receipt>>,
+    /// The encoded length of the transaction and its receipts.
     pub(super) bytes: usize,
     /// The slot range that spans all of the transaction's keys.
     slots: SlotRange,
@@ -90,6 +93,7 @@ impl Coordinator {
             transaction,
             options: CommitOptions { is_immediate: false, ..options },
             absences,
+            receipts: None,
             bytes,
             slots,
             local: slots,
@@ -100,6 +104,15 @@ impl Coordinator {
             slow_tries: 0,
             refusal: None,
         }
+    }
+
+    pub(super) fn with_receipts(self, receipts: Vec<Receipt>) -> Self {
+        let bytes = self.bytes + receipts.iter().map(Receipt::encoded_len).sum::<usize>();
+        Self { bytes, receipts: Some(receipts), ..self }
+    }
+
+    fn receipts(&self) -> &[Receipt] {
+        self.receipts.as_deref().unwrap_or_default()
     }
 
     /// See [`Data::work_time`].
@@ -143,9 +156,14 @@ impl Coordinator {
         let guard = guard(&self.absences, self.local, self.transaction.conditions.iter().map(|it| &it.key));
         // Move the transaction into the command and back, because cloning it would slow down increments.
         let transaction = core::mem::take(&mut self.transaction);
-        let call = Call::Execute { session, seq, ack_below, transaction, remote };
+        let call = match self.receipts() {
+            [] => Call::Execute { session, seq, ack_below, transaction, remote },
+            receipts => {
+                Call::ExecuteFor { receipts: receipts.to_vec(), session, seq, ack_below, transaction, remote }
+            }
+        };
         let bytes = Envelope::encode_guarded(guard.as_ref(), self.options, &call);
-        if let Call::Execute { transaction, .. } = call {
+        if let Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } = call {
             self.transaction = transaction;
         }
         bytes
@@ -239,7 +257,9 @@ impl Client {
         let may_be_appended = op.may_be_appended();
         let Some(coordinator) = op.coordinator() else { return false };
         match coordinator.phase {
-            Phase::New if fits && coordinator.transaction.is_read_only() => {
+            Phase::New
+                if fits && coordinator.transaction.is_read_only() && coordinator.receipts().is_empty() =>
+            {
                 coordinator.phase = Phase::Reading(distinct_keys(&coordinator.transaction));
             }
             Phase::Executing if !fits && may_be_appended => op.is_fencing = true,
@@ -349,6 +369,11 @@ impl Client {
         else {
             return self.complete_data(now, key, Ok(answer));
         };
+        if coordinator.receipts.is_some()
+            && matches!(answer, Answer::Executed { verdict: Verdict::Then(_), .. })
+        {
+            self.decided.push_back(coordinator.id.unwrap_or(key.id()));
+        }
         coordinator.phase = Phase::Finishing(Box::new(answer));
         let (state, group) = (core::mem::replace(&mut op.state, State::Waiting), op.group);
         op.wake = op.deadline;

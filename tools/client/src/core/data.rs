@@ -26,6 +26,7 @@ use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
     Transaction, Verdict,
 };
+use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
@@ -50,7 +51,7 @@ pub enum Request {
     /// Runs a transaction at most once, in one partition or across several. Answered by [`Answer::Executed`].
     Transaction(Transaction),
     /// Settles a transaction or a plain write whose outcome is unknown. Answered by [`Answer::Executed`],
-    /// [`Answer::NeverApplies`] or [`Answer::Expired`].
+    /// [`Answer::NeverApplies`] or [`Answer::Expired`]. A forwarded command that applied gives [`Answer::Forwarded`].
     ///
     /// A plain write is reported like the equivalent transaction. A PUT or a successful CAS is `Then([Done])` without a
     /// previous version, a DELETE is `Then([Done])`, and a failed CAS is `Otherwise([Got])`.
@@ -69,6 +70,18 @@ pub enum Request {
     /// transaction must write, and have a condition on each of those keys. Leaders before version 0.3.0 refuse it as
     /// `Malformed`.
     Guarded(Transaction, CommitOptions, Absences),
+    /// Hands a command to the executor beside a partition's leader, at most once. It needs feature level 5 and all
+    /// rights. Answered by [`Answer::Forwarded`], or by [`Answer::NeverApplies`] if it was fenced or there is no executor.
+    Forward {
+        /// The key that selects the partition.
+        key: Bytes,
+        /// The command.
+        payload: Bytes,
+    },
+    /// Like [`Self::Commit`], and if the verdict is `Then`, caches the replies of forwarded commands. If the home
+    /// partition cannot use the numbers of some receipts, nothing changes, and the verdict is `Otherwise` with their
+    /// positions as `Number` results. Receipts need feature level 5 and all rights.
+    CommitFor(Transaction, CommitOptions, Vec<Receipt>),
 }
 
 /// Keys that were read as absent, each with the log position of that read.
@@ -107,6 +120,8 @@ pub enum Answer {
     Expired,
     /// The answer to a step of a backup.
     Backup(Box<BackupReply>),
+    /// The reply to a [`Request::Forward`], from its executor or from its receipt.
+    Forwarded(Bytes),
 }
 
 /// A completed [`Request`].
@@ -156,6 +171,14 @@ pub enum Invalid {
         ms: u64,
         /// The minimum time to live in milliseconds.
         min_ms: u64,
+    },
+    /// A commit has too many receipts.
+    #[error("the commit has {count} receipts; the maximum is {limit}: split it")]
+    TooManyReceipts {
+        /// The number of receipts.
+        count: usize,
+        /// The maximum number of receipts.
+        limit: usize,
     },
     /// A transaction or query has too many distinct keys.
     #[error("the request has {count} keys; the maximum is {limit}: split it")]

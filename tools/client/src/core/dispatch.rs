@@ -45,7 +45,10 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
             let (session, seq, key) = (ticket.session, ticket.seq, ticket.key.clone());
             RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
         }
-        Work::Data(data) => RequestBody::Command(data.encode(op.session, op.ack_below, op.is_fencing)),
+        Work::Data(_) => {
+            let Some(command) = op.encode_data() else { return Ok(()) };
+            RequestBody::Command(command)
+        }
         Work::Open => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
         Work::Close => {
             let Some((session, ack_below)) = op.session else { return Ok(()) };
@@ -447,6 +450,10 @@ impl Client {
         if !op.work.may_repeat() {
             op.wake = op.deadline;
             return self.wheel.arm(key.place, op.deadline);
+        }
+        // A healthy leader is silent while its executor works. Only an unanswered inquiry calls for another daemon.
+        if matches!(op.work.data(), Some(Data::Forward(forward)) if !forward.is_inquiring) {
+            return self.route_again(now, key);
         }
         let retry = link.map_or(self.config.timeouts.retry, |link| self.usual_retry(link));
         if self.awaits_probe(now, key, retry) {

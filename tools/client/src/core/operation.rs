@@ -240,6 +240,7 @@ impl Work {
     /// Whether the request needs a session and a sequence number before it is sent.
     pub(super) const fn needs_session(&self) -> bool {
         matches!(self, Self::User(Operation::Write(_)))
+            || matches!(self.data(), Some(Data::Forward(_)))
             || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
     }
 

@@ -175,6 +175,7 @@ impl Op {
         let key = match (&self.work, self.work.data()) {
             (Work::User(Operation::Write(write)), _) => write.key().clone(),
             (_, Some(Data::Transaction(coordinator))) => coordinator.home_key(),
+            (_, Some(Data::Forward(forward))) => forward.key.clone(),
             _ => return self.work.resolves().cloned(),
         };
         let (session, seq) = self.session?;

@@ -106,6 +106,8 @@ tagged!(Outcome {
     9 => Executed { at: Plain, decision: Blob(TRANSACTION_BYTES_MAX) },
     10 => Response(response: Boxed),
     11 => Backup(reply: Boxed),
+    12 => Held,
+    13 => Abandoned,
 });
 
 tagged!(Effect {

@@ -7,12 +7,13 @@ use super::{
     KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response,
     TTL_MAX_MS, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
-use crate::codec::{Decode as _, DecodeError, Reader, put_varint};
+use crate::codec::{Decode as _, DecodeError, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
 use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::format::{
     Amount, Blob, Boxed, Counter, Flag, Format, Many, Maybe, Plain, record, tagged,
 };
+use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -33,7 +34,8 @@ pub enum Kind {
     Command,
     /// A [`Call`], possibly in an [`Envelope`](crate::message::turn::Envelope).
     Call,
-    /// A [`Query`], a [`TurnRequest`](crate::message::turn::TurnRequest) or a
+    /// A [`Query`], a [`TurnRequest`](crate::message::turn::TurnRequest), a
+    /// [`ForwardRequest`](crate::message::forward::ForwardRequest) or a
     /// [`BackupRequest`](crate::message::backup::BackupRequest).
     Query,
 }
@@ -103,9 +105,20 @@ impl Call {
         encoded.first() == Some(&17)
     }
 
-    /// Whether these are the bytes of a [`Call::Execute`].
+    /// Whether these are the bytes of a [`Call::Execute`] or a [`Call::ExecuteFor`].
     pub fn is_execute(encoded: &[u8]) -> bool {
-        encoded.first() == Some(&16)
+        matches!(encoded, [16 | 24, ..])
+    }
+
+    /// Whether these are the bytes of a [`Call::ExecuteFor`].
+    pub fn is_execute_for(encoded: &[u8]) -> bool {
+        encoded.first() == Some(&24)
+    }
+
+    /// The receipts of an encoded [`Call::ExecuteFor`], without decoding the rest of the call.
+    pub fn receipts(encoded: &Bytes) -> Option<Vec<Receipt>> {
+        Self::is_execute_for(encoded)
+            .then(|| RECEIPTS.get(&mut Reader::shared(&encoded.slice(1..)), "receipts").ok())?
     }
 
     /// Whether these are the bytes of a [`Call::Subscribe`].
@@ -127,6 +140,14 @@ impl Query {
 }
 
 impl Decision {
+    /// Whether the verdict of an encoded decision is [`Verdict::Then`].
+    pub fn is_then(encoded: &Bytes) -> bool {
+        match encoded[..] {
+            [0, verdict, ..] => verdict == 1,
+            _ => matches!(decode_whole(encoded, "decision"), Ok(Self { verdict: Verdict::Then(_), .. })),
+        }
+    }
+
     /// Whether an encoded decision has updates for other partitions.
     pub fn has_updates(encoded: &Bytes) -> bool {
         encoded.first().is_some_and(|count| *count != 0)
@@ -154,6 +175,9 @@ tagged!(Call {
     21 => Tick { free: Amount },
     22 => EndSession { session: Plain, below: Plain },
     23 => TrimHistory,
+    24 => ExecuteFor {
+        receipts: RECEIPTS, session: Plain, seq: Counter, ack_below: Counter, transaction: Plain, remote: PER_KEY,
+    },
 });
 
 tagged!(Query {

@@ -7,6 +7,7 @@ mod backup;
 mod copies;
 mod data;
 mod directory;
+mod forward;
 mod maintenance;
 mod membership;
 mod plan;
@@ -454,8 +455,9 @@ fn requests_match_golden_bytes() {
 #[test]
 fn outcomes_match_golden_bytes() {
     check(&outcomes());
-    let backup = vec![(BackupReply::Done.into(), "0b 01")];
-    has_all_kinds(&[outcomes(), data::outcomes(), backup].concat(), 0, 11);
+    let later = vec![(BackupReply::Done.into(), "0b 01"), (Outcome::Held, "0c"), (Outcome::Abandoned, "0d")];
+    check(&later);
+    has_all_kinds(&[outcomes(), data::outcomes(), later].concat(), 0, 13);
     has_all_kinds(&outcomes()[10..], 1, 11);
 }
 

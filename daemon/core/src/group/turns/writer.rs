@@ -39,7 +39,8 @@ impl Writer {
                 id: WriterId::Prepare(id),
                 keys: keys.into_iter().map(|wanted| wanted.key).collect(),
             }),
-            Call::Execute { session, seq, transaction, remote, .. } => {
+            Call::Execute { session, seq, transaction, remote, .. }
+            | Call::ExecuteFor { session, seq, transaction, remote, .. } => {
                 let mut keys: BTreeSet<&Bytes> = transaction.keys().map(|(key, _)| key).collect();
                 for remote in &remote {
                     keys.remove(&remote.key);

@@ -11,6 +11,7 @@ use haystack_wire::message::data::{
     Action, Call, Change, Expiry, KEYS_MAX, OPERATIONS_MAX, Op, Remote, Response, TRANSACTION_BYTES_MAX,
     Test, Transaction, Verdict, Wanted, parse_number,
 };
+use haystack_wire::message::forward::{RECEIPT_BYTES_MAX, Receipt};
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
@@ -60,7 +61,20 @@ impl Store {
         let mut rows = 0;
         let growth = match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
-                return self.admit_execute(session, seq, ack_below, &transaction, &remote, pending);
+                return self.admit_execute((session, seq), ack_below, &transaction, &remote, &[], pending);
+            }
+            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+                if reply_lens(&receipts).sum::<u64>() > RECEIPT_BYTES_MAX as u64 {
+                    return Err(Refusal::TooLarge { limit: RECEIPT_BYTES_MAX as u64 });
+                }
+                return self.admit_execute(
+                    (session, seq),
+                    ack_below,
+                    &transaction,
+                    &remote,
+                    &receipts,
+                    pending,
+                );
             }
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;
@@ -106,11 +120,11 @@ impl Store {
 
     fn admit_execute(
         &self,
-        id: SessionId,
-        seq: u64,
+        (id, seq): (SessionId, u64),
         ack_below: u64,
         transaction: &Transaction,
         remote: &[Remote],
+        receipts: &[Receipt],
         pending: &mut Pending,
     ) -> Result<Admitted, Refusal> {
         let is_allowed =
@@ -204,13 +218,18 @@ impl Store {
             return Err(Refusal::Overloaded);
         }
         let large_reply = if pins > SMALL_REPLY_BYTES { pins.min(TRANSACTION_BYTES_MAX as u64) } else { 0 };
+        let large_receipts: u64 = reply_lens(receipts).filter(|len| *len > SMALL_REPLY_BYTES).sum();
+        let large_reply = large_reply + large_receipts;
         let pins = (pins + deleted).min(TRANSACTION_BYTES_MAX as u64);
         let results = RESULT_OVERHEAD * operations;
         let charged = pins + touched + if operations > SMALL_OPERATIONS_MAX { results } else { 0 };
         let request = Request { session, id, ack_below, slot };
         // The session's oldest operation is exempt from the reply limit: the client cannot acknowledge later replies
-        // before it has this one.
-        if charged > SMALL_REPLY_BYTES && seq != ack_below {
+        // before it has this one. That operation may be a forwarded command that waits for this commit.
+        if charged > SMALL_REPLY_BYTES
+            && seq != ack_below
+            && receipts.iter().all(|it| it.number.session != id)
+        {
             self.check_pins(&request, charged, pending)?;
         }
         if !self.fits(grown + large_reply, 0, pending) {
@@ -221,15 +240,16 @@ impl Store {
             grown = local.map(|op| self.growth_of(&op.key, &op.action, !sources.contains(&op.key))).sum();
             let freed = session.map_or(0, |session| session.freed(request.forgets_below(pending)));
             if !self.fits(grown + large_reply, freed, pending)
-                && !self.may_exceed_limit(transaction, &remotes, grown, large_reply)
+                && !self.may_exceed_limit(transaction, &remotes, grown, large_reply, large_receipts)
             {
                 return Err(Refusal::Full);
             }
         }
+        let receipts: u64 = receipts.iter().map(|it| it.encoded_len() as u64 + REPLY_OVERHEAD).sum();
         Ok(Admitted::Append(Admission {
             slot: Some(slot),
             session: Some(id),
-            growth: grown + pins + REPLY_OVERHEAD + results,
+            growth: grown + pins + REPLY_OVERHEAD + results + receipts,
             pins: charged,
             sets: Some(longest),
             opens: false,
@@ -281,16 +301,17 @@ impl Store {
     }
 
     /// Whether a full partition admits a transaction that may add `grown` bytes of records and `reply` bytes of cached
-    /// reply. A trial evaluation must leave the records no larger.
+    /// replies, of which `receipts` bytes are in receipts. A trial evaluation must leave the records no larger.
     fn may_exceed_limit(
         &self,
         transaction: &Transaction,
         remotes: &Remotes<'_>,
         grown: u64,
         reply: u64,
+        receipts: u64,
     ) -> bool {
         let (verdict, changes) = self.evaluate(transaction, remotes);
-        let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64);
+        let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64 + receipts);
         let (mut claims_added, mut claims_removed, mut overhead) = (0, 0, 0);
         for (key, change) in changes {
             match (remotes.get(key), &change) {
@@ -368,6 +389,10 @@ impl Store {
         };
         growth <= self.limits.overdraft && growth <= keys.iter().filter_map(replaceable).sum()
     }
+}
+
+fn reply_lens(receipts: &[Receipt]) -> impl Iterator<Item = u64> {
+    receipts.iter().map(|receipt| receipt.reply.len() as u64)
 }
 
 fn is_number(value: &[u8]) -> bool {

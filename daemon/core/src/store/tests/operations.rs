@@ -3,6 +3,7 @@
 mod collections;
 mod feeds;
 mod limits;
+mod receipts;
 
 use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::message::client::VALUE_LIMIT;

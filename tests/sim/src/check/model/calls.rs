@@ -5,8 +5,10 @@ use haystack_wire::codec::{decode_whole, encode_whole};
 use haystack_wire::ids::{LogIndex, SessionId, Version};
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{
-    Call, Change, Decision, EventKind, Expiry, Item, Remote, Transaction, TransactionId, Update,
+    Call, Change, Decision, EventKind, Expiry, Item, OpResult, Remote, Transaction, TransactionId, Update,
+    Verdict,
 };
+use haystack_wire::message::forward::{Number, Receipt, reply_in, wrap_reply};
 use haystack_wire::slot::slot_of;
 
 use super::transaction::evaluate;
@@ -23,8 +25,12 @@ impl Model {
                     session,
                     seq,
                     Some(ack_below),
-                    SessionOp::Execute(&transaction, &remote),
+                    SessionOp::Execute(&transaction, &remote, &[]),
                 );
+            }
+            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+                let execute = SessionOp::Execute(&transaction, &remote, &receipts);
+                self.numbered(index, session, seq, Some(ack_below), execute);
             }
             Call::Prepare { id, keys, .. } => {
                 let is_free = |key| self.locks.get(key).is_none_or(|(holder, _)| *holder == id);
@@ -58,7 +64,7 @@ impl Model {
     pub(super) fn decisions(&self, session: SessionId) -> impl Iterator<Item = LogIndex> {
         let replies = self.sessions.get(&session).into_iter().flat_map(|session| session.replies.values());
         replies.filter_map(|(_, reply)| match reply {
-            Outcome::Executed { at, decision } => {
+            Outcome::Executed { at, decision } if reply_in(decision).is_none() => {
                 let decision: Decision = decode_whole(decision, "decision").expect("the model encoded it");
                 (!decision.updates.is_empty()).then_some(at.index)
             }
@@ -66,7 +72,43 @@ impl Model {
         })
     }
 
-    pub(super) fn execute(&mut self, index: u64, transaction: &Transaction, remote: &[Remote]) -> Outcome {
+    /// Executes the transaction with the number `own`, unless one of its receipts is unusable.
+    pub(super) fn execute_for(
+        &mut self,
+        index: u64,
+        own: Number,
+        transaction: &Transaction,
+        remote: &[Remote],
+        receipts: &[Receipt],
+    ) -> Outcome {
+        let numbers: Vec<Number> = receipts.iter().map(|receipt| receipt.number).collect();
+        let is_usable = |position: usize| {
+            let Number { session: id, seq, slot, .. } = numbers[position];
+            (self.first..=self.last).contains(&slot)
+                && self
+                    .sessions
+                    .get(&id)
+                    .is_some_and(|it| it.ack_below <= seq && !it.replies.contains_key(&seq))
+                && numbers.iter().chain([&own]).all(|other| other.session != id || other.ack_below <= seq)
+                && numbers[..position].iter().all(|other| (other.session, other.seq) != (id, seq))
+        };
+        let unusable: Vec<_> =
+            (0..numbers.len()).filter(|it| !is_usable(*it)).map(|it| OpResult::Number(it as i64)).collect();
+        let at = self.version(index);
+        if !unusable.is_empty() {
+            let decision = Decision { updates: Vec::new(), verdict: Verdict::Otherwise(unusable) };
+            return Outcome::Executed { at, decision: encode_whole(&decision) };
+        }
+        let outcome = self.execute(index, transaction, remote);
+        if matches!(self.executed[&LogIndex(index)], (_, Verdict::Then(_))) {
+            for Receipt { number, reply } in receipts {
+                self.remember(*number, &Outcome::Executed { at, decision: wrap_reply(reply) });
+            }
+        }
+        outcome
+    }
+
+    fn execute(&mut self, index: u64, transaction: &Transaction, remote: &[Remote]) -> Outcome {
         let locked =
             |key: &Bytes| remote.iter().find(|remote| remote.key == key).map(|remote| &remote.locked);
         let is_collection =

@@ -1,5 +1,7 @@
 //! The rules of the transaction coordinator, and the routing of queries (docs/internals/operations.md).
 
+mod forwarding;
+
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex};

@@ -5,6 +5,7 @@ use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedWrite, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Wanted};
+use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::splitting::SAMPLE_LEN;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
@@ -28,6 +29,9 @@ fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
         Kind::Query if TurnRequest::matches(command) => {
             Some(decode_whole::<TurnRequest>(command, "turn").ok()?.keys().map(|key| slot_of(key)).collect())
         }
+        Kind::Query if ForwardRequest::matches(command) => {
+            Some(vec![ForwardRequest::of(command)?.number().slot])
+        }
         Kind::Query => match decode_whole(command, "query").ok()? {
             Query::Read { keys } | Query::Observe { keys } => Some(of_wanted(keys)),
             _ => None,
@@ -36,7 +40,7 @@ fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
             // A gateway sends a merged pipeline as one transaction in an envelope.
             let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
             match decode_whole(&call, "call").ok()? {
-                Call::Execute { transaction, .. } => {
+                Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } => {
                     Some(transaction.keys().map(|(key, _)| slot_of(key)).collect())
                 }
                 Call::Prepare { keys, .. } => Some(of_wanted(keys)),

@@ -12,10 +12,10 @@ use super::*;
 use crate::config::Config;
 use crate::group::{ReplyTo, Sink, first_view};
 
-const GROUP: GroupId = GroupId(1);
+pub(in crate::node::worker) const GROUP: GroupId = GroupId(1);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
 
-fn leader() -> (Worker, Instant) {
+pub(in crate::node::worker) fn leader() -> (Worker, Instant) {
     let (me, mut now) = (NodeId([1; 16]), Instant::ZERO);
     let config = Config::new("n1", ([127, 0, 0, 1], 7400).into(), Vec::new());
     let view = first_view(GROUP, vec![me], Some(SLOTS));
@@ -31,6 +31,10 @@ fn leader() -> (Worker, Instant) {
     worker.place(group);
     worker.survey_partitions(now);
     (worker, now)
+}
+
+pub(in crate::node::worker) fn operations(worker: &Worker) -> u64 {
+    worker.load.led[&GROUP].operations
 }
 
 #[test]
