@@ -273,7 +273,7 @@ impl Locking {
             Request::Resolve(_) => "resolve",
             Request::Query(_) => "watch",
             Request::Backup(_) => "backup",
-            Request::Turn(_) | Request::Commit(..) | Request::Guarded(..) => panic!("a lease takes no turns"),
+            other => panic!("a lease sent {other:?}"),
         };
         Some((tag, name))
     }
