@@ -134,8 +134,12 @@ impl Evaluation {
     /// before the refused one, or only the refusal. A command thus never fails because others have used up a shared limit.
     ///
     /// The job validates a refusal like any other result, since reading a state that never existed may have caused it.
-    pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> bool {
-        let Some((start, error)) = self.refusal.take() else { return false };
+    pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, LimitError> {
+        let Some((start, error)) = self.refusal.take() else { return Ok(false) };
+        // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
+        if start.1 > 0 && !units[start.0].steps[start.1].may_miss() {
+            return Err(error);
+        }
         *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };
         if start == (0, 0) {
             self.results.push(if units[0].is_pipeline {
@@ -144,7 +148,7 @@ impl Evaluation {
                 Err(error)
             });
         }
-        true
+        Ok(true)
     }
 
     fn end_unit(&mut self) {

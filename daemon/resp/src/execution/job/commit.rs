@@ -19,7 +19,7 @@ impl Job {
         if !self.evaluation.view.misses.is_empty() {
             return self.supplement(cx);
         }
-        if self.evaluation.undo_refused(&self.units, &self.inputs) {
+        if self.evaluation.undo_refused(&self.units, &self.inputs)? {
             return self.evaluate(cx);
         }
         self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
