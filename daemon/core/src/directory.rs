@@ -18,5 +18,6 @@ pub mod mode;
 pub mod placement;
 pub mod planner;
 pub mod rejection;
+pub(crate) mod seniority;
 mod splitter;
 pub mod weights;

@@ -25,7 +25,7 @@ use haystack_wire::ids::{Ballot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::{Request, RequestBody};
+use haystack_wire::message::client::{Refusal, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
@@ -191,7 +191,7 @@ impl Node {
     }
 
     /// Records the wall clock, in milliseconds since 1970. It is used to number new [histories](haystack_wire::history)
-    /// and is reported in the status.
+    /// and to date a new cluster, and is reported in the status.
     pub const fn note_wall_clock(&mut self, now: Instant, unix_ms: u64) {
         self.worker.note_wall_clock(now, unix_ms);
     }
@@ -326,9 +326,9 @@ impl Node {
         self.control.cluster().name_of(node)
     }
 
-    /// Whether the seeds' host names should be resolved again because no member responds.
-    pub fn wants_seeds(&self) -> bool {
-        self.control.cluster().membership().wants_seeds()
+    /// Whether the seeds' host names should be resolved again soon, because no member responds at one of them.
+    pub fn wants_seeds(&self, now: Instant) -> bool {
+        self.control.cluster().wants_seeds(now, &self.transport)
     }
 
     /// The role of the process last seen at an address.
@@ -474,6 +474,10 @@ impl Node {
     }
 
     fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {
+        if self.control.cluster().fences(request) {
+            self.worker.refuse(from.reply_to(now), request, Refusal::NotReady);
+            return self.drain_worker(now);
+        }
         match self.worker.handle_request(now, from.reply_to(now), rights, request) {
             Handled::Taken => self.drain_worker(now),
             Handled::NotLeader(leader) => {

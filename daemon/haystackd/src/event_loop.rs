@@ -399,7 +399,7 @@ impl EventLoop {
 
     fn ask_for_names(&mut self, now: Instant) {
         if let Some(resolver) = &mut self.resolver {
-            resolver.ask(now, || self.parts.node.wants_seeds());
+            resolver.ask(now, || self.parts.node.wants_seeds(now));
         }
     }
 

@@ -17,16 +17,20 @@ const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The longest pause between lookups, equal to the probe period for dead members and seeds
 /// (docs/internals/membership.md#failure-detection).
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// While a node is missing, the pause per configured name. It bounds the load on DNS if the node never returns.
+const SEARCH_PAUSE_PER_NAME: Duration = Duration::from_millis(250);
 
 /// A handle on the DNS thread, which does one lookup at a time. After a drop, the thread finishes its lookup and exits.
 pub(crate) struct Resolver {
     requests: SyncSender<()>,
     answers: Receiver<Addresses>,
-    /// The earliest time of the next lookup.
-    next: Instant,
+    /// When to consider a lookup again.
+    next_check: Instant,
+    /// When the latest lookup was requested.
+    asked: Instant,
     pause: Duration,
-    /// Whether this daemon's own address comes from a name.
-    may_move: bool,
+    /// The pause while a node is missing.
+    search_pause: Duration,
 }
 
 impl Resolver {
@@ -38,7 +42,7 @@ impl Resolver {
         if !names.may_change() {
             return Ok(None);
         }
-        let may_move = names.may_move();
+        let search_pause = SEARCH_PAUSE_PER_NAME * names.count() as u32;
         let (requests, asked) = mpsc::sync_channel(1);
         let (tell, answers) = mpsc::sync_channel(1);
         thread::Builder::new().name("resolver".to_owned()).spawn(move || {
@@ -48,13 +52,26 @@ impl Resolver {
                 let _ = waker.wake();
             }
         })?;
-        Ok(Some(Self { requests, answers, next: now + PAUSE_MIN, pause: PAUSE_MIN, may_move }))
+        Ok(Some(Self {
+            requests,
+            answers,
+            next_check: now + PAUSE_MIN,
+            asked: now,
+            pause: PAUSE_MIN,
+            search_pause,
+        }))
     }
 
-    /// Starts a lookup if one is due, and if the node `is_isolated` or its own address comes from a name.
-    pub(crate) fn ask(&mut self, now: Instant, is_isolated: impl FnOnce() -> bool) {
-        if now >= self.next && (self.may_move || is_isolated()) {
-            self.next = now + self.pause;
+    /// Starts a lookup if one is due. Lookups never stop, since any name may come to lead to a second cluster. They are
+    /// frequent while a node `is_missing`, to find it within its bootstrap delay.
+    pub(crate) fn ask(&mut self, now: Instant, is_missing: impl FnOnce() -> bool) {
+        if now < self.next_check {
+            return;
+        }
+        self.next_check = now + PAUSE_MIN;
+        let waited = now.saturating_since(self.asked);
+        if waited >= self.pause || (waited >= self.search_pause && is_missing()) {
+            self.asked = now;
             self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
             // Sending fails if a request is pending or the thread has ended. That only skips a DNS refresh, so ignore
             // it.

@@ -14,7 +14,7 @@ use crate::plans::learners;
 use crate::roster::{Row, rows};
 use crate::storage;
 use crate::text::count;
-use crate::view::{View, counter, founding, group_name, is_restoring, no_cluster, who};
+use crate::view::{View, counter, founding, group_name, is_fenced, is_restoring, no_cluster, who};
 
 /// The maximum number of ranges of partition numbers that a message lists. A longer list is abbreviated.
 const RUNS_MAX: usize = 6;
@@ -65,7 +65,7 @@ pub fn judge(view: &View) -> Report {
     problems.extend(to_settle(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(crate::memory::problems(view).map(|problem| (Health::Degraded, problem)));
     problems.extend(storage::problems(view, |_| true).map(|problem| (Health::Degraded, problem)));
-    problems.extend(restore(view).map(|problem| (Health::Unavailable, problem)));
+    problems.extend(why_closed(view).map(|problem| (Health::Unavailable, problem)));
     problems.sort_by_key(|(health, _)| std::cmp::Reverse(*health));
     let health = problems.first().map_or(Health::Ok, |(health, _)| *health);
     Report { health, problems: problems.into_iter().map(|(_, problem)| problem).collect() }
@@ -83,11 +83,15 @@ pub fn missing(view: &View) -> Vec<String> {
     let short =
         names(view.groups.iter().filter(|group| group.leader.is_some() && awaits_replica(view, group)));
     missing.extend(short.map(|names| format!("{names}: under-replicated")));
-    missing.extend(restore(view));
+    missing.extend(why_closed(view));
     missing
 }
 
-fn restore(view: &View) -> Option<String> {
+/// Why the cluster refuses clients, even if its groups are healthy.
+fn why_closed(view: &View) -> Option<String> {
+    if is_fenced(view) {
+        return Some("this cluster is fenced, because an older one has the same name".to_owned());
+    }
     (is_restoring(view) == Some(true)).then(|| storage::RESTORING.to_owned())
 }
 

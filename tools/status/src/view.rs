@@ -173,10 +173,11 @@ impl View {
         founding(self).map_or(Ok(()), |why| Err(NotBootstrapped(why)))
     }
 
-    /// Whether the cluster is bootstrapped, every group has a leader, and no restore is unfinished.
+    /// Whether the cluster is bootstrapped and not fenced, every group has a leader, and no restore is unfinished.
     pub fn is_ready(&self) -> bool {
         self.base.standing == Standing::Member
             && !self.groups.is_empty()
+            && !is_fenced(self)
             && is_restoring(self) != Some(true)
             && self.groups.iter().all(|group| group.leader.is_some())
     }
@@ -244,6 +245,11 @@ pub(crate) fn no_cluster(view: &View) -> Option<&'static str> {
 /// Whether a restore is unfinished. `None` if the answering daemon runs the first release.
 pub fn is_restoring(view: &View) -> Option<bool> {
     counter(&view.base, "cluster.restoring").map(|restoring| restoring > 0)
+}
+
+/// Whether the cluster refuses clients because an older one has the same name.
+pub(crate) fn is_fenced(view: &View) -> bool {
+    counter(&view.base, "cluster.fenced") == Some(1)
 }
 
 /// Formats a node's name and address.

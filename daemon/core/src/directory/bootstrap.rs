@@ -31,6 +31,7 @@ use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::life::{Grant, Intent, Life, list_id};
+use super::seniority::Creation;
 use crate::config::Config;
 use discovery::Discovery;
 use peers::Seen;
@@ -84,6 +85,10 @@ pub struct Bootstrap {
     phase: Phase,
     /// The last persisted phase and cluster. Only these are revealed to peers.
     told: (Standing, Option<ClusterId>),
+    /// Caches [`Life::is_fenced`], which every request checks.
+    is_fenced: bool,
+    /// A recent reading of the wall clock in milliseconds since 1970, if the driver has one.
+    wall_clock: Option<u64>,
     seen: BTreeMap<NodeId, Seen>,
     discovery: Discovery,
     /// Clusters whose bootstrap this process granted and an administrator then abandoned.
@@ -118,6 +123,8 @@ impl Bootstrap {
             me: config.info(node),
             founders_hash: founders_hash(&config.founders),
             config: config.clone(),
+            is_fenced: life.is_fenced(),
+            wall_clock: None,
             life,
             intent,
             told: told(&phase),
@@ -159,9 +166,11 @@ impl Bootstrap {
     pub fn introduction(&self) -> DirectoryMessage {
         // Version 0.1.0 cannot decode `auto`, so send it only while a bootstrap depends on it.
         let may_bootstrap = self.told.0 == Standing::Founding && !self.config.founders.is_empty();
+        // Nodes join only through members, and none should join a fenced cluster.
+        let is_closed = self.is_fenced && self.told.0 == Standing::Member;
         DirectoryMessage::Introduce {
             info: self.me.clone(),
-            standing: self.told.0,
+            standing: if is_closed { Standing::Standby } else { self.told.0 },
             cluster: self.told.1,
             founders_hash: self.founders_hash,
             partitions: if may_bootstrap { self.config.partitions } else { self.config.initial_partitions() },
@@ -217,7 +226,9 @@ impl Bootstrap {
                     self.remember_member(addr);
                     self.discovery = Discovery::default();
                     self.proposal = None;
+                    self.set_fenced(false);
                     self.life.grant = Grant::Joined { cluster };
+                    self.is_fenced = self.life.is_fenced();
                     self.save();
                     self.enter(Phase::Standby { cluster });
                 } else if self.all_founders_ready() && self.blocker().is_none() {
@@ -247,6 +258,7 @@ impl Bootstrap {
         // A daemon without founders only joins.
         !self.config.founders.is_empty()
             && self.intent != Intent::Rejoin
+            && !self.is_fenced
             && self.namesake().is_none()
             && self.config.founders.iter().filter(|addr| **addr != self.me.addr).all(|addr| {
                 self.seen_at(*addr).is_some_and(|seen| {
@@ -277,7 +289,7 @@ impl Bootstrap {
         }
         let list = FoundingList {
             proposer: self.me.node,
-            cluster: ClusterId(self.rng.bytes()),
+            cluster: self.new_cluster_id(),
             partitions: self.config.initial_partitions(),
             degree: self.config.replicas,
             founders,
@@ -288,6 +300,15 @@ impl Bootstrap {
         let grants = BTreeSet::from([self.me.node]);
         self.enter(Phase::Counting { list, grants });
         self.count(now);
+    }
+
+    fn new_cluster_id(&mut self) -> ClusterId {
+        // A process without a cluster remembers members only if an administrator has abandoned their cluster.
+        let is_deliberate = !self.life.members.is_empty()
+            || self.intent.inventory().is_some()
+            || self.config.bootstrap_delay.is_zero();
+        let random = self.rng.bytes();
+        self.wall_clock.map_or(ClusterId(random), |unix_ms| Creation { unix_ms, is_deliberate }.id(random))
     }
 
     /// Handles any bootstrap message other than an introduction.
@@ -474,6 +495,11 @@ impl Bootstrap {
     /// Whether identity record `lsn` is not persisted yet.
     pub const fn awaits(&self, lsn: u64) -> bool {
         lsn > self.persisted
+    }
+
+    /// Whether every awaited identity record is persisted.
+    pub const fn is_persisted(&self) -> bool {
+        !self.awaits(self.lsn)
     }
 
     /// Reports that the identity file is on disk up to record `lsn`.

@@ -119,7 +119,7 @@ pub struct Life {
     pub nodes: Vec<NodeId>,
     /// The progress of the bootstrap.
     pub grant: Grant,
-    /// Permanently refused proposals, oldest first.
+    /// Permanently refused proposals, oldest first, and the mark of a [fence](Self::is_fenced).
     pub refused: Vec<ListId>,
     /// The addresses of the earliest known members and of the current members, at most [`MEMBERS_LIMIT`].
     pub members: Vec<SocketAddr>,
@@ -133,6 +133,11 @@ impl Life {
 
     /// Records `node` as the current process, keeping up to [`SUCCEEDS_LIMIT`] predecessors.
     pub fn begin(&mut self, node: NodeId) {
+        if self.is_fenced() {
+            // A new ID has none of the fenced cluster's data, so it leaves that cluster for the older one.
+            self.grant = Grant::None;
+            self.set_fenced(true);
+        }
         self.nodes.push(node);
         let surplus = self.nodes.len().saturating_sub(SUCCEEDS_LIMIT + 1);
         self.nodes.drain(..surplus);
@@ -170,9 +175,29 @@ impl Life {
             return;
         }
         if self.refused.len() == REFUSED_LIMIT {
-            self.refused.remove(0);
+            self.refused.remove(usize::from(self.refused[0] == self.fence_mark()));
         }
         self.refused.push(list);
+    }
+
+    /// Whether an older cluster is known to exist. If so, the node neither serves its own cluster nor bootstraps one.
+    pub fn is_fenced(&self) -> bool {
+        self.refused.contains(&self.fence_mark())
+    }
+
+    /// Records or clears the fence of the current cluster.
+    pub fn set_fenced(&mut self, is_fenced: bool) {
+        let mark = self.fence_mark();
+        if is_fenced {
+            self.refuse(mark);
+        } else {
+            self.refused.retain(|list| *list != mark);
+        }
+    }
+
+    /// The fence is stored as a refused proposal, so that earlier releases can still read the file.
+    fn fence_mark(&self) -> ListId {
+        ListId(xxh3_64(&self.grant.cluster().map_or([0; 16], |cluster| cluster.0)))
     }
 
     /// The file's bytes.

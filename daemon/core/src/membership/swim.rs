@@ -34,6 +34,7 @@ use crate::stats::Counter;
 pub use config::*;
 use output::Counters;
 pub use output::{Conflict, Output};
+pub(crate) use presence::FENCE_NOTICE;
 use presence::{ANNOUNCE_PERIOD, ANNOUNCEMENT, Presence};
 use probe::Flight;
 use queue::Queue;

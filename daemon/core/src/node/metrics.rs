@@ -197,6 +197,12 @@ impl Source<'_> {
                 "Replicas that each partition should have; 0 before bootstrap.",
                 self.control.cluster().map().map_or(0, |map| map.degree.into()),
             ),
+            gauge(
+                "cluster",
+                "fenced",
+                "1 while this node refuses clients because an older cluster has the same name.",
+                self.control.cluster().is_fenced().into(),
+            ),
             gauge("cluster", "restoring", "1 while a restore is unfinished.", mode.restore.is_some().into()),
             gauge(
                 "node",

@@ -22,6 +22,7 @@ mod admin;
 mod batches;
 mod cuts;
 mod endings;
+mod fencing;
 mod integrity;
 mod leaving;
 mod links;

@@ -166,6 +166,8 @@ pub enum Unready {
     CatchingUp,
     /// Stopping another node could lose data.
     UnderReplicated,
+    /// An older cluster has the same name.
+    Fenced,
 }
 
 impl fmt::Display for Unready {
@@ -175,6 +177,7 @@ impl fmt::Display for Unready {
             Self::NoLeader => "some partitions have no reachable leader",
             Self::Isolated => "this node cannot reach a majority of the directory's replicas",
             Self::CatchingUp => "this node is catching up on the writes that it missed",
+            Self::Fenced => "an older cluster has the same name; see `haystackctl status`",
             Self::UnderReplicated => {
                 "some partitions are under-replicated, so it is not safe to stop another node; see `haystackctl status`"
             }

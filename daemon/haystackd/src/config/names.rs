@@ -31,7 +31,12 @@ pub(crate) struct Addresses {
 impl Names {
     /// Whether any address is a host name rather than an IP literal.
     pub(crate) fn may_change(&self) -> bool {
-        self.all().any(|text| dns::is_name(text))
+        self.count() > 0
+    }
+
+    /// The number of host names to look up.
+    pub(crate) fn count(&self) -> usize {
+        self.all().filter(|text| dns::is_name(text)).count()
     }
 
     /// Whether this daemon's own address comes from a name.

@@ -26,6 +26,10 @@ use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
 use crate::life;
 
+/// The bootstrap delay of a sole initial member that its peers find through DNS, which learns a new address late. A first
+/// start still fits the default timeout of `haystackctl`, 10 s.
+const DNS_BOOTSTRAP_DELAY: Duration = Duration::from_secs(8);
+
 /// The minimum `memory_limit` in bytes: one value of the default maximum size.
 const MEMORY_LIMIT_MIN: u64 = 1 << 20;
 /// The default `leave_within` in seconds, enough for 60 GiB at 100 MiB/s.
@@ -124,6 +128,9 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let mut node = Config::new(&name, advertise.unwrap_or(listen), founders);
     node.network = NetworkId::of_cluster(&cluster);
     node.seeds = peers;
+    if matches!(&settings.founders[..], [own] if is_name(own)) && !node.advertise.ip().is_loopback() {
+        node.bootstrap_delay = DNS_BOOTSTRAP_DELAY;
+    }
     let unresolved = settings.seeds.iter().zip(&seeds).filter(|(_, addrs)| addrs.is_empty());
     node.unresolved_seeds = unresolved.map(|(name, _)| name.clone()).collect();
     let names = Names {

@@ -1,15 +1,20 @@
 //! An initial member that lost its state directory rejoins its cluster. If it cannot reach the cluster and bootstraps a
-//! second one, daemons and commands report the conflict.
+//! second one, that one is fenced, and daemons and commands report the conflict.
 
-use haystack_e2e::{Cluster, is_whole, poll, text};
+use haystack_e2e::{Cluster, is_whole, poll, ports, text};
 use serde_json::Value;
+
+use crate::redis_port::raw::Raw;
 
 const JOINERS: [&str; 2] = ["n2", "n3"];
 const ABANDON: [&str; 3] = ["found", "--abandon-old-data", "--yes"];
 
 /// The founder n1 and two joiners, all with a replica of the key `lock`.
 fn cluster() -> Cluster {
-    let mut cluster = Cluster::found(1, &["--partitions=2"]);
+    grow(Cluster::found(1, &["--partitions=2"]))
+}
+
+fn grow(mut cluster: Cluster) -> Cluster {
     JOINERS.iter().for_each(|name| cluster.join(name));
     cluster.order(&["cas", "lock", "--absent", "first"]);
     await_three_members(&cluster);
@@ -161,4 +166,56 @@ fn a_second_cluster_is_reported_by_daemons_and_commands() {
     start_wiped(&mut cluster);
     assert_founder_rejoins(&cluster);
     cluster.poll_json(&["status"], |status| status["health"] == "ok");
+}
+
+/// A durable cluster whose joiners are paused, and a Redis connection to the second cluster that n1 has created.
+fn second_durable_cluster() -> (Cluster, Raw) {
+    let (mut cluster, port) = (grow(Cluster::durable(1, &["--partitions=2"])), ports::address());
+    cluster.order(&["config", "set", "repair_after", "3s"]);
+    cluster.kill("n1");
+    signal_joiners(&cluster, "STOP");
+    cluster.add_flags("n1", &["--resp", &port]);
+    start_wiped(&mut cluster);
+    cluster.order(&["wait", "--ready", "--connect", &cluster.address("n1"), "--timeout", "60"]);
+    let mut redis = Raw::connect(port.parse().unwrap());
+    poll("the second cluster to serve", || (redis.pipeline("GET lock") == "$-1").then_some(()));
+    (cluster, redis)
+}
+
+#[test]
+fn an_empty_second_cluster_joins_the_first() {
+    let (cluster, mut redis) = second_durable_cluster();
+    signal_joiners(&cluster, "CONT");
+    poll("the first cluster's data", || (redis.pipeline("GET lock") == "$5 first").then_some(()));
+    assert_founder_rejoins(&cluster);
+}
+
+#[test]
+fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
+    let (mut cluster, mut redis) = second_durable_cluster();
+    let (founder, dir) = (cluster.address("n1"), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup").display().to_string();
+    assert_eq!(redis.pipeline("SET saved/a 1; RPUSH saved/b 2"), "+OK; :1");
+    signal_joiners(&cluster, "CONT");
+    await_phrase(&cluster, "n1", "two clusters");
+    let replies = redis.pipeline("SET lock second NX; GET lock; LLEN saved/b");
+    assert!(replies.starts_with('-') && replies.matches("; -").count() == 2, "{replies}");
+    cluster.order(&["put", "k", "v", "--connect", &cluster.address("n2"), "--timeout", "60"]);
+
+    cluster.kill("n1");
+    signal_joiners(&cluster, "STOP");
+    cluster.start("n1");
+    await_phrase(&cluster, "n1", "fenced");
+    cluster.order(&["backup", &file, "--connect", &founder]);
+    for command in [&["wait", "--ready"][..], &["put", "k", "v"]] {
+        let output = cluster.ctl(&[command, &["--connect", &founder, "--timeout", "1"]].concat());
+        assert!(!output.status.success(), "{command:?}");
+    }
+
+    signal_joiners(&cluster, "CONT");
+    cluster.kill("n1");
+    start_wiped(&mut cluster);
+    assert_founder_rejoins(&cluster);
+    cluster.order(&["restore", &file, "--prefix", "saved/"]);
+    assert_eq!(cluster.order(&["list", "saved/"]), "saved/a\nsaved/b\n");
 }

@@ -69,6 +69,34 @@ fn node_moved_while_running_is_reported_unreachable_until_dns_updates() {
 }
 
 #[test]
+fn wiped_initial_member_at_a_new_address_rejoins_once_dns_updates() {
+    isolated(|| {
+        let mut network = Network::new(3);
+        use_hosts(HOSTS);
+        let within = vec!["nsenter".to_owned(), "--net=/run/netns/n1".to_owned()];
+        let place = Place { addr: "n1.test:7400".to_owned(), listen: "[::]".to_owned(), within };
+        let mut cluster = Cluster::found_at(vec![place], &["--partitions=2", "--durable=true"]);
+        join(&mut cluster, "n2", "10.77.0.2:7400");
+        join(&mut cluster, "n3", "10.77.0.3:7400");
+        cluster.order(&["rolling-check", "--wait", "--timeout", "60"]);
+        cluster.order(&["put", "k", "v"]);
+        cluster.kill("n1");
+        cluster.lose_disk("n1");
+        network.move_address("n1");
+
+        // Like a pod, the host knows its new address before DNS does.
+        let moved = HOSTS.replace("10.77.0.1", "10.77.1.1");
+        fs::write("/run/moved", &moved).unwrap();
+        let script = r#"mount --bind /run/moved /etc/hosts && exec "$0" "$@""#;
+        cluster.wrap("n1", &["nsenter", "--net=/run/netns/n1", "unshare", "--mount", "sh", "-c", script]);
+        cluster.start("n1");
+        cluster.order(&["wait", "--ready", "--connect", "10.77.1.1", "--timeout", "60"]);
+        fs::write(HOSTS_FILE, moved).unwrap();
+        cluster.poll_json(&["get", "k", "--connect", "10.77.1.1"], |answer| answer["value"] == "v");
+    });
+}
+
+#[test]
 fn joiner_whose_host_name_resolves_to_loopback_advertises_its_network_address() {
     isolated(|| {
         Network::new(3);

@@ -20,6 +20,31 @@ impl Bootstrap {
         self.given_up.contains(&cluster)
     }
 
+    /// Whether an older cluster is known to exist.
+    pub const fn is_fenced(&self) -> bool {
+        self.is_fenced
+    }
+
+    /// Sets or lifts the fence. It takes effect at once, so that a slow disk cannot keep a second cluster serving.
+    pub fn set_fenced(&mut self, is_fenced: bool) {
+        if core::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
+            self.life.set_fenced(is_fenced);
+            self.save();
+            let (standing, cluster) = told(&self.phase);
+            self.push(Output::Announce(standing, cluster));
+        }
+    }
+
+    /// Records the wall clock, in milliseconds since 1970.
+    pub const fn set_wall_clock(&mut self, unix_ms: Option<u64>) {
+        self.wall_clock = unix_ms;
+    }
+
+    /// The latest reading of the wall clock.
+    pub const fn wall_clock(&self) -> Option<u64> {
+        self.wall_clock
+    }
+
     /// Changes the advertised address.
     pub fn set_addr(&mut self, addr: SocketAddr) {
         self.me.addr = addr;

@@ -21,7 +21,7 @@ use haystack_wire::message::membership::Gossip;
 use super::{Bootstrap, Output, Phase, QUERY_PERIOD};
 use crate::directory::life::MEMBERS_LIMIT;
 
-/// How long a silent or unresolved seed delays a bootstrap. Covers a second name lookup, which comes after 10 s.
+/// How long a silent or unresolved seed delays a bootstrap. Covers the longest pause between name lookups, 10 s.
 pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one gossip message blocks a bootstrap. Longer than the 10 s between SWIM's requests to a seed.
 const CONTACT_TTL: Duration = Duration::from_secs(15);

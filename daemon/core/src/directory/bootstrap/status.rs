@@ -137,6 +137,11 @@ impl Bootstrap {
     }
 
     fn seeking_waits_for(&self) -> String {
+        if self.is_fenced {
+            return "joining: this node has left its cluster for an older one, of which no member answers. Start those \
+                    nodes. If they are lost, run `haystackctl found --abandon-old-data`"
+                .to_owned();
+        }
         if self.intent == Intent::Rejoin {
             return "joining: this node's files were damaged, and no member of its cluster answers. Start the other nodes. \
                     If none has kept its data, save what `haystackd storage salvage` finds, then run `haystackctl found \

@@ -20,6 +20,8 @@ use super::{Conflict, Output, Swim};
 pub(super) const ANNOUNCEMENT: GossipBody = GossipBody::Nack { sequence: 0 };
 /// The body of the reply to another cluster's gossip.
 const REPLY: GossipBody = GossipBody::Nack { sequence: 1 };
+/// The body that tells a member of the sender's own cluster that an older cluster exists.
+pub(crate) const FENCE_NOTICE: GossipBody = GossipBody::Nack { sequence: 2 };
 /// Time between two rounds of announcements.
 pub(super) const ANNOUNCE_PERIOD: Duration = Duration::from_millis(500);
 /// Maximum number of vacant addresses per round.
@@ -72,6 +74,13 @@ impl Swim {
             self.presence.cursor = (self.presence.cursor + 1) % vacant.len();
             let announcement = self.compose(ANNOUNCEMENT, vec![Update::Member(self.me.clone())]);
             self.send(vacant[self.presence.cursor], None, announcement, false);
+        }
+    }
+
+    /// Tells every member that an older cluster exists.
+    pub(crate) fn notify_fenced(&mut self) {
+        for node in self.members().map(|member| member.node).collect::<Vec<_>>() {
+            self.tell(node, FENCE_NOTICE, Vec::new(), false);
         }
     }
 

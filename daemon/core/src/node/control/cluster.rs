@@ -7,6 +7,7 @@ mod addresses;
 mod bootstrap;
 mod conflicts;
 mod events;
+mod fence;
 mod fork;
 mod map;
 mod membership;
@@ -48,6 +49,7 @@ use crate::stats::Stats;
 use addresses::Addresses;
 use conflicts::Conflicts;
 use events::EventLog;
+use fence::Fence;
 use membership::Membership;
 pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
@@ -80,6 +82,7 @@ pub(in crate::node) struct Cluster {
     membership: Membership,
     addresses: Addresses,
     conflicts: Conflicts,
+    fence: Fence,
     names: Names,
     profiles: Profiles,
     outdated: Outdated,
@@ -120,6 +123,7 @@ impl Cluster {
             membership: Membership::new(identity.node, now),
             addresses: Addresses::default(),
             conflicts: Conflicts::default(),
+            fence: Fence::new(now),
             names,
             outdated: Outdated::new(),
             beacon: Beacon::default(),
@@ -150,6 +154,7 @@ impl Cluster {
     }
 
     pub(super) fn handle_timeout(&mut self, cx: &mut Context<'_>) {
+        self.bootstrap.set_wall_clock(cx.worker.unix_ms(cx.now));
         if self.bootstrap.poll_timeout().is_some_and(|at| at <= cx.now) {
             self.bootstrap.handle_timeout(cx.now);
         }
@@ -174,6 +179,7 @@ impl Cluster {
             let peers = self.membership.liveness(cx.now, cx.transport);
             cx.worker.handle_tick(cx.now, &|node| peers.responds(node));
             self.advance_fork(cx);
+            self.advance_fence(cx);
             self.profiles.handle_tick(cx, self.map.as_deref());
             if let (Some(journal), Some(boot)) =
                 (cx.worker.journal_mut(), self.membership.swim().and_then(|swim| swim.later_boot()))
@@ -257,6 +263,7 @@ impl Cluster {
     }
 
     pub(in crate::node) fn handle_gossip(&mut self, now: Instant, from: SocketAddr, gossip: Gossip) {
+        self.check_seniority(now, &gossip);
         if let Some(swim) = self.membership.swim() {
             swim.handle(now, from, gossip);
         } else {

@@ -98,6 +98,9 @@ impl Readiness {
             .map()
             .filter(|_| cluster.phase() == Standing::Member && !cx.worker.is_held())
             .ok_or(Unready::NotMember)?;
+        if cluster.is_fenced() {
+            return Err(Unready::Fenced);
+        }
         let peers = cluster.liveness(cx.now, cx.transport);
         let live = |voters: &[NodeId]| voters.iter().filter(|node| peers.is_live(**node)).count();
         let has_majority = |voters: &[NodeId]| 2 * live(voters) > voters.len();

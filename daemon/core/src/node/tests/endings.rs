@@ -97,7 +97,7 @@ fn bootstrap_follows_address_changes_of_initial_members() {
     config.partitions = 2;
     sim.add(config, &[]);
     sim.pass(Duration::from_secs(3));
-    assert!(sim.live().all(|node| node.standing() == Standing::Founding && node.wants_seeds()));
+    assert!(sim.live().all(|node| node.standing() == Standing::Founding && node.wants_seeds(sim.now)));
     let now = sim.now;
     for node in sim.nodes.iter_mut().flatten() {
         node.set_seeds(now, right.clone(), Vec::new());

@@ -38,3 +38,9 @@ fn initial_member_without_advertise_follows_its_dns_record() {
     let lookup = |name: &str, port| Ok(vec![([10, 0, 0, if name == "n2" { 12 } else { 3 }], port).into()]);
     assert_eq!(names.look_up_on(&Host { lookup, ..moved }).advertise, "10.0.0.12:7400".parse().ok());
 }
+
+#[test]
+fn only_a_sole_initial_member_with_a_host_name_allows_for_late_dns() {
+    let delay = |founders| load(&format!("founders = {founders}")).unwrap().node.bootstrap_delay.as_millis();
+    assert_eq!(["['n2']", "['10.0.0.2']", "['n2', 'n3']"].map(delay), [8000, 2500, 2500]);
+}

@@ -15,6 +15,7 @@ use haystack_wire::message::membership::{Beacon, Meta};
 use slog::{info, warn};
 
 use super::conflicts::Conflicts;
+use super::fence::FENCED;
 use super::{Cluster, map};
 use crate::directory::bootstrap::Output;
 use crate::membership::swim;
@@ -69,11 +70,15 @@ impl Cluster {
         }
     }
 
-    /// Abandons the cluster named in the identity file, so that a new one can be bootstrapped.
+    /// Abandons the cluster named in the identity file, so that a new one can be bootstrapped. A fenced node
+    /// abandons the older cluster instead.
     ///
     /// # Errors
     /// If that cluster still has members or data.
     pub(in crate::node) fn abandon(&mut self, cx: &Context<'_>) -> Result<String, String> {
+        if self.is_fenced() {
+            return self.lift_fence(cx.now);
+        }
         if cx.worker.journal().is_some() && cx.worker.groups().next().is_some() {
             return Err("this daemon has replicas on disk. Start the other daemons, or run `haystackctl recover` if their disks are \
                  lost. To discard all data, stop every daemon and empty its state directory".to_owned());
@@ -101,7 +106,8 @@ impl Cluster {
         let reason = self.bootstrap.waits_for();
         let hint = if self.bootstrap.is_settled() { None } else { mismatch_hint(transport) };
         let copies = self.vetting_waits_for().or_else(|| self.fork_waits_for());
-        let sentences = [self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
+        let fenced = (self.is_fenced() && self.id().is_some()).then_some(FENCED);
+        let sentences = [fenced, self.conflicts.first(), copies.as_deref(), Some(reason.as_str()), hint];
         sentences.into_iter().flatten().filter(|text| !text.is_empty()).collect::<Vec<_>>().join(". ")
     }
 
@@ -235,6 +241,15 @@ impl Cluster {
             all.copied().filter(|addr| *addr != self.config.advertise).collect();
         self.retain_vetted(&mut distinct);
         distinct.into_iter().collect()
+    }
+
+    /// Whether a configured name may have a new address. An initial member may be starting there without its state, and
+    /// must be found before it bootstraps.
+    pub(in crate::node) fn wants_seeds(&self, now: Instant, transport: &Transport) -> bool {
+        let peers = self.liveness(now, transport);
+        let answers =
+            |addr| self.membership.members().any(|member| member.addr == addr && peers.is_live(member.node));
+        self.membership.wants_seeds() || !self.configured().all(answers)
     }
 
     pub(super) fn update_gossip_seeds(&mut self, now: Instant) {

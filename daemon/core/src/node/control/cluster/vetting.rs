@@ -267,7 +267,7 @@ impl Cluster {
         self.apply_vetting(cx);
     }
 
-    fn configured(&self) -> impl Iterator<Item = SocketAddr> {
+    pub(super) fn configured(&self) -> impl Iterator<Item = SocketAddr> {
         self.config.founders.iter().chain(&self.config.seeds).copied()
     }
 

@@ -1,0 +1,84 @@
+//! Decides which of two clusters under one name must stop serving (docs/internals/membership.md#fencing).
+//!
+//! A cluster's ID records its creation. Every release sends the ID in all gossip, so the decision needs no help from the
+//! other cluster.
+
+use haystack_wire::ids::{ClusterId, Epoch};
+
+/// The last bytes of the ID of a cluster that was created because the search found no other.
+const PRESUMED_SUFFIX: [u8; 4] = *b"init";
+/// The last bytes of the ID of a cluster that an operator asked for, whether or not another exists.
+const DELIBERATE_SUFFIX: [u8; 4] = *b"anew";
+
+/// When and why a cluster was created.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Creation {
+    /// The proposer's wall clock, in milliseconds since 1970.
+    pub(crate) unix_ms: u64,
+    pub(crate) is_deliberate: bool,
+}
+
+impl Creation {
+    /// A cluster ID of six random bytes, six of time, and the suffix.
+    pub(crate) fn id(self, mut random: [u8; 16]) -> ClusterId {
+        random[6..12].copy_from_slice(&self.unix_ms.to_be_bytes()[2..]);
+        random[12..].copy_from_slice(if self.is_deliberate { &DELIBERATE_SUFFIX } else { &PRESUMED_SUFFIX });
+        ClusterId(random)
+    }
+
+    /// `None` for a wholly random ID, as versions before 0.3.0 generate.
+    fn of(ClusterId(id): ClusterId) -> Option<Self> {
+        let is_deliberate = id.ends_with(&DELIBERATE_SUFFIX);
+        let unix_ms = id[6..12].iter().fold(0, |time, byte| (time << 8) | u64::from(*byte));
+        (is_deliberate || id.ends_with(&PRESUMED_SUFFIX)).then_some(Self { unix_ms, is_deliberate })
+    }
+}
+
+/// Whether a node must fence its `own` cluster on hearing the `other` one, when its wall clock shows `unix_ms`.
+pub(crate) fn must_yield(
+    (own, own_epoch): (ClusterId, Epoch),
+    (other, other_epoch): (ClusterId, Epoch),
+    is_initial_member: bool,
+    unix_ms: u64,
+) -> bool {
+    let Some(created) = Creation::of(own).filter(|created| !created.is_deliberate) else { return false };
+    // A cluster that has outlived its initial members has changed its map many times.
+    let has_longer_history = other_epoch > own_epoch;
+    // A creation in the future proves that the clocks disagree.
+    let Some(rival) = Creation::of(other).filter(|rival| rival.unix_ms <= unix_ms) else {
+        return has_longer_history && is_initial_member;
+    };
+    // The survivors of the original cluster all joined it later, so a wrong clock on a wiped host cannot stop them.
+    (rival.unix_ms, other) < (created.unix_ms, own) && (is_initial_member || has_longer_history)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cluster(unix_ms: u64, is_deliberate: bool, epoch: u64) -> (ClusterId, Epoch) {
+        (Creation { unix_ms, is_deliberate }.id([epoch as u8; 16]), Epoch(epoch))
+    }
+
+    #[test]
+    fn exactly_one_of_two_initial_members_yields() {
+        for (time, epoch) in [(100, 9), (200, 1), (200, 9)] {
+            let (first, second) = (cluster(100, false, 5), cluster(time, false, epoch));
+            assert!(must_yield(second, first, true, 300) && !must_yield(first, second, true, 300));
+        }
+    }
+
+    #[test]
+    fn deliberate_clusters_and_those_of_earlier_releases_never_yield() {
+        for own in [cluster(200, true, 1), (ClusterId([7; 16]), Epoch(1))] {
+            assert!(!must_yield(own, cluster(100, false, 9), true, 300));
+        }
+    }
+
+    #[test]
+    fn a_cluster_of_an_earlier_release_wins_only_with_a_longer_history() {
+        let yields =
+            |epoch| must_yield(cluster(200, false, 5), (ClusterId([7; 16]), Epoch(epoch)), true, 300);
+        assert_eq!([1, 5, 6].map(yields), [false, false, true]);
+    }
+}
