@@ -1,5 +1,6 @@
 //! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
 
+mod collections;
 mod durable;
 mod redis_port;
 
@@ -13,6 +14,7 @@ use haystack_client::{AdminReply, AdminTarget, Connection, Maintenance};
 use haystack_e2e::load::{Load, PERIOD};
 use haystack_e2e::{Cluster, binary, feed, is_whole, json, linear, poll, text};
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_MAX, LEVEL_MIN};
+use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use serde_json::Value;
 
 const FLAGS: &[&str] = &["--partitions", "4"];
@@ -29,6 +31,7 @@ struct Release {
 const FIRST: Release = Release { commit: "98c348f", level: LEVEL_MIN, flags: FLAGS };
 const SECOND: Release =
     Release { commit: "1e7061b", level: LEVEL_DATA, flags: &["--partitions=4", "--durable=true"] };
+const THIRD: Release = Release { commit: "d7e3f3a", level: LEVEL_COLLECTIONS, flags: SECOND.flags };
 
 impl Release {
     fn binary(&self, name: &str) -> PathBuf {

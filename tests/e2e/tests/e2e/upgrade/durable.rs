@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-const NODES: [&str; 3] = ["n1", "n2", "n3"];
+pub(super) const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
-const HOUR_MS: u64 = 3_600_000;
+pub(super) const HOUR_MS: u64 = 3_600_000;
 
-fn token(ctl: &Ctl) -> u64 {
+pub(super) fn token(ctl: &Ctl) -> u64 {
     ctl.ok("lock job -- printenv HAYSTACK_FENCING_TOKEN").trim().parse().unwrap()
 }
 
 /// Checks that the commands of feature level 3 work.
-fn check_operations(ctl: &Ctl) {
+pub(super) fn check_operations(ctl: &Ctl) {
     ctl.ok("put op/a 1 --ttl 1h");
     ctl.run("txn", r#"{"then": [{"op": "incr", "key": "op/a"}, {"op": "incr", "key": "op/b"}]}"#, 0);
     assert_eq!(ctl.ok("incr op/a"), "3\n");
@@ -24,14 +24,14 @@ fn check_operations(ctl: &Ctl) {
     assert!(token(ctl) < token(ctl));
 }
 
-fn backup(ctl: &Ctl) -> Vec<u8> {
+pub(super) fn backup(ctl: &Ctl) -> Vec<u8> {
     let output = ctl.command("backup -").output().unwrap();
     assert!(output.status.success(), "{}", text(&output.stderr));
     output.stdout
 }
 
 /// Runs a command that reads a backup, and returns its standard error.
-fn read_backup(ctl: &Ctl, line: &str, backup: &[u8]) -> String {
+pub(super) fn read_backup(ctl: &Ctl, line: &str, backup: &[u8]) -> String {
     let output = feed(&mut ctl.command(line), backup);
     assert!(output.status.success(), "{line}: {}", text(&output.stderr));
     text(&output.stderr)
