@@ -49,7 +49,7 @@ fn follows_late_dns(restarts: bool) {
     if restarts {
         cluster.start("n3");
     }
-    for entry in ["10.77.0.1", "10.77.1.3"] {
+    for entry in ["10.77.0.1", "10.77.0.2", "10.77.1.3"] {
         until_reported(&cluster, entry, "n3 (10.77.0.3:7400)");
     }
     assert!(!cluster.ctl(&["rolling-check"]).status.success());
