@@ -6,6 +6,7 @@ pub mod address;
 pub mod arena;
 pub mod batch;
 pub mod cache;
+pub mod claims;
 pub mod codec;
 pub mod database;
 pub mod datagram;

@@ -179,8 +179,8 @@ pub(crate) struct Dev {
     /// The same for Redis Cluster clients [default: 7379, or free ports if that is taken or --port is set]
     #[structopt(long, value_name = "PORT", parse(try_from_str = port))]
     pub(crate) resp_cluster_port: Option<u16>,
-    /// Requeue the element of a blocking pop if its client or daemon fails before the client's next command.
-    /// Disconnecting without QUIT, as `redis-cli blpop` does, counts as a failure
+    /// Requeue the element of a blocking pop even if its client reads it and then disconnects without QUIT, as
+    /// `redis-cli blpop` does: `resp_redeliver = true` instead of "unread"
     #[structopt(long)]
     pub(crate) resp_redeliver: bool,
     /// Users file, created by `haystackd user add`; Redis clients must then authenticate

@@ -29,7 +29,7 @@ use crate::logging::{Format, Levels};
 pub(crate) use names::{Addresses, Names};
 use settings::KEYS;
 pub(crate) use settings::Settings;
-pub(crate) use values::{Partitions, Size};
+pub(crate) use values::{Partitions, Redelivery, Size};
 
 /// The default TCP port for metrics.
 pub(crate) const METRICS_PORT: u16 = 9742;

@@ -18,7 +18,7 @@ use signal_hook_mio::v1_0::Signals;
 
 use crate::cli::Dev;
 use crate::clock::Clock;
-use crate::config;
+use crate::config::{self, Redelivery};
 use crate::error::Failure;
 use crate::outlook::Replicas;
 use crate::report::print;
@@ -145,7 +145,11 @@ impl Cluster {
         let name = format!("n{}", position + 1);
         config::Settings {
             resp: self.ports.standalone.get(position).map(SocketAddr::to_string),
-            resp_redeliver: self.options.resp_redeliver.then_some(true),
+            resp_redeliver: Some(if self.options.resp_redeliver {
+                Redelivery::Unconfirmed
+            } else {
+                Redelivery::Unread
+            }),
             resp_cluster: self.ports.cluster.get(position).map(SocketAddr::to_string),
             metrics: self.ports.metrics.get(position).map(SocketAddr::to_string),
             ..member::settings(&self.options, &name, self.addrs[position], &self.layout, &self.home)

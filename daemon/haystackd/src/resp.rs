@@ -3,7 +3,9 @@
 //! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
 //! node's heartbeats, and the node handles its peers first.
 
+mod liveness;
 mod node_stats;
+mod receipts;
 mod refusals;
 mod server;
 mod stream;
@@ -15,7 +17,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
@@ -34,6 +36,7 @@ use slog::{Logger, crit, info, warn};
 use socket2::{Domain, Type};
 
 use crate::clock::{Clock, unix_millis};
+use crate::config::Redelivery;
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
@@ -88,7 +91,7 @@ fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
     }
     // Accepted sockets inherit these options (tcp(7)). Keepalives end the connections of hosts that have vanished.
     socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(Duration::from_secs(300)))?;
+    socket.set_tcp_keepalive(&liveness::ordinary_keepalive())?;
     socket.bind(&addr.into())?;
     socket.listen(BACKLOG)?;
     Ok(socket.into())
@@ -152,7 +155,7 @@ impl Listeners {
             memory_limit: node.memory_limit,
             is_durable,
             batches: true,
-            redelivers: config.redelivers,
+            redelivers: config.redelivery != Redelivery::Off,
             users: config.users.clone(),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
@@ -167,7 +170,8 @@ impl Listeners {
             let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
-                Server::new(gateway, clock, socket, listeners, tls, log.clone()).map_err(failure())?;
+                Server::new(gateway, clock, socket, listeners, tls, config.redelivery, log.clone())
+                    .map_err(failure())?;
             servers.push((server, threads.add(waker)));
         }
         let (threads, (alive, ended)) = (Arc::new(threads), mpsc::channel::<()>());

@@ -79,7 +79,7 @@ def parse_options():
     parser = argparse.ArgumentParser(
         "tests/queue-faults", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
-    parser.add_argument("--library", choices=LIBRARIES, default="bullmq", help="sidekiq runs with resp_redeliver")
+    parser.add_argument("--library", choices=LIBRARIES, default="bullmq", help="the job queue")
     parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=["haystack", "sentinel"], help="what to test")
     parser.add_argument("--jobs", type=int, default=20_000, help="number of acknowledged jobs")
     parser.add_argument("--rounds", type=int, default=2, help="how often the leader is killed and cut off")

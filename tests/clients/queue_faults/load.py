@@ -29,7 +29,6 @@ class Library(NamedTuple):
     worker: str
     # The keys that hold unfinished jobs. Faults hit the leader of the first key.
     lists: list[str]
-    settings: dict
 
 
 LIBRARIES = {
@@ -37,13 +36,11 @@ LIBRARIES = {
         "node queue_faults/bullmq.js produce",
         "node queue_faults/bullmq.js work",
         ["bull:jobs:wait", "bull:jobs:active"],
-        {},
     ),
     "sidekiq": Library(
         "ruby queue_faults/sidekiq.rb",
         "sidekiq --concurrency 8 --require ./queue_faults/sidekiq.rb",
         ["queue:default"],
-        {"resp_redeliver": True},
     ),
 }
 

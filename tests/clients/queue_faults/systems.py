@@ -23,12 +23,12 @@ def kill_together(processes):
 
 
 class Haystack:
-    """Durable daemons. Each producer and worker stays with one daemon."""
+    """Daemons with the config that `haystackctl init` writes. Each producer and worker stays with one daemon."""
 
     def __init__(self, directory, library, options):
-        partitions, self.key = options.partitions or "auto", library.lists[0]
-        self.cluster = Cluster(directory, durable=True, partitions=partitions, resp_timeout=None, **library.settings)
-        self.title = f"stormy-haystack, durable, partitions = {partitions}"
+        self.key, changes = library.lists[0], {"partitions": options.partitions} if options.partitions else {}
+        self.cluster = Cluster.installed(directory, **changes)
+        self.title = f"stormy-haystack, durable, partitions = {self.cluster.settings['partitions']}"
         self.addresses = [{"host": HOST, "port": port} for port in self.cluster.ports]
 
     def __enter__(self):
@@ -51,6 +51,7 @@ class Haystack:
     def leader(self, asking=0):
         """The node that leads the queue's partition according to the node `asking`, or None."""
         command = [HAYSTACKCTL, "--connect", self.cluster.addresses[asking], "--json", "where", self.key]
+        command += ["--key-file", self.cluster.directory / "admin.key"]
         leader = json.loads(subprocess.run(command, capture_output=True).stdout or "{}").get("leader")
         return leader and self.cluster.addresses.index(leader["address"])
 

@@ -94,6 +94,7 @@ impl Schedule {
         WaitIgnoresState => over_seeds(blocking::blocked_clients_under_changing_leaders),
         PopRepeated => over_seeds(blocking::pops_of_unknown_outcome),
         ClaimClearedEarly => over_seeds(blocking::claims_of_a_dead_gateway),
+        ClaimClearedEarly => over_seeds(blocking::claims_on_deleted_queues),
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         GuessCommitted => in_both_modes(progress::collections_in_a_healthy_cluster),

@@ -1,6 +1,7 @@
 //! Reads and writes whole keys of any type and size, in bounded memory. `get`, `dump`, `load`, `backup`, `restore` and
 //! `import` all use this reader and this writer.
 
+pub(crate) mod claims;
 mod draft;
 pub(crate) mod frozen;
 pub(crate) mod reader;

@@ -10,6 +10,7 @@ use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{SELECTIONS_MAX, Selection};
+use crate::claims::KeyFilter;
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use crate::ids::LogIndex;
 
@@ -84,6 +85,17 @@ pub struct CommitOptions {
     /// Whether the transaction takes elements out of a collection. It may then use half of a full node's overdraft, so
     /// that consumers can move or record what they take.
     pub is_draining: bool,
+    /// The call is refused as `Forbidden` if one of its keys matches this filter and may have [claims](crate::claims).
+    /// Unless the filter is empty, a leader before version 0.3.0 refuses the call as `Malformed`.
+    pub unclaimed: KeyFilter,
+}
+
+/// The options that every envelope has.
+struct Header {
+    turn: Option<u64>,
+    is_merged: bool,
+    is_immediate: bool,
+    is_draining: bool,
 }
 
 /// Asks a leader to refuse a call as `Forbidden` unless some of its keys have been absent ever since a read
@@ -118,27 +130,40 @@ pub struct Envelope {
 impl Envelope {
     /// A tag in the range of calls that no call has.
     const TAG: u8 = 31;
+    /// Another such tag. It precedes [`CommitOptions::unclaimed`], which is left out if it is empty.
+    const FILTER_TAG: u8 = 29;
+
+    /// Encodes everything before the call, and reserves room for the call.
+    fn begin(guard: Option<&Guard>, options: CommitOptions, call_bytes: usize) -> Vec<u8> {
+        let CommitOptions { turn, is_merged, is_immediate, is_draining, unclaimed } = options;
+        let header = Header { turn, is_merged, is_immediate, is_draining };
+        let filter_bytes = if unclaimed.is_empty() { 0 } else { 1 + size_of::<KeyFilter>() };
+        let mut bytes = Vec::with_capacity(
+            1 + guard.map_or(0, Guard::encoded_len) + header.encoded_len() + filter_bytes + call_bytes,
+        );
+        bytes.push(if guard.is_some() { Guard::TAG } else { Self::TAG });
+        if let Some(guard) = guard {
+            guard.encode(&mut bytes);
+        }
+        header.encode(&mut bytes);
+        if !unclaimed.is_empty() {
+            bytes.push(Self::FILTER_TAG);
+            bytes.extend(unclaimed.0.to_be_bytes());
+        }
+        bytes
+    }
 
     /// Encodes a call, in an envelope unless the options are the default.
     pub fn encode_call(options: CommitOptions, call: &Call) -> Bytes {
-        if options == CommitOptions::default() {
-            return encode_whole(call);
-        }
-        let mut bytes = Vec::with_capacity(1 + options.encoded_len() + call.encoded_len());
-        bytes.push(Self::TAG);
-        options.encode(&mut bytes);
-        call.encode(&mut bytes);
-        bytes.into()
+        Self::encode_guarded(None, options, call)
     }
 
     /// Like [`Self::encode_call`], for a call that may have a guard.
     pub fn encode_guarded(guard: Option<&Guard>, options: CommitOptions, call: &Call) -> Bytes {
-        let Some(guard) = guard else { return Self::encode_call(options, call) };
-        let mut bytes =
-            Vec::with_capacity(1 + guard.encoded_len() + options.encoded_len() + call.encoded_len());
-        bytes.push(Guard::TAG);
-        guard.encode(&mut bytes);
-        options.encode(&mut bytes);
+        if guard.is_none() && options == CommitOptions::default() {
+            return encode_whole(call);
+        }
+        let mut bytes = Self::begin(guard, options, call.encoded_len());
         call.encode(&mut bytes);
         bytes.into()
     }
@@ -148,7 +173,9 @@ impl Envelope {
         if options == CommitOptions::default() {
             return Bytes::copy_from_slice(command);
         }
-        [&[Self::TAG], &encode_whole(&options)[..], command].concat().into()
+        let mut bytes = Self::begin(None, options, command.len());
+        bytes.extend_from_slice(command);
+        bytes.into()
     }
 
     /// Decodes the bytes of a command, if they are an envelope around a `Prepare` or an `Execute`.
@@ -159,8 +186,15 @@ impl Envelope {
         if *tag == Guard::TAG {
             Guard::decode(&mut reader).ok()?;
         }
-        let options = CommitOptions::decode(&mut reader).ok()?;
-        let call = command.slice_ref(reader.rest());
+        let Header { turn, is_merged, is_immediate, is_draining } = Header::decode(&mut reader).ok()?;
+        let (unclaimed, call) = match reader.rest() {
+            [Self::FILTER_TAG, rest @ ..] => {
+                rest.split_first_chunk().map(|(bits, call)| (KeyFilter(u64::from_be_bytes(*bits)), call))?
+            }
+            call => (KeyFilter::default(), call),
+        };
+        let options = CommitOptions { turn, is_merged, is_immediate, is_draining, unclaimed };
+        let call = command.slice_ref(call);
         (Call::is_prepare(&call) || Call::is_execute(&call)).then_some(Self { options, call })
     }
 }
@@ -172,4 +206,4 @@ tagged!(TurnRequest {
 });
 
 record!(Guard { since: Plain, keys: Many::of(KEYS_MAX, 1, Amount) });
-record!(CommitOptions { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });
+record!(Header { turn: Maybe(Fixed), is_merged: Flag, is_immediate: Flag, is_draining: Flag });

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
+use haystack_wire::claims::KeyFilter;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::broadcast::{Entry, EntryKind};
@@ -288,6 +289,14 @@ impl Requests {
             {
                 Err(Refusal::Forbidden)
             }
+            Ok(Admitted::Append(_))
+                if !options.unclaimed.is_empty()
+                    && cx.replica.store().is_some_and(|store| {
+                        store.meets_claims(command, options.unclaimed, self.proposals.reservations())
+                    }) =>
+            {
+                Err(Refusal::Forbidden)
+            }
             verdict => verdict,
         };
         let guard = envelope.as_ref().and_then(|_| Guard::of(request));
@@ -391,9 +400,10 @@ impl Requests {
         let CommitOptions { is_merged, is_immediate, is_draining, .. } = options;
         // The log lacks the guard, so only the client can submit the call again if its entry meets a lock.
         let is_immediate = is_immediate || guard.is_some();
+        let checks_claims = !options.unclaimed.is_empty();
         self.proposals.push(
             cx.now,
-            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining },
+            Proposal { index, reply_to, id, is_merged, is_immediate, is_draining, checks_claims },
             admission,
         );
         Ok(Some(index))
@@ -446,7 +456,7 @@ impl Requests {
     /// Replies to the client whose command was applied at `index`.
     #[inline]
     pub(super) fn answer(&mut self, cx: &mut Context<'_>, index: LogIndex, outcome: Outcome) {
-        let Some(Proposal { reply_to, id, is_merged, is_immediate, is_draining, .. }) =
+        let Some(Proposal { reply_to, id, is_merged, is_immediate, is_draining, checks_claims, .. }) =
             self.proposals.complete(index)
         else {
             return;
@@ -457,7 +467,8 @@ impl Requests {
             && !is_immediate
             && let Some(Entry { body, .. }) = cx.replica.broadcast.entry(index)
         {
-            let options = CommitOptions { is_merged, is_draining, ..CommitOptions::default() };
+            let unclaimed = if checks_claims { KeyFilter::ALL } else { KeyFilter::default() };
+            let options = CommitOptions { is_merged, is_draining, unclaimed, ..CommitOptions::default() };
             let command = Envelope::wrap(options, unstamp(body).map_or(body, |(_, command)| command));
             return resubmit(cx, reply_to, id, command);
         }

@@ -1,6 +1,7 @@
 //! Admission control: the leader's checks before it appends a client's command.
 
 mod calls;
+mod claims;
 mod edits;
 
 use bytes::Bytes;

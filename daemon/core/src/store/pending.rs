@@ -3,6 +3,7 @@
 use core::hash::BuildHasherDefault;
 use std::collections::{HashMap, VecDeque};
 
+use haystack_wire::claims::KeyFilter;
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::queue::Queue as _;
 
@@ -42,6 +43,8 @@ pub struct Pending {
     pub posts: u64,
     /// The rows that the pending entries may change.
     pub rows: u64,
+    /// The queues on which the pending entries may store claims. It is outdated while `rows` is 0.
+    pub(super) claimed: KeyFilter,
     /// The pending entries' admissions, in log order.
     entries: VecDeque<Admission>,
     /// How many of the first entries are in the index.

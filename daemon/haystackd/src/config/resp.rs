@@ -13,7 +13,7 @@ use haystack_wire::keys::KeyRing;
 
 use super::resolve::Check;
 use super::tls::{self, Invalid, Tls};
-use super::{INSECURE_WORDS, Settings, quoted};
+use super::{INSECURE_WORDS, Redelivery, Settings, quoted};
 
 /// The default ports.
 pub(crate) const DEFAULT_PORT: u16 = 6379;
@@ -32,7 +32,7 @@ pub(crate) struct Resp {
     pub(crate) cluster: Option<SocketAddr>,
     pub(crate) timeout: Duration,
     pub(crate) threads: usize,
-    pub(crate) redelivers: bool,
+    pub(crate) redelivery: Redelivery,
     pub(crate) users: Option<Users>,
     pub(crate) tls: Option<Tls>,
     /// The files that `users` and `tls` come from, by config key.
@@ -75,7 +75,8 @@ impl fmt::Display for Resp {
         if self.exposed().is_some() && self.tls.is_none() {
             writeln!(f, "insecure_resp_without_tls = \"{INSECURE_WORDS}\"")?;
         }
-        writeln!(f, "resp_redeliver = {}", self.redelivers)?;
+        let quote = if self.redelivery == Redelivery::Unread { "\"" } else { "" };
+        writeln!(f, "resp_redeliver = {quote}{}{quote}", self.redelivery)?;
         writeln!(f, "resp_threads = {}", self.threads)?;
         writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
     }
@@ -164,7 +165,7 @@ impl Check<'_> {
             cluster,
             timeout: Duration::from_millis(millis),
             threads: threads as usize,
-            redelivers: settings.resp_redeliver.unwrap_or(false),
+            redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Off),
             users: users.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users),
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),

@@ -7,7 +7,7 @@ use haystack_input::units;
 use serde::Deserialize;
 use structopt::StructOpt;
 
-use super::values::{self, Partitions, Size};
+use super::values::{self, Partitions, Redelivery, Size};
 
 /// Generates [`Settings`] and [`KEYS`]. Each type is an `Option` or a `Vec`, which is empty if the key is not set.
 macro_rules! settings {
@@ -141,11 +141,10 @@ settings! {
     /// Threads that serve Redis clients, 1 to 32; each connection is served by one of them [default: 1]
     #[structopt(long, value_name = "COUNT")]
     resp_threads: Option<u32>,
-    /// Requeue the element of a blocking pop if its client or daemon fails before the client's next command. Jobs may then
-    /// run twice: true or false [default: false]
-    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
-    #[serde(deserialize_with = "values::de_boolean")]
-    resp_redeliver: Option<bool>,
+    /// Requeue the element of a blocking pop if its client or daemon fails. Jobs may then run twice. With `unread`, a
+    /// further command or a clean close consumes the element; with `true`, only a command does [default: false]
+    #[structopt(long, value_name = "MODE")]
+    resp_redeliver: Option<Redelivery>,
     /// Set to `yes-i-know` to serve Redis clients beyond loopback without TLS. Tokens and data then cross the network in clear
     /// text
     #[structopt(long, value_name = "WORDS")]

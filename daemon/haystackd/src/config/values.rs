@@ -68,6 +68,44 @@ impl<'de> Deserialize<'de> for Partitions {
     }
 }
 
+/// The setting `resp_redeliver`: which popped elements return when their connection ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Redelivery {
+    Off,
+    /// Those that neither a later command nor a clean close has confirmed.
+    Unread,
+    /// Those that no later command has confirmed.
+    Unconfirmed,
+}
+
+impl FromStr for Redelivery {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        match units::boolean(text) {
+            Ok(true) => Ok(Self::Unconfirmed),
+            Ok(false) => Ok(Self::Off),
+            Err(_) if text.eq_ignore_ascii_case("unread") => Ok(Self::Unread),
+            Err(_) => Err(format!("expected `unread`, `true` or `false`, found `{text}`")),
+        }
+    }
+}
+
+impl fmt::Display for Redelivery {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Off => "false",
+            Self::Unread => "unread",
+            Self::Unconfirmed => "true",
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Redelivery {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        scalar(deserializer, str::parse)
+    }
+}
+
 /// Parses a duration into whole milliseconds, which are also its default unit.
 pub(crate) fn millis(text: &str) -> Result<u32, String> {
     whole(text, Duration::from_millis(1))

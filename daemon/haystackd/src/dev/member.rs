@@ -106,7 +106,7 @@ impl Member {
         flag(&mut command, "--resp", settings.resp.as_deref());
         flag(&mut command, "--resp-cluster", settings.resp_cluster.as_deref());
         flag(&mut command, "--resp-users", settings.resp_users.as_deref());
-        flag(&mut command, "--resp-redeliver", settings.resp_redeliver.map(|is_on| is_on.to_string()));
+        flag(&mut command, "--resp-redeliver", settings.resp_redeliver.map(|mode| mode.to_string()));
         flag(&mut command, "--metrics", settings.metrics.as_deref());
         flag(&mut command, "--log-level", settings.log_level.as_deref());
         flag(&mut command, "--log-format", settings.log_format.as_deref());

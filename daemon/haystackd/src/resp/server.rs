@@ -14,11 +14,14 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use rustls::ServerConfig;
 use slog::{Logger, warn};
 
+use super::liveness::Liveness;
+use super::receipts::Receipts;
 use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
 use super::threads::{Accepted, Mailbox, Message, Order};
 use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock};
+use crate::config::Redelivery;
 use crate::footprint::process_bytes;
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
@@ -60,6 +63,9 @@ pub(super) struct Server {
     readable: VecDeque<ConnectionId>,
     handshaking: VecDeque<ConnectionId>,
     lingering: Lingering,
+    redelivery: Redelivery,
+    receipts: Receipts,
+    liveness: Liveness,
     workers: Workers,
     buffer: Vec<u8>,
     measure_at: Instant,
@@ -74,6 +80,7 @@ impl Server {
         mut socket: Socket,
         listeners: Vec<(Port, std::net::TcpListener)>,
         tls: Option<Arc<ServerConfig>>,
+        redelivery: Redelivery,
         log: Logger,
     ) -> io::Result<(Self, Waker)> {
         let poll = Poll::new()?;
@@ -103,6 +110,9 @@ impl Server {
             readable: VecDeque::new(),
             handshaking: VecDeque::new(),
             lingering: Lingering::default(),
+            redelivery,
+            receipts: Receipts::default(),
+            liveness: Liveness::default(),
             workers,
             buffer: vec![0; READ_BYTES],
             log,
@@ -159,7 +169,13 @@ impl Server {
             || self.intake.is_waiting()
             || !self.readable.is_empty()
             || !self.handshaking.is_empty();
-        let others = [self.accept_at, self.workers.poll_timeout(), self.lingering.poll_timeout()];
+        let others = [
+            self.accept_at,
+            self.workers.poll_timeout(),
+            self.lingering.poll_timeout(),
+            self.receipts.poll_timeout(),
+            self.next_liveness_check(),
+        ];
         earliest([has_work.then_some(now), self.gateway.poll_timeout(now), earliest(others)])
             .map(|at| at.saturating_since(now))
     }
@@ -238,6 +254,16 @@ impl Server {
             self.schedule_read(id);
         }
         self.lingering.handle_timeout(now);
+        self.receipts.handle_timeout(now, &mut self.gateway);
+        if self.next_liveness_check().is_some_and(|at| at <= now) {
+            let sockets =
+                self.streams.iter().map(|(id, stream)| (*id, &stream.socket, self.gateway.is_worker(*id)));
+            self.liveness.check(now, sockets).into_iter().for_each(|id| self.close(id, false));
+        }
+    }
+
+    fn next_liveness_check(&self) -> Option<Instant> {
+        (self.redelivery != Redelivery::Off && !self.streams.is_empty()).then_some(self.liveness.check_at)
     }
 
     fn receive(&mut self, now: Instant) {
@@ -326,7 +352,10 @@ impl Server {
         let Some(stream) = self.streams.get_mut(&id) else { return };
         stream.is_scheduled = false;
         match stream.read(&mut self.buffer) {
-            Ok(len) => self.gateway.handle_input(id, &self.buffer[..len]),
+            Ok(len) => {
+                stream.has_ended = len == 0;
+                self.gateway.handle_input(id, &self.buffer[..len]);
+            }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) if error.kind() == ErrorKind::InvalidData => {
                 self.gateway.handle_tls_failure();
@@ -346,6 +375,13 @@ impl Server {
             Err(_) => return self.close(id, false),
         }
         if self.gateway.is_finished(id) && (stream.is_flushed() || self.gateway.is_abandoned(id)) {
+            if self.redelivery == Redelivery::Unread
+                && stream.has_ended
+                && self.gateway.has_unconfirmed(id)
+                && let Some(stream) = self.streams.swap_remove(&id)
+            {
+                return self.receipts.push(self.clock.now(), id, stream.socket);
+            }
             self.close(id, true);
         }
     }

@@ -25,7 +25,7 @@ const TLS_BUFFER_BYTES: usize = 32 << 10;
 const HANDSHAKE: u8 = 22;
 
 pub(super) struct Stream {
-    socket: TcpStream,
+    pub(super) socket: TcpStream,
     tls: Option<Box<ServerConnection>>,
     has_spoken: bool,
     /// Whether the socket may have input. Events are edge-triggered, so readiness must be remembered.
@@ -33,6 +33,8 @@ pub(super) struct Stream {
     is_writable: bool,
     /// Whether the client has closed its sending side, so that EOF follows the unread input.
     is_ending: bool,
+    /// Whether all input has been read, up to the client's close.
+    pub(super) has_ended: bool,
     /// Whether the stream is in one of the server's read queues.
     pub(super) is_scheduled: bool,
 }
@@ -57,6 +59,7 @@ impl Stream {
             is_readable: false,
             is_writable: true,
             is_ending: false,
+            has_ended: false,
             is_scheduled: false,
         })
     }

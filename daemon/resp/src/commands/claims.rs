@@ -1,16 +1,15 @@
 //! The steps that put popped elements back, and the stored claims of redelivery (docs/internals/blocking.md#claims).
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_varint};
-use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::internal::claimed_queue;
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
-use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::context::Context;
 use super::family::{Access, Definition, Internal, Prefetch, Request, command};
@@ -18,36 +17,9 @@ use super::op::Op;
 use super::view::{Need, View};
 use crate::protocol::reply::{OK, Reply};
 
-/// The bytes by which the key of a queue's claims is longer than the queue's key.
-pub(crate) const CLAIM_KEY_OVERHEAD: usize = CLAIMS_PREFIX.len() + "00000}".len() + 16;
-
-/// For each slot, the number that puts the hash tag of a claim key into that slot.
-static TAG_NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
-    let (mut numbers, mut missing, mut number) = (vec![0; usize::from(SLOTS)], SLOTS, 0);
-    while missing > 0 {
-        number += 1;
-        let entry = &mut numbers[usize::from(slot_of(&hash_tag(number)).0)];
-        if *entry == 0 {
-            (*entry, missing) = (number, missing - 1);
-        }
-    }
-    numbers
-});
-
-fn hash_tag(number: u32) -> Vec<u8> {
-    let letters = [16, 12, 8, 4, 0].map(|shift| b'a' + (number >> shift & 15) as u8);
-    [CLAIMS_PREFIX.as_bytes(), &letters, b"}"].concat()
-}
-
-/// The key of the list that holds one gateway's claims on a queue. It lies in the queue's slot.
-pub(crate) fn claim_key(gateway: u64, queue: &[u8]) -> Bytes {
-    let tag = hash_tag(TAG_NUMBERS[usize::from(slot_of(queue).0)]);
-    [&tag, format!("{gateway:016x}").as_bytes(), queue].concat().into()
-}
-
-/// Reverses [`claim_key`].
+/// The queue whose claims a key holds.
 pub(crate) fn queue_of(claim_key: &Bytes) -> Option<Bytes> {
-    (claim_key.len() >= CLAIM_KEY_OVERHEAD).then(|| claim_key.slice(CLAIM_KEY_OVERHEAD..))
+    claimed_queue(claim_key).map(|queue| claim_key.slice_ref(queue))
 }
 
 /// Where an element was before its pop.
@@ -126,13 +98,19 @@ fn subkey(claim: u64) -> Bytes {
     Bytes::copy_from_slice(&claim.to_be_bytes())
 }
 
-/// Stores one claim per element, with consecutive numbers that have never been used.
+/// Stores one claim per element, with consecutive numbers that have never been used. The claims expire with their queue.
 pub(super) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
     let Ok(mut claims) = view.collection(key.clone(), Type::List) else { return };
     claims.set_metadata(Pushes::default().encode());
     for (claim, element) in (first..).zip(elements) {
-        claims.insert(Index::Order, Row { subkey: subkey(claim), value: element.encode() });
+        // A time to live in the row would outlast a later `PERSIST`.
+        let value = Element { ttl_ms: None, ..element.clone() }.encode();
+        claims.insert(Index::Order, Row { subkey: subkey(claim), value });
     }
+    view.expire(
+        key,
+        elements.first().and_then(|element| element.ttl_ms).map_or(Expiry::Never, Expiry::After),
+    );
 }
 
 /// What to do about one popped element.
@@ -168,18 +146,21 @@ impl Settle {
     /// Removes the settled claims, and adds the elements to put back. Returns the number of remaining claims.
     fn take_claims(&self, view: &mut View, elements: &mut Vec<Element>) -> Result<u64, Reply> {
         let Some(key) = &self.claim_key else { return Ok(0) };
+        let ttl_ms = view.get(key).and_then(|entry| entry.ttl_ms);
+        let decode =
+            |claim: &Bytes| Element::decode(claim).map(|it| Element { ttl_ms: ttl_ms.or(it.ttl_ms), ..it });
         let mut claims = view.collection(key.clone(), Type::List)?;
         let orphans = claims.range(Index::Order, claims.len().saturating_sub(self.orphans)..claims.len())?;
         for Row { subkey, value } in orphans.into_iter().rev() {
             claims.remove(Index::Order, subkey);
-            elements.extend(Element::decode(&value));
+            elements.extend(decode(&value));
         }
         for task in &self.tasks {
             if let Task::Clear(claim) | Task::Requeue(claim) = *task
                 && let Some(value) = claims.get(Index::Order, &subkey(claim))
             {
                 claims.remove(Index::Order, subkey(claim));
-                elements.extend(Element::decode(&value).filter(|_| matches!(task, Task::Requeue(_))));
+                elements.extend(decode(&value).filter(|_| matches!(task, Task::Requeue(_))));
             }
         }
         if claims.exists() {
@@ -213,14 +194,6 @@ impl Internal for Settle {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn claims_lie_in_the_slot_of_their_queue() {
-        for queue in ["", "celery", "queue:{mail}", "{haystack.db01.fa}jobs"].map(Bytes::from) {
-            let key = claim_key(7, &queue);
-            assert_eq!((slot_of(&key), queue_of(&key)), (slot_of(&queue), Some(queue)));
-        }
-    }
 
     #[test]
     fn claims_keep_their_stored_format() {

@@ -1,6 +1,7 @@
 //! A private, partial copy of the store, on which commands are evaluated (docs/internals/collections.md#partial-views).
 
 mod collection;
+mod fates;
 mod journal;
 mod listings;
 mod needs;
@@ -22,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
 pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, over_limit, row_bytes};
+pub(crate) use fates::{Fate, Fates};
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};
 pub(crate) use needs::{Misses, Need, Needs};
@@ -196,6 +198,9 @@ pub(crate) struct View {
     pub(crate) listings: Listings,
     pub(crate) misses: Misses,
     pub(crate) outbox: Outbox,
+    /// With redelivery, what the writes so far mean for the claims on their keys.
+    #[serde(skip)]
+    pub(crate) fates: Option<Fates>,
     /// The writes of the running script. Only an interpreter's view has a journal.
     journal: Option<Vec<(Bytes, Write)>>,
     /// The collections that have been empty at some point of the running command.
@@ -333,9 +338,7 @@ impl View {
     /// Returns whether the key existed.
     pub(crate) fn delete(&mut self, key: &Bytes) -> bool {
         let existed = self.get(key).is_some();
-        if existed {
-            self.apply(key, Write::Delete);
-        }
+        self.apply(key, Write::Delete);
         existed
     }
 
@@ -380,6 +383,10 @@ impl View {
 
     /// Every change goes through here. It may come from an untrusted interpreter, or follow a wrong guess.
     fn apply(&mut self, key: &Bytes, write: Write) {
+        self.note_fate(key, &write);
+        if matches!(write, Write::Delete) && self.get(key).is_none() {
+            return self.delete_absent(key);
+        }
         self.written_bytes += write.bytes();
         (self.writes, self.work) = (self.writes + 1, self.work + 1 + key_work(key));
         if self.is_exhausted() {

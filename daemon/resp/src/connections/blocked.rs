@@ -83,8 +83,8 @@ pub(super) struct Deliveries {
     pending: VecDeque<(u64, Popped)>,
     /// The number of output bytes that the socket has accepted.
     sent: u64,
-    /// That number when the latest input arrived.
-    sent_before_input: u64,
+    /// That number when the client last showed that it had read its replies.
+    received: u64,
     pub(super) bytes: usize,
 }
 
@@ -103,15 +103,15 @@ impl Deliveries {
         self.sent += bytes as u64;
     }
 
-    pub(super) const fn handle_input(&mut self) {
-        self.sent_before_input = self.sent;
+    pub(super) const fn confirm(&mut self) {
+        self.received = self.sent;
     }
 
     /// Forgets the delivered elements. If the connection `is_closed`, puts the others back.
     pub(super) fn settle(&mut self, now: Instant, returns: &mut Returns, is_closed: bool) {
         let is_delivered = |(end, popped): &mut (u64, Popped)| match popped {
             Popped::Unclaimed(..) => *end <= self.sent,
-            Popped::Claimed(..) => *end <= self.sent_before_input,
+            Popped::Claimed(..) => *end <= self.received,
         };
         while let Some((_, popped)) = self.pending.pop_front_if(is_delivered) {
             self.bytes -= popped.bytes();

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
+use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
 use haystack_wire::message::client::KEY_LIMIT;
 
 use super::awaited::{Awaited, Form, Work};
@@ -17,7 +18,7 @@ use super::library::Library;
 use super::shared::Shared;
 use super::users::User;
 use crate::commands::blocking::{Attempt, Blocking, Findings};
-use crate::commands::claims::{CLAIM_KEY_OVERHEAD, Element, claim_key};
+use crate::commands::claims::Element;
 use crate::commands::family::Access;
 use crate::execution::backend::{Failure, Owner};
 use crate::execution::returns::Popped;
@@ -363,6 +364,12 @@ impl Connection {
             _ if self.is_lone_command() => self.close(None),
             _ => self.fail(shared, &Form::Single, &Failure::timeout("the daemon is stopping")),
         }
+    }
+
+    /// Whether the client holds popped elements, or is waiting to pop some.
+    pub(super) fn is_worker(&self) -> bool {
+        !self.deliveries.is_empty()
+            || matches!(&self.awaited, Some(Awaited::Blocked(blocked)) if blocked.command.pops.is_some())
     }
 
     /// Ends the blocked command with this reply, unless a running attempt has already taken an element.

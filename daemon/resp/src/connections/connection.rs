@@ -177,7 +177,7 @@ impl Connection {
                     self.arrival = Arrival::default();
                 }
                 self.parser.push(bytes);
-                self.deliveries.handle_input();
+                self.deliveries.confirm();
                 self.arrival.handle_input(self.parser.buffered() >= READ_AHEAD_BYTES);
             }
             _ => return,

@@ -298,9 +298,7 @@ impl Connection {
                 user.check_right(user.rights.admin && user.rights.write, command.name)?;
                 check_flush_mode(&words[1..])?;
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
-                Walk::new(Goal::Delete, databases(context, &user.prefixes), None)
-                    .map(Box::new)
-                    .map(Work::Walk)
+                Walk::flush(databases(context, &user.prefixes), &shared.backend).map(Box::new).map(Work::Walk)
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;

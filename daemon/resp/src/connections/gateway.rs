@@ -123,6 +123,7 @@ impl Gateway {
             unix_ms: 0,
             stop_at: None,
         };
+        shared.backend.redelivers = shared.config.redelivers;
         shared.backend.audience.shared = shared.pool.audience.clone();
         Ok(Self {
             shared,

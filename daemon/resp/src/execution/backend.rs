@@ -116,6 +116,8 @@ pub(crate) enum Failure {
     OldLeader,
     /// Nothing was applied, and the merged commands must run separately.
     Unmergeable,
+    /// Nothing was applied, because the commit ignored claims that its keys may have.
+    Claimed,
     /// The command did not run, because it was queued behind one that failed.
     Skipped,
     /// Nothing was applied, because the command could have overtaken an uncertain write of its connection.
@@ -137,6 +139,8 @@ enum Purpose {
     Peek,
     Write {
         is_guarded: bool,
+        /// Whether the leaders were asked to refuse keys with claims.
+        checks_claims: bool,
     },
     /// A final attempt to learn a write's outcome before the client is answered.
     Settle(Ticket),
@@ -169,6 +173,7 @@ pub(crate) struct Backend {
     pub(super) old_leaders_until: Instant,
     /// Whether the cluster's feature level allows collections.
     pub(crate) has_collections: bool,
+    pub(crate) redelivers: bool,
     flights: IdMap<OpId, Flight>,
     large_edits: LargeEdits<Owner, (Request, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
@@ -255,7 +260,7 @@ impl Failure {
         match self {
             Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
             Self::Split => Self::timeout("a partition was split").reply_as(code),
-            Self::OldLeader | Self::Unmergeable => {
+            Self::OldLeader | Self::Unmergeable | Self::Claimed => {
                 Self::timeout("its batch could not be retried").reply_as(code)
             }
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
@@ -312,6 +317,7 @@ impl Backend {
             answered: IdMap::default(),
             old_leaders_until: Instant::ZERO,
             has_collections: true,
+            redelivers: false,
             flights: IdMap::default(),
             large_edits: LargeEdits::new(),
             ended: VecDeque::new(),
@@ -332,6 +338,11 @@ impl Backend {
     /// Whether the cluster is being upgraded from version 0.1.0, so that turns and merged writes are unavailable.
     pub(crate) fn has_old_leaders(&self, now: Instant) -> bool {
         !self.has_collections && now < self.old_leaders_until
+    }
+
+    /// Whether deleting a key must also delete the claims on it.
+    pub(crate) const fn may_have_claims(&self) -> bool {
+        self.redelivers && self.has_collections
     }
 
     /// The key's partition, unless it has recently proved that it is available.
@@ -409,7 +420,9 @@ impl Backend {
             | Request::Guarded(transaction, ..)
                 if !transaction.is_read_only() =>
             {
-                let purpose = Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)) };
+                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::Guarded(_, options, _) if !options.unclaimed.is_empty());
+                let purpose =
+                    Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)), checks_claims };
                 (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
@@ -546,7 +559,12 @@ impl Backend {
                 self.old_leaders_until = now + OLD_LEADER_TIME;
                 Err(Failure::OldLeader)
             }
-            (Purpose::Write { is_guarded: true }, Err(Error::Refused(Refusal::Forbidden))) => {
+            // A leader that is too old to check finds the request malformed. Any other cause recurs without the check.
+            (
+                Purpose::Write { checks_claims: true, .. },
+                Err(Error::Refused(Refusal::Forbidden | Refusal::Malformed)),
+            ) => Err(Failure::Claimed),
+            (Purpose::Write { is_guarded: true, .. }, Err(Error::Refused(Refusal::Forbidden))) => {
                 Ok(Answer::NeverApplies)
             }
             (Purpose::Write { .. }, Err(Error::Unknown(ticket))) => {

@@ -15,7 +15,7 @@ use haystack_wire::message::turn::CommitOptions;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
 use super::evaluation::Evaluation;
-use super::job::{Context, Job, Progress, check_key_count, is_contended};
+use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys};
 use super::lookups::Lookups;
 use super::predictions::Predictions;
 use super::queues::Queues;
@@ -245,8 +245,10 @@ impl Executor {
             ops.filter(|op| matches!(op.action, Action::Get)).for_each(|op| op.action = Action::GetNonEmpty);
         }
         let is_merged = unit.is_pipeline && unit.ops().filter(|op| op.writes()).count() > 1;
+        let unclaimed =
+            if backend.may_have_claims() { removed_keys(&transaction) } else { Default::default() };
         let (options, deadline) = (
-            CommitOptions { is_merged, ..CommitOptions::default() },
+            CommitOptions { is_merged, unclaimed, ..CommitOptions::default() },
             Deadline::new(now, unit.deadline, unit.is_pipeline),
         );
         backend.commit(now, Owner::Direct(unit.owner), transaction, options, Absences::new(), deadline);
@@ -330,6 +332,7 @@ impl Executor {
                 Verdict::Failed(_) => self.retry(now, backend, Unit { must_read: true, ..unit }),
             },
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
+            Err(Failure::Claimed) => self.retry(now, backend, Unit { must_read: true, ..unit }),
             // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
             Err(failure) if backend.has_collections && failure.is_level_too_low() => {
                 self.retry(now, backend, Unit { must_read: true, ..unit })

@@ -22,6 +22,7 @@ pub(super) struct Inputs {
     pub(super) listings: Listings,
     /// The empty outbox with which each pass starts.
     pub(super) outbox: Outbox,
+    pub(super) may_have_claims: bool,
 }
 
 /// What the read of an evaluation's misses has shown.
@@ -91,6 +92,7 @@ impl Inputs {
 
     pub(super) fn view(&self) -> View {
         let mut view = View::default();
+        view.fates = self.may_have_claims.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();
         for ((key, seen), need) in self.seen.iter().zip(self.needs.values()) {

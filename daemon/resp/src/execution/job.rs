@@ -5,6 +5,7 @@
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
 //! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
 
+mod claims;
 mod commit;
 mod compact;
 mod effort;
@@ -33,6 +34,8 @@ use crate::cache::Cache;
 use crate::commands::view::Needs;
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::{Limit, LimitError};
+use claims::ClaimSearch;
+pub(super) use claims::removed_keys;
 use effort::Effort;
 
 /// After a conflict on a key, jobs that use it take a turn at once for this long.
@@ -92,6 +95,8 @@ enum Phase {
     Supplementing(Round),
     /// The job reads the listings that the last pass has missed.
     Listing(Box<Lister>),
+    /// The job looks for claims on the keys that it deletes.
+    Searching(Box<ClaimSearch>),
     /// The job has nothing to write, and reads its keys again to check that they are unchanged.
     Validating(Round),
     /// The job checks that the partition of its mailbox is available, before this commit locks keys elsewhere.
@@ -116,6 +121,8 @@ pub(super) struct Job {
     is_compact: bool,
     /// Whether a leader has not understood a guard, so that only a turn protects the absent watched keys.
     is_unguarded: bool,
+    /// Whether the job finds claims itself, instead of having its commit refused for them.
+    searches_claims: bool,
     read_bytes: usize,
     evaluation: Evaluation,
     evaluation_start: Instant,
@@ -200,7 +207,7 @@ None => failure,
     /// that waits for this turn.
     pub(super) fn yield_if_stalled(&mut self, cx: &mut Context<'_>) {
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
-        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_))
+        if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_) | Phase::Searching(_))
             && self.supplement_start + patience <= cx.now
         {
             self.release(cx);
@@ -313,6 +320,11 @@ None => failure,
                 }
                 self.phase = Phase::Probing(round, transaction);
                 Ok(Progress::Waits)
+            }
+            Phase::Searching(search) => self.on_claims(cx, search, outcome),
+            Phase::Committing if matches!(outcome, Err(Failure::Claimed)) => {
+                self.release(cx);
+                self.search_claims(cx)
             }
             Phase::Locking => self.on_locked_read(cx, outcome?),
             Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome),

@@ -1,19 +1,23 @@
 //! The stored keys that a listing covers (docs/internals/redis.md#databases).
 
 use bytes::Bytes;
+use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::{Database, SCRIPT_PREFIX, reserved_prefix};
 use haystack_wire::ids::Slot;
+use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Pattern;
 
 use crate::commands::context::Context;
 
 /// The names in one database that begin with one prefix.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct KeyRange {
     pub(super) database: Database,
     /// The prefix of the stored keys.
     pub(super) prefix: Bytes,
+    /// Whether the range holds claims instead of names.
+    pub(super) is_of_claims: bool,
 }
 
 /// The keys that a user can see in some databases.
@@ -46,7 +50,11 @@ impl Keyspace {
         prefixes: &[Bytes],
     ) -> Self {
         let ranges = |database: Database| {
-            prefixes.iter().map(move |it| KeyRange { database, prefix: database.key(it) })
+            prefixes.iter().map(move |it| KeyRange {
+                database,
+                prefix: database.key(it),
+                is_of_claims: false,
+            })
         };
         Self { ranges: databases.flat_map(ranges).collect(), is_level_4, is_of_scripts: false }
     }
@@ -63,7 +71,11 @@ impl Keyspace {
     }
 
     pub(crate) fn scripts() -> Self {
-        let ranges = vec![KeyRange { database: Database::default(), prefix: SCRIPT_PREFIX.into() }];
+        let ranges = vec![KeyRange {
+            database: Database::default(),
+            prefix: SCRIPT_PREFIX.into(),
+            is_of_claims: false,
+        }];
         Self { ranges, is_level_4: false, is_of_scripts: true }
     }
 
@@ -76,6 +88,23 @@ impl Keyspace {
             }
             range.prefix.starts_with(&wanted)
         });
+    }
+
+    /// Adds the claims, both before and after the keys: during a flush, elements move between the two in both directions.
+    pub(super) fn add_claims(&mut self) {
+        let database = self.database();
+        let prefix = claims_prefix(database.prefix());
+        let claims = KeyRange { database, prefix, is_of_claims: true };
+        self.ranges.insert(0, claims.clone());
+        self.ranges.push(claims);
+    }
+
+    /// Whether a stored key holds claims on one of these keys.
+    pub(super) fn covers_claims(&self, key: &[u8]) -> bool {
+        claimed_queue(key).is_some_and(|queue| {
+            let database = Database::split(queue).0;
+            self.ranges.iter().any(|range| range.database == database && queue.starts_with(&range.prefix))
+        })
     }
 
     /// The database of the first range.

@@ -118,6 +118,15 @@ impl Walk {
         })
     }
 
+    /// A walk that deletes these keys, and the claims on them.
+    pub(crate) fn flush(keyspace: Keyspace, backend: &Backend) -> Result<Self, Reply> {
+        let mut walk = Self::new(Goal::Delete, keyspace, None)?;
+        if backend.may_have_claims() {
+            walk.keyspace.add_claims();
+        }
+        Ok(walk)
+    }
+
     pub(crate) fn scan(words: &[Bytes], mut keyspace: Keyspace, cursors: &Cursors) -> Result<Self, Reply> {
         // Any slot is valid: the cursor may come from a daemon that knows of a later split.
         let is_valid = |cursor: &u64| cursor >> CURSOR_BITS == 0;
@@ -249,7 +258,8 @@ impl Walk {
 
     fn next_range(&mut self) {
         // The stored keys of database 0 lie both before and after those of the other databases.
-        if matches!(&self.keyspace.ranges[self.range..], [old, new, ..] if old.database != new.database) {
+        if matches!(&self.keyspace.ranges[self.range..], [old, new, ..] if old.database != new.database || old.is_of_claims || new.is_of_claims)
+        {
             self.position.after = None;
         }
         (self.range, self.hidden_until) = (self.range + 1, None);
@@ -356,7 +366,8 @@ impl Walk {
 
     /// Returns whether a key is hidden. If so, a page that ends here is followed by one beyond the key's reserved prefix.
     fn skip_if_hidden(&mut self, key: &Bytes) -> bool {
-        let hidden = self.keyspace.hidden_prefix(self.keyspace.ranges[self.range].database, key);
+        let range = &self.keyspace.ranges[self.range];
+        let hidden = self.keyspace.hidden_prefix(range.database, key).filter(|_| !range.is_of_claims);
         // Text follows each reserved prefix, unless a native client wrote the key.
         let end = |prefix: &[u8]| Bytes::from([prefix, &[u8::MAX]].concat()).max(key.clone());
         self.hidden_until = hidden.filter(|_| !self.counts_whole()).map(end);
@@ -388,7 +399,8 @@ impl Walk {
                 Goal::List | Goal::Count | Goal::Delete | Goal::Random { .. } => {}
             }
             let name = key.get(name_start..).unwrap_or_default();
-            let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name));
+            let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
+                && (!self.keyspace.ranges[self.range].is_of_claims || self.keyspace.covers_claims(&key));
             if counts_whole {
                 self.count -= 1;
             } else if matches && self.type_name.is_none_or(|wanted| wanted == type_name(kind)) {

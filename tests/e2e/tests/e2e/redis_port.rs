@@ -4,6 +4,7 @@ mod availability;
 mod bad_input;
 mod batching;
 mod blocking;
+mod claims;
 mod contention;
 mod databases;
 mod differential;

@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use haystack_resp::Reply;
 
 use super::Gateways;
-use super::connection::{Connection, Socket, command, unexpected};
+use super::connection::{Connection, Socket, command, transaction, unexpected};
 use super::ledger::WriteOutcome;
 use super::replies::{fate, ids, number};
 use super::units::{self, Call, check_real_time};
@@ -29,6 +29,8 @@ enum Source {
 
 const QUEUES: [(&str, Source); 4] =
     [("high", Source::Lists), ("low", Source::Lists), ("ranked", Source::SortedSet), ("todo", Source::Moves)];
+/// The index of the queue that is sometimes deleted.
+const PURGED: usize = 1;
 
 #[derive(Debug)]
 struct Job {
@@ -57,11 +59,16 @@ struct Pop {
 pub(super) struct History {
     jobs: Vec<Job>,
     pops: Vec<Pop>,
+    /// The deletions of [`PURGED`].
+    purges: Vec<Call>,
 }
 
 pub(super) async fn produce(mut io: Connection) -> Check {
     let prefix = io.enter_key_space().await?;
     while io.think().await {
+        if io.settings.redelivers && io.dice.chance(50_000) {
+            purge(&mut io, prefix).await?;
+        }
         let (first, mut commands) = (io.ledger().queues.jobs.len(), Vec::new());
         for id in first..first + if io.dice.chance(150_000) { 4 } else { 1 } {
             let queue = io.dice.index(QUEUES.len());
@@ -75,6 +82,20 @@ pub(super) async fn produce(mut io: Connection) -> Check {
             io.ledger().queues.jobs[id].push.finish(io.now(), fate(&reply)?);
         }
     }
+    Ok(())
+}
+
+async fn purge(io: &mut Connection, prefix: &str) -> Check {
+    let key = format!("{prefix}{}", QUEUES[PURGED].0);
+    let commands = match io.dice.below(3) {
+        0 => vec![command(&format!("DEL {key}"))],
+        1 => vec![command(&format!("UNLINK {prefix}absent {key}"))],
+        _ => transaction([format!("LLEN {key}"), format!("DEL {key}")]),
+    };
+    let id = io.ledger().queues.purges.len();
+    io.ledger().queues.purges.push(Call::new(io.now()));
+    let reply = io.ask(commands).await?;
+    io.ledger().queues.purges[id].finish(io.now(), fate(&reply)?);
     Ok(())
 }
 
@@ -144,6 +165,7 @@ pub(super) async fn audit(mut io: Connection) -> Check {
         if losses.is_ok() || until <= io.now() {
             let history = &io.ledger().queues;
             history.check_moves(&stored[0], &stored[1])?;
+            history.check_purges(&waiting)?;
             history.check_duplicates(&io.settings, &waiting)?;
             return losses.and_then(|()| history.check_order(&io.settings, &waiting));
         }
@@ -176,11 +198,34 @@ impl History {
         check_real_time("the moved jobs", all.iter().map(|id| self.jobs[*id].push))
     }
 
+    fn may_be_purged(&self, job: &Job) -> bool {
+        job.queue == PURGED
+            && self
+                .purges
+                .iter()
+                .any(|purge| purge.outcome != WriteOutcome::Never && !purge.precedes(job.push))
+    }
+
+    /// Checks that no job has outlived a deletion of its queue, even if it was claimed then.
+    fn check_purges(&self, waiting: &[usize]) -> Check {
+        for (id, job) in self.jobs.iter().enumerate().filter(|(_, job)| job.queue == PURGED) {
+            for purge in
+                self.purges.iter().filter(|purge| purge.is_acknowledged() && job.push.precedes(**purge))
+            {
+                let is_back =
+                    waiting.contains(&id) || job.pops.iter().any(|pop| purge.precedes(self.pops[*pop].call));
+                ensure!(!is_back, Queue, "job {id} outlived the deletion {purge:?}: {job:?}");
+            }
+        }
+        Ok(())
+    }
+
     fn check_losses(&self, settings: &Gateways, waiting: &[usize]) -> Check {
         let is_delivered =
             |job: &Job| job.pops.iter().any(|id| self.pops[*id].is_confirmed || !settings.redelivers);
         let jobs = self.jobs_of(Source::Lists).chain(self.jobs_of(Source::SortedSet));
         let lost = jobs
+            .filter(|(_, job)| !self.may_be_purged(job))
             .filter(|(id, job)| job.push.is_acknowledged() && !is_delivered(job) && !waiting.contains(id));
         self.explain("lost", lost.map(|(id, _)| id), |pop| {
             !settings.redelivers && (pop.gateway.strong_count() == 0 || settings.forgets_outcomes)

@@ -63,7 +63,7 @@ pub(crate) enum Outcome {
 }
 
 pub(crate) struct Writer {
-    mode: Mode,
+    pub(super) mode: Mode,
     /// Whether to check that no member appears in two records of a sorted set. That needs the right to read.
     checks_members: bool,
     /// The collections that lack their last record. `None` if their remaining records are skipped.

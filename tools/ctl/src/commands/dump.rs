@@ -5,15 +5,15 @@
 use std::io::{self, BufWriter, IsTerminal as _, Write};
 
 use haystack_client::{Entry, Error, ListOptions, SlotRange, Version};
+use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::Database;
-use haystack_wire::internal::is_listed;
+use haystack_wire::internal::{claimed_queue, is_listed};
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
 use indicatif::ProgressBar;
 
 use super::walk::{Order, Page, Pages, Walk, slots_of};
 use crate::cli::Dump;
 use crate::clock::now;
-use crate::collections::claimed_queues;
 use crate::collections::reader::ReadError;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -78,29 +78,31 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
         failure.prefixed(&format!("the dump is NOT complete: it stopped after {}", tally.text()))
     };
     let client = context.client()?;
-    let mut entries = client.list_with(ListOptions::prefix(prefix).with_collections()).peekable();
+    let list = |prefix: &[u8]| client.list_with(ListOptions::prefix(prefix).with_collections());
+    // Elements that await redelivery belong to their queue.
+    let lacks = |entry: &Entry| {
+        entry.collection.is_some()
+            && !is_listed(prefix, &entry.key)
+            && claimed_queue(&entry.key).is_some_and(|queue| is_listed(prefix, queue))
+    };
+    let claims = list(&claims_prefix(prefix)).filter(|entry| entry.as_ref().map_or(true, lacks));
+    let mut entries = list(prefix).chain(claims).peekable();
     let (mut connection, mut page, mut bytes) = (context.open()?, Page::default(), 0);
     while let Some(entry) = entries.next() {
         let Entry { key, value, version, ttl, collection: kind, .. } =
             entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;
         bytes += size_of::<Record>() + key.len() + value.len();
         let item = Item { value, version, ttl_ms: output::millis(ttl) };
+        // A page must be sorted.
+        let is_continued = matches!(entries.peek(), Some(Ok(next)) if next.key > key);
         page.push(TypedEntry { listed: Listed { key, item }, kind });
-        if bytes >= PAGE_BYTES || !matches!(entries.peek(), Some(Ok(_))) {
+        if bytes >= PAGE_BYTES || !is_continued {
             match output.write_page(&mut connection, std::mem::take(&mut page), &mut tally) {
                 Ok(()) => bytes = 0,
                 Err(ReadError::Output(error)) => return unwritable(error),
                 Err(error) => return Err(stopped(error.failure(context), tally)),
             }
         }
-    }
-    if let Some(queue) = claimed_queues(&client).map_while(Result::ok).find(|queue| is_listed(prefix, queue))
-    {
-        say(&format!(
-            "warning: the dump lacks the unacknowledged elements of queues such as {}. Stop their workers first, or dump \
-             without --prefix and --db",
-            output::quoted_key(&queue)
-        ));
     }
     if tally.keys == 0 {
         super::prefix::warn_of_glob(Database::split(prefix).1);

@@ -150,7 +150,6 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     } else {
         "# Start with few partitions, and split them as the cluster grows.\npartitions = \"auto\"\n\n"
     };
-    // For memory mode, omit `durable`, so that a joining daemon of the first release can read the file.
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"
     } else {
@@ -164,6 +163,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          listen = \"{listen}\"\n\n\
          {advertise}key_file = \"{CLUSTER_KEY}\"\n\n\
          {partitions}{storage}\n\
+         # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
+         resp_redeliver = \"unread\"\n\n\
          # Status page, metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
          metrics = \"127.0.0.1:{metrics}\"\n{instance}",
         list.join(", ")

@@ -22,6 +22,7 @@ use haystack_wire::database::Database;
 
 use crate::cli::Load;
 use crate::collections::NEEDS_LEVEL;
+use crate::collections::claims::Claims;
 use crate::collections::writer::{Mode, Writer};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -76,6 +77,7 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
     let interrupt = signals::stop_after_report()?;
     let mut progress = Progress::new(size);
     let mut pipe = ConnectionPipe::new(&mut connection, Writer::new(Mode::Overwrite));
+    pipe.claims = Some(Claims::default());
     let mut report = Engine::new(&mut pipe, input::start(source.reader, source.parser), &mut progress)
         .with_database(asked.db.given)
         .until(&interrupt)

@@ -8,10 +8,12 @@ use std::sync::atomic::Ordering;
 
 use haystack_client::{BlockingClient, Entry, ListOptions};
 use haystack_wire::database::{COMMON_PREFIX, Database};
+use haystack_wire::message::data::Pattern;
 use serde_json::Value;
 
 use super::meter::Meter;
 use crate::cli::{Db, List};
+use crate::collections::claims::delete_claims;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::lines;
@@ -138,6 +140,7 @@ pub(crate) fn delete(prefix: &OsStr, db: Db, is_confirmed: bool, context: &Conte
             return Err(Failure { ticket, ..unfinished(Exit::Unknown, "at least ", &message) });
         }
     };
+    delete_claims(&Pattern::Prefix(db.key(prefix)), context);
     if deleted == 0 {
         warn_of_glob(prefix.as_bytes());
     }

@@ -11,13 +11,14 @@ use haystack_client::{
     Resolution, Resolved, Ticket, TxnOutcome, Version, Versioned, Write,
 };
 use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::data::Transaction;
+use haystack_wire::message::data::{Pattern, Transaction};
 use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
 use super::{expiring, prefix};
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
+use crate::collections::claims::delete_claims;
 use crate::collections::reader::type_of;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -52,6 +53,7 @@ pub(crate) fn delete(asked: &Delete, context: &Context) -> Result<Exit, Failure>
     let key = Bytes::copy_from_slice(asked.key.as_deref().unwrap_or_default().as_bytes());
     let (at, effect) = write(Write::Delete { key: asked.db.get().key(&key) }, None, context)?;
     let Effect::Deleted { previous } = effect else { return Err(out_of_turn()) };
+    delete_claims(&Pattern::Key(asked.db.get().key(&key)), context);
     if context.json {
         output::json(&deleted(&key, at, previous)).map_err(applied(at))?;
     } else if previous.is_none() {

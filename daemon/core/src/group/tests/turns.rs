@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use haystack_wire::claims::KeyFilter;
 use haystack_wire::codec::{Encode, encode_whole};
 use haystack_wire::message::data::{
     self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Query, Response, Test, Transaction,
@@ -19,8 +20,13 @@ mod guards;
 mod options;
 mod waits;
 
-const PLAIN: CommitOptions =
-    CommitOptions { turn: None, is_merged: false, is_immediate: false, is_draining: false };
+const PLAIN: CommitOptions = CommitOptions {
+    turn: None,
+    is_merged: false,
+    is_immediate: false,
+    is_draining: false,
+    unclaimed: KeyFilter(0),
+};
 const HOLD_MS: u32 = 250;
 
 fn in_turn(turn: u64) -> CommitOptions {

@@ -132,6 +132,7 @@ impl Store {
         let mut rows = 0;
         if transaction.ops().any(|op| matches!(op.action, Action::Edit(_))) {
             self.check_edits(transaction)?;
+            pending.note_claims(transaction);
             let local = transaction.ops().filter(|op| !remotes.contains_key(&op.key));
             rows = local.map(|op| op.action.edited_rows() as u32).sum();
             if rows > SMALL_EDIT_ROWS_MAX && pending.rows >= PENDING_ROWS_MAX {

@@ -7,6 +7,7 @@ use haystack_wire::time::earliest;
 use super::Gateway;
 use crate::connections::connection::Connection;
 use crate::connections::shared::Shared;
+use crate::execution::backend::ConnectionId;
 use crate::execution::orphans::Orphans;
 
 impl Gateway {
@@ -14,6 +15,21 @@ impl Gateway {
     /// keep it running then, even without connections.
     pub fn has_undelivered(&self) -> bool {
         !self.connections.is_empty() || !self.shared.blocked.returns.is_idle()
+    }
+
+    /// Whether jobs would stay hidden if this client's host vanished, until the driver closes the connection.
+    pub fn is_worker(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_some_and(|connection| connection.is_worker())
+    }
+
+    /// Whether [`Self::handle_disconnect`] would put elements back.
+    pub fn has_unconfirmed(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_some_and(|connection| !connection.deliveries.is_empty())
+    }
+
+    /// Records that a client has read everything that was sent to it.
+    pub fn handle_receipt(&mut self, id: ConnectionId) {
+        self.update(id, |connection, _| connection.deliveries.confirm());
     }
 
     #[inline]

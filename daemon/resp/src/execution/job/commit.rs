@@ -23,7 +23,7 @@ impl Job {
             return self.evaluate(cx);
         }
         self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
-        let (seen, view) = (&self.inputs.seen, &self.evaluation.view);
+        let view = &self.evaluation.view;
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
         }
@@ -32,8 +32,21 @@ impl Job {
             self.evaluation.repeat(&self.inputs, false);
             return self.evaluate(cx);
         }
-        let publishes = !view.outbox.publications.is_empty();
-        let then = view.changes(|key| seen[key].item.is_some());
+        let then = self.changes();
+        // Without a commit, no leader would report claims.
+        if (self.searches_claims || then.is_empty()) && self.fated_keys().next().is_some() {
+            return self.search_claims(cx);
+        }
+        self.commit(cx, then)
+    }
+
+    pub(super) fn changes(&self) -> Vec<Op> {
+        self.evaluation.view.changes(|key| self.inputs.seen[key].item.is_some())
+    }
+
+    /// Commits these writes and the job's messages, or validates its reads if there are none.
+    pub(super) fn commit(&mut self, cx: &mut Context<'_>, then: Vec<Op>) -> Result<Progress, Failure> {
+        let (seen, publishes) = (&self.inputs.seen, !self.evaluation.view.outbox.publications.is_empty());
         if then.is_empty() && !publishes && self.is_atomic {
             return Ok(Progress::Done);
         }
@@ -123,6 +136,11 @@ impl Job {
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
                 && transaction.then.iter().any(|op| self.inputs.is_drained_by(op)),
+            unclaimed: if matches!(phase, Phase::Committing) {
+                self.assumed_unclaimed()
+            } else {
+                Default::default()
+            },
             ..CommitOptions::default()
         };
         let is_unguarded = self.is_unguarded

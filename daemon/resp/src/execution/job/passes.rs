@@ -41,6 +41,7 @@ impl Job {
         is_atomic: bool,
     ) -> Result<Progress, Failure> {
         self.inputs.reset(&self.units, seen);
+        self.inputs.may_have_claims = cx.backend.may_have_claims();
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
         (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);

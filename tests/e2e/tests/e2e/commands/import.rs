@@ -181,8 +181,8 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
         json!({ "claimed": 1 })
     );
     import(&cluster, &format!("{}/1 --mirror", redis.address), 0);
-    let warns = |line| run(&cluster, line, "", 0).1.contains("unacknowledged");
-    assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(warns), [true, true, false]);
+    let has_claims = |line| run(&cluster, line, "", 0).0.contains("{haystack.claims.");
+    assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(has_claims), [true, true, false]);
 }
 
 #[test]

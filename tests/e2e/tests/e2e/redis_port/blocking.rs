@@ -15,12 +15,12 @@ fn read(redis: &mut Raw) -> String {
 }
 
 /// Sends inline commands, which are separated by `;`.
-fn send(redis: &mut Raw, lines: &str) {
+pub(super) fn send(redis: &mut Raw, lines: &str) {
     assert!(redis.send((lines.replace(';', "\n") + "\n").as_bytes()));
 }
 
 /// Sends inline commands, and returns the last reply.
-fn ask(redis: &mut Raw, lines: &str) -> String {
+pub(super) fn ask(redis: &mut Raw, lines: &str) -> String {
     send(redis, lines);
     lines.split(';').fold(String::new(), |_, _| read(redis))
 }

@@ -169,3 +169,23 @@ pub(crate) fn claims_of_a_dead_gateway(seed: u64, mutations: Mutations) -> Check
     queues.sim.black_out();
     queues.expect(30, &["2", "3"])
 }
+
+/// Queues are deleted or expire while another gateway holds claims on them, or is just popping. Then that gateway dies.
+pub(crate) fn claims_on_deleted_queues(seed: u64, mutations: Mutations) -> Check {
+    let mut queues = Queues::new(seed, true, mutations)?;
+    queues.send(PRODUCERS, &["RPUSH a 1 2", "RPUSH b 3", "RPUSH c 4", "EXPIRE c 5", "RPUSH d 5"])?;
+    ["a", "b", "c", "d"].iter().try_for_each(|key| queues.send(CONSUMERS, &[&format!("BLPOP {key} 0")]))?;
+    queues.expect(0, &["1", "3", "4", "5"])?;
+    queues.send(PRODUCERS, &["DEL a", "DEL b"])?;
+    for delay in 0..20 {
+        queues.send(PRODUCERS, &[&format!("RPUSH r{delay} raced")])?;
+        queues.start(CONSUMERS, &[&format!("BLPOP r{delay} 0.1")]);
+        queues.sim.pass(delay * delay * 20 * MICROS)?;
+        queues.send(PRODUCERS, &[&format!("DEL r{delay}")])?;
+    }
+    queues.received.take();
+    queues.sim.world.kill(queues.sim.world.gateway_hosts().start + CONSUMERS);
+    let raced: Vec<_> = (0..20).map(|delay| format!("r{delay}")).collect();
+    queues.send(PRODUCERS, &[format!("BLPOP a b c d {} 0", raced.join(" ")).as_str(); 2])?;
+    queues.expect(30, &["5"])
+}

@@ -8,6 +8,7 @@ use haystack_wire::message::data::{OpResult, Verdict};
 
 use super::super::expiring;
 use super::engine::{End, Pipe};
+use crate::collections::claims::Claims;
 use crate::collections::writer::{Outcome, Writer};
 use crate::lines::Record;
 
@@ -18,6 +19,8 @@ const WAIT_MIXED: Duration = Duration::from_millis(1);
 pub(crate) struct ConnectionPipe<'a> {
     connection: &'a mut Connection,
     writer: Writer,
+    /// Without this, claims are written like any other list.
+    pub(crate) claims: Option<Claims>,
     /// The number of plain operations in flight.
     plain: usize,
     transactions: usize,
@@ -27,7 +30,7 @@ pub(crate) struct ConnectionPipe<'a> {
 
 impl<'a> ConnectionPipe<'a> {
     pub(crate) const fn new(connection: &'a mut Connection, writer: Writer) -> Self {
-        Self { connection, writer, plain: 0, transactions: 0, prefers_transactions: false }
+        Self { connection, writer, claims: None, plain: 0, transactions: 0, prefers_transactions: false }
     }
 
     fn take(&mut self, wait: Duration) -> Result<Option<End<OpId>>, Error> {
@@ -54,7 +57,10 @@ impl Pipe for ConnectionPipe<'_> {
     }
 
     fn write_collections(&mut self, records: &[Record]) -> Vec<Outcome> {
-        self.writer.write(self.connection, records, &|record| record.ttl_ms)
+        match &mut self.claims {
+            Some(claims) => claims.write(&mut self.writer, self.connection, records, &|record| record.ttl_ms),
+            None => self.writer.write(self.connection, records, &|record| record.ttl_ms),
+        }
     }
 
     fn discard_drafts(&mut self) {

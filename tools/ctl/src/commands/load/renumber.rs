@@ -1,7 +1,9 @@
 //! `load --db`: moves the records of one database into another.
 
+use haystack_wire::claims::ownerless_key;
 use haystack_wire::database::Database;
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::slot::slot_of;
 
 use super::input::{Content, Line};
 use crate::lines::{BadLine, Record};
@@ -25,7 +27,13 @@ impl Renumbering {
     pub(super) fn apply(&mut self, mut lines: Vec<Line>) -> Result<Vec<Line>, String> {
         for Line { number, content, .. } in &mut lines {
             let Content::Record(Record { key, .. }) = content else { continue };
-            if let Some(database) = Database::showing(key) {
+            let queue = claimed_queue(key).map(|queue| key.slice_ref(queue));
+            let named = queue.as_ref().unwrap_or(key);
+            if queue.as_ref().is_some_and(|queue| slot_of(queue) != slot_of(key)) {
+                let problem = "its elements cannot be redelivered, because its hash tag does not match its queue. Push \
+                               them to the queue instead";
+                *content = Content::Bad(BadLine::Other(problem.to_owned()));
+            } else if let Some(database) = Database::showing(named) {
                 let source = *self.source.get_or_insert(database);
                 if database != source {
                     return Err(format!(
@@ -35,11 +43,8 @@ impl Renumbering {
                         source.number()
                     ));
                 }
-                *key = self.target.key(&key.slice(database.prefix().len()..));
-            } else if claimed_queue(key).is_some_and(|queue| Database::split(queue).0 != self.target) {
-                let problem = "its elements would be redelivered to a queue in another database. Push them to the \
-                               new queue, or omit --db";
-                *content = Content::Bad(BadLine::Other(problem.to_owned()));
+                let moved = self.target.key(&named.slice(database.prefix().len()..));
+                *key = if queue.is_some() { ownerless_key(key, &moved) } else { moved };
             }
         }
         Ok(lines)

@@ -12,6 +12,7 @@ use super::super::load::{Batch, ConnectionPipe, Content, Engine, Line, Report, W
 use super::super::meter::Meter;
 use super::selection::{Chunks, Expiries, Selection};
 use crate::archive::{Summary, Totals};
+use crate::collections::claims::Claims;
 use crate::collections::writer::{Mode, Writer};
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
@@ -34,11 +35,15 @@ pub(super) fn write_all(
     context: &Context,
 ) -> Result<(Totals, Expiries), Failure> {
     let chunks = Chunks::new(source, summary, selection)?;
+    // Only the cluster of the backup can have a gateway that owns its claims.
+    let is_origin =
+        connection.map().map_err(|error| context.failure(&error, false))?.cluster == summary.header.cluster;
     let (sender, receiver) = sync_channel(BATCHES);
     let mut progress = Progress { meter: Meter::new(), total: summary.totals.records };
     let (report, read) = thread::scope(|scope| {
         let reader = scope.spawn(move || read(chunks, selection, resumed, interrupted, &sender));
         let mut pipe = ConnectionPipe::new(connection, Writer::for_backup(Mode::InPlace));
+        pipe.claims = is_origin.then(Claims::default);
         let report = Engine::new(&mut pipe, receiver, &mut progress).run();
         (report, reader.join().expect("the reader does not panic"))
     });

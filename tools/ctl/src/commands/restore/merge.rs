@@ -7,6 +7,7 @@ use haystack_client::{Connection, Error};
 
 use super::super::meter::Meter;
 use super::selection::{Expiries, Selection};
+use crate::collections::claims::Claims;
 use crate::collections::writer::{Mode, Outcome, Writer};
 use crate::lines::Record;
 
@@ -36,6 +37,7 @@ pub(super) struct Merge<'a> {
     connection: Connection,
     selection: &'a Selection<'a>,
     writer: Writer,
+    claims: Claims,
     meter: Meter,
     tally: Tally,
 }
@@ -43,7 +45,14 @@ pub(super) struct Merge<'a> {
 impl<'a> Merge<'a> {
     pub(super) fn new(connection: Connection, selection: &'a Selection<'a>, overwrites: bool) -> Self {
         let writer = Writer::for_backup(if overwrites { Mode::Overwrite } else { Mode::Keep });
-        Self { connection, selection, writer, meter: Meter::new(), tally: Tally::default() }
+        Self {
+            connection,
+            selection,
+            writer,
+            claims: Claims::default(),
+            meter: Meter::new(),
+            tally: Tally::default(),
+        }
     }
 
     /// Writes records, and awaits every write that was begun. Returns whether to continue.
@@ -56,8 +65,9 @@ impl<'a> Merge<'a> {
             let (dropped, batch): (Vec<_>, Vec<_>) =
                 records.by_ref().take(BATCH_RECORDS).partition(|record| self.selection.drops(record));
             self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
-            let outcomes =
-                self.writer.write(&mut self.connection, &batch, &|record| self.selection.ttl_ms(record));
+            let outcomes = self.claims.write(&mut self.writer, &mut self.connection, &batch, &|record| {
+                self.selection.ttl_ms(record)
+            });
             batch.into_iter().zip(outcomes).for_each(|(record, outcome)| self.count(record, outcome));
             let Tally { restored, kept, .. } = self.tally;
             self.meter.show(|| format!("restored {restored} keys and kept {kept} so far"));

@@ -14,6 +14,7 @@ use crate::archive::Summary;
 use crate::cli::Restore;
 use crate::clock::{now, unix_ms};
 use crate::collections::NEEDS_LEVEL;
+use crate::collections::claims::holds_claims;
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
@@ -27,9 +28,13 @@ pub(super) fn restore(
     start: Instant,
     context: &Context,
 ) -> Result<Exit, Failure> {
-    let mut matched = 0;
-    let summary =
-        source.verify(|record| matched += u64::from(selection.matches(record) && record.is_last()))?;
+    let (mut matched, mut has_claims) = (0, false);
+    let summary = source.verify(|record| {
+        if selection.matches(record) {
+            matched += u64::from(record.is_last());
+            has_claims |= holds_claims(record);
+        }
+    })?;
     let (name, prefix) = (source.name(), quoted(selection.prefix));
     if matched == 0 {
         let is_glob = selection.prefix.iter().any(|byte| b"*?[".contains(byte));
@@ -47,9 +52,16 @@ pub(super) fn restore(
         .map_err(|failure| failure.prefixed(&format!("cannot restore {name}")))?;
     let interrupted = stop_after_cleanup()?;
     let mut merge = Merge::new(connection, selection, asked.overwrite);
-    let read = Chunks::new(&source, &summary, selection).and_then(|mut chunks| {
-        while chunks.next()?.is_some_and(|records| merge.write(records, &interrupted)) {}
-        Ok(())
+    // Claims come last. An element that returned before its queue would create the key, which would then be kept.
+    let read = [false].into_iter().chain(has_claims.then_some(true)).try_for_each(|takes_claims| {
+        let mut chunks = Chunks::new(&source, &summary, selection)?;
+        while let Some(mut records) = chunks.next()? {
+            records.retain(|record| holds_claims(record) == takes_claims);
+            if !merge.write(records, &interrupted) {
+                break;
+            }
+        }
+        Ok::<_, Failure>(())
     });
     let tally = merge.finish();
 

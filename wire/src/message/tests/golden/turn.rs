@@ -37,6 +37,10 @@ fn envelopes_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
         (CommitOptions { is_merged: true, ..plain }, "1f 00 01 00 00"),
         (CommitOptions { is_immediate: true, ..plain }, "1f 00 00 01 00"),
         (CommitOptions { is_draining: true, ..plain }, "1f 00 00 00 01"),
+        (
+            CommitOptions { unclaimed: crate::claims::KeyFilter::default().with(b""), ..plain },
+            "1f 00 00 00 00 1d 0000000000000804",
+        ),
     ] {
         let bytes = Envelope::encode_call(options, &call);
         assert_eq!(bytes, unhex(&format!("{header} 11 05 40c8 07 0102 43e8 00 00")));

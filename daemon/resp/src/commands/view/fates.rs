@@ -1,0 +1,78 @@
+//! What a view's writes mean for the claims on their keys (docs/internals/blocking.md#deleted-queues).
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::internal::claimed_queue;
+use haystack_wire::message::data::Expiry;
+use haystack_wire::message::rows::Type;
+
+use super::{View, Write};
+
+/// What must happen to the claims on a key, if it has any.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Delete,
+    Expire(Expiry),
+}
+
+pub(crate) type Fates = BTreeMap<Bytes, Fate>;
+
+impl View {
+    /// Call this before the write is applied.
+    pub(super) fn note_fate(&mut self, key: &Bytes, write: &Write) {
+        if self.fates.is_none() {
+            return;
+        }
+        match write {
+            // A queue that has lost its last element still takes claimed ones back.
+            Write::Delete if self.draft_mut(key).is_some_and(|draft| draft.is_emptied()) => {}
+            Write::Expire(Expiry::Keep) => {}
+            Write::Expire(expiry)
+                if matches!(
+                    self.get(key).and_then(|entry| entry.kind),
+                    Some(Type::List | Type::SortedSet)
+                ) =>
+            {
+                self.set_fate(key, Fate::Expire(*expiry))
+            }
+            Write::Delete | Write::Put(..) | Write::Expire(_) => self.set_fate(key, Fate::Delete),
+            Write::Take(from) => [from, key].into_iter().for_each(|key| self.set_fate(key, Fate::Delete)),
+            Write::Patch(..) | Write::Clear(_) | Write::Metadata(_) | Write::Row(..) => {}
+        }
+    }
+
+    fn set_fate(&mut self, queue: &Bytes, fate: Fate) {
+        let Some(fates) = self.fates.as_mut().filter(|_| claimed_queue(queue).is_none()) else { return };
+        let known = fates.entry(queue.clone()).or_insert(fate);
+        if *known != Fate::Delete {
+            *known = fate;
+        }
+        // Pops and returns may share this view, so the claims that it holds must change in the order of the commands.
+        let held = self
+            .cells
+            .range(Bytes::from(CLAIMS_PREFIX)..)
+            .map_while(|(key, _)| Some((key, claimed_queue(key)?)));
+        let held: Vec<_> = held
+            .filter(|(key, its)| its == queue && self.get(key).is_some())
+            .map(|(key, _)| key.clone())
+            .collect();
+        for key in &held {
+            self.apply(
+                key,
+                if let Fate::Expire(expiry) = fate { Write::Expire(expiry) } else { Write::Delete },
+            );
+        }
+    }
+
+    /// Changes no key. With redelivery it still counts as a write, since the key may be an emptied queue.
+    pub(super) fn delete_absent(&mut self, key: &Bytes) {
+        self.writes += u64::from(self.fates.is_some());
+        let has_room = !self.is_exhausted();
+        if let Some(journal) = self.journal.as_mut().filter(|_| has_room) {
+            self.written_bytes += size_of::<Write>() + key.len();
+            journal.push((key.clone(), Write::Delete));
+        }
+    }
+}

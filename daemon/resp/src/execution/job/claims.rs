@@ -1,0 +1,129 @@
+//! Makes a commit delete or expire the claims on a queue with the queue (docs/internals/blocking.md#deleted-queues).
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::claims::{KeyFilter, claims_tag};
+use haystack_wire::database::CLAIMS_PREFIX;
+use haystack_wire::ids::Slot;
+use haystack_wire::internal::claimed_queue;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::data::{Action, Expiry, Listed, Op, Query, Response, Transaction};
+use haystack_wire::slot::slot_of;
+
+use super::{Context, Job, Phase, Progress, check_key_count};
+use crate::commands::view::Fate;
+use crate::execution::backend::{Failure, Owner, Reader};
+
+const PAGE_BYTES: u32 = 64 << 10;
+
+/// The keys that a native transaction removes, at once or by a deadline. A string without a deadline needs no check: no
+/// element returns while it exists, and whatever removes it is checked.
+pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter {
+    let removals = transaction.then.iter().filter(|op| {
+        matches!(op.action, Action::Delete | Action::Touch(_) | Action::Put { expiry: Expiry::After(_), .. })
+    });
+    removals.fold(KeyFilter::default(), |filter, op| filter.with(&op.key))
+}
+
+/// A listing of claim keys, one partition at a time.
+#[derive(Debug, Default)]
+pub(super) struct ClaimSearch {
+    /// The slots that are still to be searched.
+    slots: BTreeSet<Slot>,
+    /// The partition of the latest request, and the key after which its next page starts.
+    partition: Option<SlotRange>,
+    after: Option<Bytes>,
+    found: BTreeSet<Bytes>,
+}
+
+impl Job {
+    pub(super) fn fated_keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.evaluation.view.fates.iter().flat_map(|fates| fates.keys())
+    }
+
+    /// The keys for which the commit is correct only if they have no claims.
+    pub(super) fn assumed_unclaimed(&self) -> KeyFilter {
+        self.fated_keys()
+            .filter(|_| !self.searches_claims)
+            .fold(KeyFilter::default(), |filter, key| filter.with(key))
+    }
+
+    /// The write that a key of claims still needs. The view has changed the ones that it holds.
+    fn claims_action(&self, key: &Bytes) -> Option<Action> {
+        let view = &self.evaluation.view;
+        let fate = view.fates.as_ref()?.get(claimed_queue(key)?).filter(|_| !view.has(key))?;
+        Some(if let Fate::Expire(expiry) = *fate { Action::Expire(expiry) } else { Action::Delete })
+    }
+
+    /// Finds the claims, and then commits. The queues were read earlier, so a pop or return that the search misses
+    /// changes a version that the commit tests.
+    pub(super) fn search_claims(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
+        // If nothing is found, the job must still check that no element has returned since its read. A turn has
+        // kept returns out, and checking again after it could go on forever.
+        self.is_atomic &= self.turns > 0;
+        self.searches_claims = true;
+        let slots = self.fated_keys().map(|key| slot_of(key)).collect();
+        self.continue_search(cx, Box::new(ClaimSearch { slots, ..ClaimSearch::default() }))
+    }
+
+    fn continue_search(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut search: Box<ClaimSearch>,
+    ) -> Result<Progress, Failure> {
+        let Some(&first) = search.slots.first() else {
+            let mut then = self.changes();
+            then.extend(
+                search
+                    .found
+                    .into_iter()
+                    .filter_map(|key| Some(Op { action: self.claims_action(&key)?, key })),
+            );
+            return self.commit(cx, then);
+        };
+        let slots = cx
+            .backend
+            .client
+            .map()
+            .and_then(|map| map.partition_of(first))
+            .ok_or_else(Failure::no_map)?
+            .slots();
+        let is_same_partition = search.partition.replace(slots) == Some(slots);
+        let after = search.after.take().filter(|_| is_same_partition);
+        let prefix = match search.slots.range(..=slots.last).nth(1) {
+            Some(_) => CLAIMS_PREFIX.into(),
+            None => Bytes::copy_from_slice(&claims_tag(first)),
+        };
+        let query = Query::List { slots, prefix, after, limit: PAGE_BYTES, values: false };
+        cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), Request::Query(query), self.deadline);
+        (self.phase, self.supplement_start) = (Phase::Searching(search), cx.now);
+        Ok(Progress::Waits)
+    }
+
+    pub(super) fn on_claims(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut search: Box<ClaimSearch>,
+        outcome: Result<Answer, Failure>,
+    ) -> Result<Progress, Failure> {
+        match outcome {
+            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+                for Listed { key, .. } in entries.iter().filter(|it| self.claims_action(&it.key).is_some()) {
+                    search.found.insert(Bytes::copy_from_slice(key));
+                }
+                check_key_count(self.inputs.needs.len() + search.found.len())?;
+                search.after = entries.last().map(|last| last.key.clone());
+                if let Some(finished) = search.partition.take_if(|_| !more) {
+                    search.slots.retain(|slot| *slot > finished.last);
+                }
+            }
+            Ok(Answer::Response(Response::Skipped(key))) => search.after = Some(key),
+            Err(Failure::Split) => {}
+            Ok(_) => return Err(Failure::unexpected()),
+            Err(failure) => return Err(failure),
+        }
+        self.continue_search(cx, search)
+    }
+}

@@ -1,0 +1,72 @@
+"""How workers' connections end, on the config that `haystackctl init` writes."""
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import redis
+
+from daemons import HOST, PATIENCE, Cluster, certificate, run, until
+
+VANISHING = "127.0.0.9"
+# This job fills the receive window of a worker that does not read.
+LARGE = b"x" * 500_000
+
+
+@pytest.mark.parametrize("tls", [False, True])
+def test_redis_cli_consumes_its_job(tmp_path, tls):
+    with Cluster.installed(tmp_path, **(certificate(tmp_path) if tls else {})) as cluster:
+        cli = ["redis-cli", "-p", cluster.ports[0], *(["--tls", "--cacert", tmp_path / "redis.crt"] if tls else [])]
+        assert run(*cli, "rpush", "q", "job") == "1"
+        assert run(*cli, "blpop", "q", 0).split() == ["q", "job"]
+        until(lambda: not run(*cluster.ctl, "list", "{haystack.claims."))
+        assert run(*cli, "llen", "q") == "0"
+
+
+def test_vanished_workers_lose_their_jobs_and_slow_ones_keep_them(tmp_path):
+    # The namespaces confine the firewall rule, and end the daemons.
+    unshare = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
+    code = f"import test_redelivery; test_redelivery.vanish({str(tmp_path)!r})"
+    options = {"cwd": Path(__file__).parent, "env": {**os.environ, "PATH": os.environ["PATH"] + ":/usr/sbin"}}
+    subprocess.run([*unshare, sys.executable, "-c", code], check=True, timeout=4 * PATIENCE, **options)
+
+
+def start_worker(port, host, queue):
+    worker = socket.create_connection((HOST, port), PATIENCE, source_address=(host, 0))
+    worker.sendall(f"BLPOP {queue} 0\r\n".encode())
+    return worker
+
+
+def vanish(directory):
+    run("ip", "link", "set", "lo", "up")
+    with Cluster.installed(Path(directory)) as cluster:
+        port = cluster.ports[0]
+        client, workers = redis.Redis(HOST, port), {}
+        slow = {"slow": b"job", "slow-large": LARGE}
+        before, after = {"before": b"job", "before-large": LARGE}, {"after": b"job", "after-large": LARGE}
+        for queue, job in (slow | before).items():
+            client.rpush(queue, job)
+            workers[queue] = start_worker(port, HOST if queue in slow else VANISHING, queue)
+            assert workers[queue].recv(1, socket.MSG_PEEK) == b"*"
+        # A returned job must not visit each of the host's connections in turn.
+        waiting = [start_worker(port, VANISHING, queue) for queue in [*after] * 4]
+        idle = start_worker(port, HOST, "idle")
+        until(lambda: client.info("clients")["blocked_clients"] == len(waiting) + 1)
+        until(lambda: "unacked" not in run("ss", "--tcp", "--info", "dst", VANISHING))
+
+        rules = f"ip saddr {VANISHING} drop; ip daddr {VANISHING} drop"
+        run("nft", f"table inet cut {{ chain input {{ type filter hook input priority 0; {rules}; }}; }}")
+        for queue, job in after.items():
+            client.rpush(queue, job)
+        until(lambda: not client.exists(*after))
+        until(lambda: client.exists(*before, *after) == 4 and client.info("clients")["blocked_clients"] == 1, 0.2)
+
+        assert not client.exists(*slow)
+        for queue, job in slow.items():
+            workers[queue].sendall(b"QUIT\r\n")
+            assert workers[queue].makefile("rb").read().endswith(job + b"\r\n+OK\r\n")
+        client.rpush("idle", "job")
+        assert idle.recv(1) == b"*"

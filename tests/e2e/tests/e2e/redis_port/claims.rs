@@ -1,0 +1,164 @@
+//! Which popped jobs return, with the redelivery that `init` turns on.
+
+use std::net::Shutdown;
+
+use haystack_e2e::poll;
+use serde_json::Value;
+
+use super::Store;
+use super::blocking::{ask, send};
+use super::raw::Raw;
+
+const UNREAD: &[&str] = &["--resp-redeliver", "unread"];
+
+/// A worker of the first daemon that has been sent a job, and has not read it.
+fn hold(store: &Store, database: u8, pop: &str) -> Raw {
+    let mut worker = store.raw(0);
+    assert_eq!(ask(&mut worker, &format!("SELECT {database}")), "+OK");
+    send(&mut worker, pop);
+    let mut first = [0];
+    worker.0.get_ref().peek(&mut first).unwrap();
+    assert_eq!(&first, b"*");
+    worker
+}
+
+fn ctl(store: &Store, line: &str) -> String {
+    let output = store.cluster.ctl(&line.split(' ').collect::<Vec<_>>());
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn claims(store: &Store) -> Vec<Value> {
+    ctl(store, "--json list {haystack.claims.")
+        .lines()
+        .map(|line| serde_json::from_str(line).unwrap())
+        .collect()
+}
+
+/// Disconnects workers, and waits until nothing can return any more.
+fn settle<T>(store: &Store, workers: T) {
+    drop(workers);
+    poll("the end of all claims", || claims(store).is_empty().then_some(()));
+}
+
+#[test]
+fn a_close_consumes_a_job_only_if_its_reply_was_read() {
+    let store = Store::start(UNREAD);
+    let mut observer = store.raw(1);
+    for (reads, shutdown) in [(true, false), (true, true), (false, false), (false, true)] {
+        assert_eq!(ask(&mut observer, "DEL q;RPUSH q job"), ":1");
+        let mut worker = hold(&store, 0, "BLPOP q 0");
+        assert!(!reads || worker.next().is_some());
+        assert!(!shutdown || worker.0.get_ref().shutdown(Shutdown::Both).is_ok());
+        settle(&store, worker);
+        assert_eq!(ask(&mut observer, "LLEN q"), if reads { ":0" } else { ":1" }, "shutdown: {shutdown}");
+    }
+    // This client has closed its socket before the reply is written.
+    send(&mut store.raw(0), "BLPOP q 0");
+    poll("the pop", || ask(&mut store.raw(0), "INFO commandstats").contains("blpop:calls=5").then_some(()));
+    settle(&store, ());
+    assert_eq!(ask(&mut observer, "LLEN q"), ":1");
+}
+
+#[test]
+fn the_jobs_of_a_removed_queue_do_not_return() {
+    let store = Store::start(UNREAD);
+    let mut admin = store.raw(1);
+    let always = [
+        "DEL q",
+        "UNLINK a b c d q",
+        "MULTI;DEL q;EXEC",
+        "WATCH q absent;MULTI;DEL q;INCR n;EXEC",
+        "MULTI;DEL q;SADD a x;SADD b x;EXEC",
+        "EVAL \"redis.call('del', KEYS[1])\" 1 q",
+        "EVAL \"redis.call('unlink', 'q') redis.call('incr', 'n')\" 0",
+        "SET q text;GETDEL q",
+        "SET q text PX 1",
+        "RPUSH other x;RENAME other q;LPOP q",
+        "SORT nothing STORE q",
+        "FLUSHDB",
+        "FLUSHALL",
+    ];
+    let if_present = ["RENAME q other", "RENAME q {q}2", "MOVE q 5", "PEXPIRE q 1", "EXPIRE q 0"];
+    let cases =
+        always.iter().chain(&if_present).map(|it| ("1 2", it)).chain(always.iter().map(|it| ("1", it)));
+    for (database, (jobs, removal)) in cases.flat_map(|case| [(0, case), (3, case)]) {
+        ask(&mut admin, &format!("FLUSHALL;SELECT {database};RPUSH q {jobs}"));
+        let worker = hold(&store, database, "BLPOP q 0");
+        assert!(!ask(&mut admin, removal).starts_with('-'), "{removal}");
+        poll(removal, || (ask(&mut admin, "EXISTS q") == ":0").then_some(()));
+        assert_eq!(ask(&mut admin, "RPUSH q new"), ":1");
+        settle(&store, worker);
+        assert_eq!(
+            ask(&mut admin, "LRANGE q 0 -1"),
+            "*1 $3 new",
+            "{removal} of {jobs} in database {database}"
+        );
+    }
+    for removal in ["delete z --db 3", "delete --prefix z --db 3"] {
+        assert_eq!(ask(&mut admin, "ZADD z 1 a 2 b"), ":2");
+        let worker = hold(&store, 3, "BZPOPMIN z 0");
+        ctl(&store, removal);
+        settle(&store, worker);
+        assert_eq!(ask(&mut admin, "EXISTS z"), ":0", "{removal}");
+    }
+}
+
+#[test]
+fn other_writes_leave_a_job_protected() {
+    let store = Store::start(UNREAD);
+    let mut admin = store.raw(1);
+    for writes in [
+        "LPOP q",
+        "EVAL \"redis.call('lpop', 'q') redis.call('del', '{q}2')\" 0",
+        "SET q text NX PX 1",
+        "WATCH q;RPUSH q 3;MULTI;DEL q;EXEC",
+        "COPY q copy;DEL copy",
+        "SELECT 1;DEL q;FLUSHDB;SELECT 0",
+    ] {
+        assert_eq!(ask(&mut admin, "DEL q;RPUSH q 1 2"), ":2");
+        let worker = hold(&store, 0, "BLPOP q 0");
+        ask(&mut admin, writes);
+        settle(&store, worker);
+        assert_eq!(ask(&mut admin, "LINDEX q 0"), "$1 1", "{writes}");
+    }
+    assert_eq!(ask(&mut admin, "DEL q;RPUSH q 1"), ":1");
+    let worker = hold(&store, 0, "BLPOP q 0");
+    let refused = "redis.call('del', 'q') redis.call('set', 'k', string.rep('x', 2000000))";
+    assert!(admin.ask(&["EVAL", refused, "0"]).starts_with('-'));
+    settle(&store, worker);
+    assert_eq!(ask(&mut admin, "LLEN q"), ":1");
+
+    assert_eq!(ask(&mut admin, "SELECT 1;RPUSH q 1 2;EXPIRE q 1000"), ":1");
+    let worker = hold(&store, 1, "BLPOP q 0");
+    assert!(claims(&store)[0]["ttl_ms"].is_u64());
+    assert_eq!(ask(&mut admin, "PERSIST q;LPOP q;SELECT 0;FLUSHDB;SELECT 1"), "+OK");
+    settle(&store, worker);
+    assert_eq!(ask(&mut admin, "TTL q"), ":-1");
+}
+
+#[test]
+fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), Store::start(UNREAD));
+    let (dir, mut admin) = (dir.path().display(), store.raw(1));
+    let mut fill = |database, jobs: &str| {
+        ask(&mut admin, &format!("SELECT {database};DEL q;RPUSH q {jobs}"));
+        hold(&store, database, "BLPOP q 0")
+    };
+    let _old = [0, 1, 2, 3].map(|database| fill(database, "claimed waiting"));
+    ctl(&store, &format!("backup {dir}/backup"));
+    std::fs::write(format!("{dir}/dump"), ctl(&store, "dump --db 3")).unwrap();
+    let _live = [0, 1].map(|database| fill(database, "live"));
+    let replaced = [2, 3, 4].map(|database| fill(database, "replaced too"));
+    for restore in ["--prefix q", "--prefix q --db 1", "--prefix q --db 2 --overwrite"] {
+        ctl(&store, &format!("restore {dir}/backup {restore}"));
+    }
+    ctl(&store, &format!("load {dir}/dump"));
+    ctl(&store, &format!("load {dir}/dump --db 4"));
+    drop(replaced);
+    poll("only the live claims to remain", || (claims(&store).len() == 2).then_some(()));
+    for database in 0..5 {
+        let jobs = ask(&mut admin, &format!("SELECT {database};LRANGE q 0 -1"));
+        assert_eq!(jobs, "*2 $7 claimed $7 waiting", "database {database}");
+    }
+}
