@@ -15,6 +15,7 @@ pub mod group_map;
 pub mod history;
 pub mod ids;
 pub mod internal;
+pub mod key_filter;
 pub mod keys;
 pub mod layout;
 pub mod link;

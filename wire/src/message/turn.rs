@@ -10,9 +10,9 @@ use super::client::KEY_LIMIT;
 use super::data::{Call, KEYS_MAX, Wanted};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{SELECTIONS_MAX, Selection};
-use crate::claims::KeyFilter;
 use crate::codec::{Decode as _, Encode as _, Reader, encode_whole};
 use crate::ids::LogIndex;
+use crate::key_filter::KeyFilter;
 
 /// The longest time for which a leader reserves keys for a silent client.
 pub const HOLD_MAX_MS: u32 = 2000;

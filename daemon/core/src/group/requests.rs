@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::claims::KeyFilter;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};

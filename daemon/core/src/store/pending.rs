@@ -3,8 +3,8 @@
 use core::hash::BuildHasherDefault;
 use std::collections::{HashMap, VecDeque};
 
-use haystack_wire::claims::KeyFilter;
 use haystack_wire::ids::{SessionId, Slot};
+use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::queue::Queue as _;
 
 use super::sessions::{BySession, PositionHasher};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use haystack_wire::claims::KeyFilter;
 use haystack_wire::codec::{Encode, encode_whole};
+use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::data::{
     self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Query, Response, Test, Transaction,
     TransactionId, Update, Wanted, stamp,

@@ -1,10 +1,11 @@
 //! Tells a gateway that a key which it deletes is a queue with claims (docs/internals/blocking.md#deleted-queues).
 
 use bytes::Bytes;
-use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, KeyFilter, claims_tag};
+use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claims_tag};
 use haystack_wire::codec::decode_whole;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::data::{Call, Transaction};
 use haystack_wire::slot::slot_of;
 

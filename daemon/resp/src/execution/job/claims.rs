@@ -4,10 +4,11 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
-use haystack_wire::claims::{KeyFilter, claims_tag};
+use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;
+use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Expiry, Listed, Op, Query, Response, Transaction};
 use haystack_wire::slot::slot_of;
