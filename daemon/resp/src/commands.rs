@@ -4,6 +4,7 @@ pub(crate) mod access;
 pub(crate) mod blocking;
 pub(crate) mod claims;
 pub(crate) mod context;
+mod encoding;
 pub(crate) mod event_classes;
 mod families;
 pub(crate) mod family;

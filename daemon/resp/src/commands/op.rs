@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use haystack_wire::database::Database;
+use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Expiry, parse_number};
+use serde::{Deserialize, Serialize};
 
 use super::context::value_too_long;
 use super::family::{Access, Prefetch, Request};
@@ -20,7 +22,7 @@ pub(crate) use direct::Plan;
 pub(crate) use parse::{Name, Time};
 
 /// A command with valid arguments.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Op {
     Read(Bytes, Read),
     MultiGet(Vec<Bytes>),
@@ -66,20 +68,22 @@ pub(crate) enum Op {
         to: Bytes,
         replaces: bool,
     },
+    /// A command that checks its arguments when it runs.
+    Family(Arc<Request>),
     /// `PUBLISH` or `SPUBLISH`. If it runs as a native transaction, the executor fills in `receivers`.
+    #[serde(skip)]
     Publish {
         database: Database,
         message: Message,
         receivers: u64,
     },
-    /// A command that checks its arguments when it runs.
-    Family(Arc<Request>),
     /// `KEYS`, `SCAN` or `DBSIZE` in a transaction or a script.
+    #[serde(skip)]
     List(Box<Listing>),
 }
 
 /// The property of a key that a read command returns.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Read {
     Value,
     Length,
@@ -93,30 +97,31 @@ pub(crate) enum Read {
     /// The fencing token, if the key has this value.
     Token(Bytes),
     /// Replies with this error if the key exists.
+    #[serde(skip)]
     Fail(Box<Reply>),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Deadline {
     Set(Expiry),
     Passed,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum When {
     Absent,
     Present,
     Equal(Bytes),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SetReply {
     OkOrNil,
     OneOrZero,
     Previous,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExpireFlags {
     nx: bool,
     xx: bool,
@@ -286,7 +291,7 @@ impl Op {
                 Reply::Bulk(sum)
             }
             Self::Splice { key, offset, value, limit } => {
-                Reply::count(splice(view, key, *offset, value, *limit)?)
+                Reply::count(splice(view, key, *offset, value, VALUE_LIMIT.min(*limit))?)
             }
             Self::Copy { from, to, replaces } => {
                 let is_copied = view.get(from).is_some() && (*replaces || view.get(to).is_none());
@@ -333,7 +338,7 @@ impl Read {
             (Self::Ttl { .. }, None) => Reply::Integer(-2),
             (Self::Ttl { base_ms, unit_ms }, Some(entry)) => {
                 let rounded = |ms: u64| {
-                    (base_ms.saturating_add(ms).saturating_add(unit_ms / 2) / unit_ms).cast_signed()
+                    (base_ms.saturating_add(ms).saturating_add(unit_ms / 2) / unit_ms.max(&1)).cast_signed()
                 };
                 Reply::Integer(entry.ttl_ms.map_or(-1, rounded))
             }
