@@ -10,6 +10,7 @@ mod families;
 pub(crate) mod family;
 mod float;
 pub(crate) mod glob;
+pub(crate) mod native;
 pub(crate) mod op;
 pub(crate) mod pubsub;
 pub mod script;

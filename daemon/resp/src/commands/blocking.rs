@@ -208,10 +208,6 @@ impl Attempt {
 }
 
 impl Internal for Attempt {
-    fn command(&self) -> Option<&Request> {
-        Some(&self.command.request)
-    }
-
     fn run(&self, view: &mut View) -> Result<Reply, Reply> {
         let Progress { is_cancelled, findings } = &mut *self.progress.write();
         *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };
@@ -243,8 +239,8 @@ mod tests {
         {
             let context = Context { has_collections: true, ..Context::default() };
             let command = Command::of(&words(full)).unwrap();
-            let Kind::Data(name) = command.kind else { panic!("{full}") };
-            let Ok(Op::Family(request)) = name.parse(command.name, &words(full), context) else {
+            let Kind::Data(definition) = command.kind else { panic!("{full}") };
+            let Ok(Op::Family(request)) = Op::parse(definition, &words(full), context) else {
                 panic!("{full}")
             };
             let narrowed = Blocking::of(&request).unwrap().narrowed(1);

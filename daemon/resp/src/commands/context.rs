@@ -78,7 +78,7 @@ pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
     }
 }
 
-pub(super) fn value_too_long(bytes: usize, limit: usize) -> Reply {
+fn value_too_long(bytes: usize, limit: usize) -> Reply {
     let setting = if bytes <= VALUE_LIMIT {
         "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
     } else {

@@ -6,8 +6,7 @@ use haystack_wire::message::client::VALUE_LIMIT;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use super::context::Context;
-use super::family::Request;
-use super::op::Name;
+use super::family::{Form, Request};
 use super::table::{Command, Kind};
 
 impl Serialize for Request {
@@ -25,7 +24,8 @@ impl<'de> Deserialize<'de> for Request {
         if !words.is_empty()
             && context.value_limit <= VALUE_LIMIT
             && context.database.number() < Database::COUNT
-            && let Ok(Command { kind: Kind::Data(Name::Family(definition)), .. }) = Command::of(&words)
+            && let Ok(Command { kind: Kind::Data(definition), .. }) = Command::of(&words)
+            && matches!(definition.form, Form::Function(_))
         {
             return Ok(Self::new(definition, &words, context));
         }

@@ -6,11 +6,23 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::reply::Reply;
 
+/// A keyspace notification: the letter of its class, and its name.
+pub(crate) type Event = (u8, &'static str);
+
+pub(super) const GENERIC: u8 = b'g';
+pub(super) const STRING: u8 = b'$';
+pub(super) const LIST: u8 = b'l';
+pub(super) const SET: u8 = b's';
+pub(super) const HASH: u8 = b'h';
+pub(super) const SORTED_SET: u8 = b'z';
+pub(super) const STREAM: u8 = b't';
+pub(super) const NEW: u8 = b'n';
+
 /// The letter of each bit, in the order in which Redis prints them. Posts contain these bits, so the order is permanent.
 const LETTERS: &[u8] = b"g$lshzxetdnKE";
 /// The classes that `A` stands for.
 const ALL: u16 = bits(b"g$lshzxetd");
-const OF_COMMANDS: u16 = bits(b"g$lshztn");
+const OF_COMMANDS: u16 = bits(&[GENERIC, STRING, LIST, SET, HASH, SORTED_SET, STREAM, NEW]);
 const CHANNELS: u16 = bits(b"KE");
 
 const fn bits(mut letters: &[u8]) -> u16 {

@@ -1,10 +1,11 @@
-//! The commands that always run as optimistic jobs, in one file per family. Each file has a table of
-//! [definitions](super::family). `algebra`, `arguments`, `cursor` and `ranks` hold what several families share.
+//! The commands on the store, in one file per family. Each file has a table of [definitions](super::family).
+//! `algebra`, `arguments`, `cursor` and `ranks` hold what several families share.
 
 mod algebra;
 mod arguments;
 mod bits;
 mod cursor;
+mod expiry;
 mod hash;
 mod keys;
 mod list;
@@ -13,13 +14,16 @@ mod set;
 mod sort;
 mod sorted_set;
 mod stream;
+mod string;
 #[cfg(test)]
 mod tests;
 
-use super::family::Definition;
+use super::family::{Definition, publish};
+use super::pubsub::TopicKind;
 
 pub(super) static FAMILIES: &[&[Definition]] = &[
     bits::COMMANDS,
+    expiry::COMMANDS,
     hash::COMMANDS,
     keys::COMMANDS,
     list::COMMANDS,
@@ -27,4 +31,6 @@ pub(super) static FAMILIES: &[&[Definition]] = &[
     sort::COMMANDS,
     sorted_set::COMMANDS,
     stream::COMMANDS,
+    string::COMMANDS,
+    &[publish("publish", TopicKind::Channel), publish("spublish", TopicKind::Shard)],
 ];

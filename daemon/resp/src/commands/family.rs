@@ -8,6 +8,9 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{End, Index, Select};
 
 use super::context::{Context, integer};
+use super::event_classes::Event;
+use super::native::{Change, Native, Output};
+use super::pubsub::TopicKind;
 use super::view::{Need, View};
 use crate::protocol::reply::Reply;
 
@@ -15,7 +18,17 @@ use crate::protocol::reply::Reply;
 /// it returns an error.
 pub(crate) type Run = fn(&Request, &mut View) -> Result<Reply, Reply>;
 
-/// The rights that a command needs.
+/// Checks the arguments, and describes the command as a native transaction.
+type Parse = fn(&Arguments<'_>) -> Result<Native, Reply>;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Form {
+    Function(Run),
+    Native(Parse),
+    Publish(TopicKind),
+}
+
+/// The rights that a command needs. Those of a [`Native`] also depend on its options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Access {
     Read,
@@ -29,6 +42,8 @@ pub(crate) enum Access {
 pub(crate) enum Keys {
     /// The words from the first position to the second, which counts from the end if it is negative.
     Between(usize, isize),
+    /// Every other argument.
+    Pairs,
     /// The words after a count at this position.
     Counted(usize),
     /// The first argument, and the words after a count in the second.
@@ -47,6 +62,8 @@ pub(crate) enum Prefetch {
     Head,
     /// The value of a string.
     Value,
+    /// The value of the first key only.
+    Source,
     /// The rows of the fields or members that follow the key, at this distance from each other.
     Names(usize),
     /// The rows of the members in the pairs of score and member that end the request.
@@ -65,7 +82,10 @@ pub(crate) struct Definition {
     pub(crate) access: Access,
     pub(crate) keys: Keys,
     pub(crate) prefetch: Prefetch,
-    run: Run,
+    pub(crate) form: Form,
+    pub(super) needs_level_4: bool,
+    /// The notification for each key that the function has changed and not [reported](View::report) itself.
+    event: Option<Event>,
 }
 
 impl PartialEq for Definition {
@@ -84,17 +104,41 @@ pub(crate) const fn command(
     prefetch: Prefetch,
     run: Run,
 ) -> Definition {
-    Definition { name, arity, access, keys: Keys::Between(1, 1), prefetch, run }
+    Definition { prefetch, ..Definition::new(name, arity, access, Form::Function(run)) }
+}
+
+/// Like [`command`], for a command that the replicas can evaluate.
+pub(super) const fn native(name: &'static str, arity: i32, access: Access, parse: Parse) -> Definition {
+    Definition::new(name, arity, access, Form::Native(parse)).at_level_3()
+}
+
+pub(super) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
+    Definition::new(name, 3, Access::Write, Form::Publish(kind)).with_keys(Keys::Found(|_| 0..0))
 }
 
 impl Definition {
+    const fn new(name: &'static str, arity: i32, access: Access, form: Form) -> Self {
+        let (keys, prefetch) = (Keys::Between(1, 1), Prefetch::Head);
+        Self { name, arity, access, keys, prefetch, form, needs_level_4: true, event: None }
+    }
+
+    pub(super) const fn at_level_3(self) -> Self {
+        Self { needs_level_4: false, ..self }
+    }
+
+    pub(super) const fn notifies(self, class: u8, name: &'static str) -> Self {
+        Self { event: Some((class, name)), ..self }
+    }
+
     pub(crate) const fn with_keys(self, keys: Keys) -> Self {
         Self { keys, ..self }
     }
 }
 
 impl Keys {
-    /// The positions of the keys, in two runs. An invalid count covers no keys.
+    pub(super) const ALL: Self = Self::Between(1, -1);
+
+    /// The positions of the keys, in two runs. An invalid count covers no keys, and pairs include their values.
     pub(crate) fn positions(self, words: &[Bytes]) -> [Range<usize>; 2] {
         let counted = |at: usize| {
             let count = parse_number(&words[at]).and_then(|count| usize::try_from(count).ok());
@@ -103,6 +147,7 @@ impl Keys {
         match self {
             Self::Between(first, last @ 0..) => [first..last.unsigned_abs() + 1, 0..0],
             Self::Between(first, last) => [first..words.len() + 1 - last.unsigned_abs(), 0..0],
+            Self::Pairs => [1..words.len(), 0..0],
             Self::Counted(at) => [counted(at), 0..0],
             Self::DestinationAndCounted => [1..2, counted(2)],
             Self::Found(find) => [find(words), 0..0],
@@ -117,14 +162,39 @@ pub(crate) trait Internal: std::fmt::Debug + Send + Sync {
 
     /// Adds rows to those that the step's definition prefetches.
     fn prefetch(&self, _: &mut Need) {}
+}
 
-    /// The client's command that the step runs, if any. Only such a step causes keyspace notifications.
-    fn command(&self) -> Option<&Request> {
-        None
+/// The words of a native command, whose number is right. Unlike a [`Request`], it needs no allocation.
+pub(crate) struct Arguments<'a> {
+    pub(super) name: &'static str,
+    pub(super) words: &'a [Bytes],
+    pub(super) context: Context,
+}
+
+impl Arguments<'_> {
+    /// The stored keys, if all arguments are keys.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Bytes> {
+        self.words[1..].iter().map(|name| self.context.database.key(name))
+    }
+
+    #[inline]
+    pub(super) fn value(&self, at: usize) -> Result<Bytes, Reply> {
+        self.context.check_value(self.words[at].len()).map(|()| self.words[at].clone())
+    }
+
+    /// A command that changes the key in the first argument.
+    #[inline]
+    pub(super) fn change(&self, change: Change, output: Output) -> Native {
+        Native::new(self.context.database.key(&self.words[1]), change, output)
+    }
+
+    #[inline]
+    pub(super) fn read(&self, output: Output) -> Native {
+        self.change(Change::None, output)
     }
 }
 
-/// A command with the right number of arguments.
+/// A call of a [`Form::Function`] with the right number of arguments.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) definition: &'static Definition,
@@ -154,11 +224,6 @@ impl Request {
         Self { definition, words: Vec::new(), keys, context, internal: Some(Box::new(step)) }
     }
 
-    /// The client's command that this request runs, if any.
-    pub(super) fn command(&self) -> Option<&Self> {
-        self.internal.as_ref().map_or(Some(self), |step| step.command())
-    }
-
     /// The stored key that the word at this position names.
     pub(crate) fn key(&self, at: usize) -> Bytes {
         self.context.database.key(&self.words[at])
@@ -172,10 +237,18 @@ impl Request {
         if let Some(step) = &self.internal {
             return step.run(view);
         }
-        if self.definition.access != Access::Read {
+        let Definition { form: Form::Function(run), access, prefetch, event, .. } = self.definition else {
+            unreachable!("only a function has a request")
+        };
+        // Any word may become an element. A command on strings checks the length of its result instead.
+        if *access != Access::Read && !matches!(prefetch, Prefetch::Value | Prefetch::Source) {
             self.words.iter().try_for_each(|word| self.context.check_value(word.len()))?;
         }
-        (self.definition.run)(self, view)
+        let reply = run(self, view)?;
+        if let Some(event) = *event {
+            self.keys.iter().for_each(|key| view.report(key, &[event]));
+        }
+        Ok(reply)
     }
 
     /// Adds the rows that the command will probably read from one of its keys.
@@ -184,7 +257,7 @@ impl Request {
         let by_name =
             |name: &Bytes| need.select(Select::Row { index: Index::Names, subkey: names::subkey(name) }, 0);
         match self.definition.prefetch {
-            Prefetch::Head | Prefetch::Value => {}
+            Prefetch::Head | Prefetch::Value | Prefetch::Source => {}
             Prefetch::Names(step) => {
                 self.words.iter().skip(1 + self.keys.len()).step_by(step).for_each(by_name)
             }

@@ -305,7 +305,7 @@ impl Scope {
             {
                 return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
             }
-            Kind::Data(name) => name.parse(command.name, words, self.context)?,
+            Kind::Data(definition) => Op::parse(definition, words, self.context)?,
             Kind::Alone(alone) if alone.is_listing() => {
                 let (database, prefixes) = (self.context.database, self.user.1.clone());
                 Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))

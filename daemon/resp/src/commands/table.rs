@@ -6,8 +6,7 @@ use bytes::Bytes;
 
 use super::context::integer;
 use super::families::FAMILIES;
-use super::family::{Access, Definition, Keys};
-use super::op::{Name, Time};
+use super::family::{Access, Definition, Form, Keys};
 use super::pubsub::TopicKind::{self, Channel, Pattern, Shard};
 use crate::id_map::IdMap;
 use crate::protocol::limit::Limit;
@@ -29,7 +28,7 @@ pub(crate) struct Command {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    Data(Name),
+    Data(&'static Definition),
     Eval {
         by_hash: bool,
         is_read_only: bool,
@@ -101,10 +100,6 @@ const fn command(name: &'static str, arity: i32, kind: Kind) -> Command {
     Command { name, arity, kind, index: 0 }
 }
 
-const fn data(name: &'static str, arity: i32, data: Name) -> Command {
-    command(name, arity, Kind::Data(data))
-}
-
 const fn local(name: &'static str, arity: i32, local: Local) -> Command {
     command(name, arity, Kind::Local(local))
 }
@@ -115,29 +110,23 @@ const fn alone(name: &'static str, arity: i32, alone: Alone) -> Command {
 
 /// All supported commands, in alphabetical order.
 pub(crate) static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
-    let of_families = FAMILIES.iter().copied().flatten().map(|it| data(it.name, it.arity, Name::Family(it)));
+    let of_families = FAMILIES.iter().copied().flatten().map(|it| command(it.name, it.arity, Kind::Data(it)));
     let mut commands: Vec<Command> = BASIC_COMMANDS.iter().cloned().chain(of_families).collect();
     commands.sort_by_key(|command| command.name);
     commands.iter_mut().enumerate().for_each(|(index, command)| command.index = index);
     commands
 });
 
-/// The commands on connections, keys and strings.
+/// The commands that belong to no family.
 static BASIC_COMMANDS: &[Command] = &[
     local("acl", -2, Local::Acl),
-    data("append", 3, Name::Append),
     local("asking", 1, Local::Hint),
     alone("auth", -2, Alone::Auth),
     local("client", -2, Local::Client),
     local("cluster", -2, Local::Cluster),
     local("command", -1, Local::Command),
     local("config", -2, Local::Config),
-    data("copy", -3, Name::Copy),
     alone("dbsize", 1, Alone::DbSize),
-    data("decr", 2, Name::Decr),
-    data("decrby", 3, Name::DecrBy),
-    data("del", -2, Name::Del),
-    data("delifeq", 3, Name::DelIfEq),
     command("discard", 1, Kind::Discard),
     local("echo", 2, Local::Echo),
     command("eval", -3, Kind::Eval { by_hash: false, is_read_only: false }),
@@ -145,69 +134,33 @@ static BASIC_COMMANDS: &[Command] = &[
     command("evalsha", -3, Kind::Eval { by_hash: true, is_read_only: false }),
     command("evalsha_ro", -3, Kind::Eval { by_hash: true, is_read_only: true }),
     command("exec", 1, Kind::Exec),
-    data("exists", -2, Name::Exists),
-    data("expire", -3, Name::Expire(Time::Seconds)),
-    data("expireat", -3, Name::Expire(Time::UnixSeconds)),
-    data("expiretime", 2, Name::Ttl(Time::UnixSeconds)),
     alone("flushall", -1, Alone::Flush),
     alone("flushdb", -1, Alone::Flush),
     local("function", -2, Local::Function),
-    data("get", 2, Name::Get),
-    data("getdel", 2, Name::GetDel),
-    data("getex", -2, Name::GetEx),
-    data("getrange", 4, Name::GetRange),
-    data("getset", 3, Name::GetSet),
     alone("haystack.resolve", 2, Alone::Resolve),
-    data("haystack.token", 3, Name::Token),
     alone("hello", -1, Alone::Hello),
-    data("incr", 2, Name::Incr),
-    data("incrby", 3, Name::IncrBy),
-    data("incrbyfloat", 3, Name::IncrByFloat),
     local("info", -1, Local::Info),
     alone("keys", 2, Alone::Keys),
     local("latency", -2, Local::Latency),
-    data("mget", -2, Name::MGet),
-    data("mset", -3, Name::MSet),
-    data("msetnx", -3, Name::MSetNx),
     command("multi", 1, Kind::Multi),
-    data("persist", 2, Name::Persist),
-    data("pexpire", -3, Name::Expire(Time::Millis)),
-    data("pexpireat", -3, Name::Expire(Time::UnixMillis)),
-    data("pexpiretime", 2, Name::Ttl(Time::UnixMillis)),
     local("ping", -1, Local::Ping),
-    data("psetex", 4, Name::SetEx(Time::Millis)),
     command("psubscribe", -2, Kind::PubSub(PubSub::Subscribe(Pattern))),
-    data("pttl", 2, Name::Ttl(Time::Millis)),
-    data("publish", 3, Name::Publish(Channel)),
     command("pubsub", -2, Kind::PubSub(PubSub::Inspect)),
     command("punsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Pattern))),
     command("quit", -1, Kind::Quit),
     alone("randomkey", 1, Alone::RandomKey),
     local("readonly", 1, Local::Hint),
     local("readwrite", 1, Local::Hint),
-    data("rename", 3, Name::Rename),
-    data("renamenx", 3, Name::RenameNx),
     command("reset", 1, Kind::Reset),
     local("role", 1, Local::Role),
     alone("scan", -2, Alone::Scan),
     alone("script", -2, Alone::Script),
     local("select", 2, Local::Select),
-    data("set", -3, Name::Set),
-    data("setex", 4, Name::SetEx(Time::Seconds)),
-    data("setnx", 3, Name::SetNx),
-    data("setrange", 4, Name::SetRange),
     local("slowlog", -2, Local::SlowLog),
-    data("spublish", 3, Name::Publish(Shard)),
     command("ssubscribe", -2, Kind::PubSub(PubSub::Subscribe(Shard))),
-    data("strlen", 2, Name::StrLen),
     command("subscribe", -2, Kind::PubSub(PubSub::Subscribe(Channel))),
-    data("substr", 4, Name::GetRange),
     command("sunsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Shard))),
     local("time", 1, Local::Time),
-    data("touch", -2, Name::Exists),
-    data("ttl", 2, Name::Ttl(Time::Seconds)),
-    data("type", 2, Name::Type),
-    data("unlink", -2, Name::Del),
     command("unsubscribe", -1, Kind::PubSub(PubSub::Unsubscribe(Channel))),
     local("unwatch", 1, Local::Unwatch),
     local("wait", 3, Local::Wait),
@@ -313,6 +266,10 @@ impl Command {
         if fits { Ok(command) } else { Err(wrong_arity(command.name)) }
     }
 
+    pub(crate) const fn publishes(&self) -> bool {
+        matches!(self.kind, Kind::Data(Definition { form: Form::Publish(_), .. }))
+    }
+
     /// Whether Redis lets scripts run the command.
     pub(crate) const fn is_scriptable_in_redis(&self) -> bool {
         match self.kind {
@@ -334,18 +291,15 @@ impl Command {
     /// The positions of the first and the last key, and the step between keys, as `COMMAND` reports them.
     const fn key_range(&self) -> [i64; 3] {
         match self.kind {
-            Kind::Data(Name::MSet | Name::MSetNx) => [1, -1, 2],
-            Kind::Data(Name::Del | Name::Exists | Name::MGet) | Kind::Watch => [1, -1, 1],
-            Kind::Data(Name::Copy | Name::Rename | Name::RenameNx) => [1, 2, 1],
-            Kind::Data(Name::Family(definition)) => match definition.keys {
+            // Cluster clients route a shard channel like a key.
+            Kind::Data(Definition { form: Form::Publish(Shard), .. }) => [1, 1, 1],
+            Kind::PubSub(PubSub::Subscribe(Shard) | PubSub::Unsubscribe(Shard)) | Kind::Watch => [1, -1, 1],
+            Kind::Data(definition) => match definition.keys {
+                Keys::Pairs => [1, -1, 2],
                 Keys::Between(first, last) => [first as i64, last as i64, 1],
                 Keys::DestinationAndCounted | Keys::FirstAndOptions { .. } => [1, 1, 1],
                 Keys::Counted(_) | Keys::Found(_) => [0; 3],
             },
-            // Cluster clients route a shard channel like a key.
-            Kind::PubSub(PubSub::Subscribe(Shard) | PubSub::Unsubscribe(Shard)) => [1, -1, 1],
-            Kind::Data(Name::Publish(Channel)) => [0; 3],
-            Kind::Data(_) => [1, 1, 1],
             _ => [0; 3],
         }
     }
@@ -353,16 +307,15 @@ impl Command {
     /// The keys among the words of a request. A script call with an invalid key count has none.
     pub(crate) fn keys<'a>(&self, words: &'a [Bytes]) -> impl Iterator<Item = &'a Bytes> + use<'a> {
         let mut more = &[][..];
-        let (keys, step) = match (self.kind, self.key_range()) {
-            (Kind::Data(Name::Family(definition)), _) => {
-                let [first, second] = definition.keys.positions(words);
+        let (keys, step) = match self.kind {
+            Kind::Data(Definition { keys, .. }) => {
+                let [first, second] = keys.positions(words);
                 more = &words[second];
-                (&words[first], 1)
+                (&words[first], if matches!(keys, Keys::Pairs) { 2 } else { 1 })
             }
-            (Kind::Eval { .. }, _) => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
-            (_, [0, ..]) | (Kind::Data(Name::Publish(_)) | Kind::PubSub(_), _) => (&[][..], 1),
-            (_, [_, -1, step]) => (&words[1..], step as usize),
-            (_, [_, last, _]) => (&words[1..=last as usize], 1),
+            Kind::Eval { .. } => (split_arguments(words).map_or(&[][..], |(keys, _)| keys), 1),
+            Kind::Watch => (&words[1..], 1),
+            _ => (&[][..], 1),
         };
         keys.iter().step_by(step).chain(more)
     }
@@ -373,28 +326,28 @@ impl Command {
         words: &[Bytes],
         check: impl Fn(&[u8]) -> Result<(), Reply>,
     ) -> Result<(), Reply> {
-        if let Kind::Data(Name::Family(definition)) = self.kind
-            && let Keys::FirstAndOptions { prefixes, .. } = definition.keys
-        {
-            prefixes(words).into_iter().try_for_each(&check)?;
+        if let Kind::Data(definition) = self.kind {
+            match definition.keys {
+                Keys::Between(1, 1) => return check(&words[1]),
+                Keys::FirstAndOptions { prefixes, .. } => prefixes(words).into_iter().try_for_each(&check)?,
+                _ => {}
+            }
         }
         self.keys(words).try_for_each(|name| check(name))
     }
 
     /// The command's flags, as `COMMAND` reports them.
     pub(crate) const fn flags(&self) -> &'static [&'static str] {
-        use Name::{Exists, Get, GetRange, MGet, StrLen, Token, Ttl, Type};
         match self.kind {
-            Kind::Data(Name::Family(Definition { access, keys, .. })) => match (access, keys) {
+            Kind::Data(Definition { form: Form::Publish(_), .. }) | Kind::PubSub(_) => &["pubsub"],
+            Kind::Data(Definition { access, keys, .. }) => match (access, keys) {
                 (Access::Read, Keys::Between(..)) => &["readonly"],
                 (Access::Read, _) => &["readonly", "movablekeys"],
-                (_, Keys::Between(..)) => &["write"],
+                (_, Keys::Between(..) | Keys::Pairs) => &["write"],
                 _ => &["write", "movablekeys"],
             },
-            Kind::Data(Name::Publish(_)) | Kind::PubSub(_) => &["pubsub"],
-            Kind::Data(Exists | Get | GetRange | MGet | StrLen | Token | Ttl(_) | Type)
-            | Kind::Alone(Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => &["readonly"],
-            Kind::Data(_) | Kind::Alone(Alone::Flush) => &["write"],
+            Kind::Alone(Alone::DbSize | Alone::Keys | Alone::RandomKey | Alone::Scan) => &["readonly"],
+            Kind::Alone(Alone::Flush) => &["write"],
             Kind::Eval { is_read_only: true, .. } => &["readonly", "noscript", "movablekeys"],
             Kind::Eval { .. } => &["noscript", "movablekeys"],
             _ => &[],

@@ -15,7 +15,8 @@ use super::shared::{Port, Shared};
 use super::users::User;
 use crate::commands::blocking::Blocking;
 use crate::commands::context::{Context, integer};
-use crate::commands::op::{Name, Op};
+use crate::commands::native::{Native, Output};
+use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::commands::view::Listing;
 use crate::execution::backend::Failure;
@@ -92,7 +93,8 @@ impl Connection {
         }
         self.check_database(shared, command)?;
         let involves_pubsub = self.subscriber.is_subscribed()
-            || matches!(command.kind, Kind::PubSub(_) | Kind::Data(Name::Publish(_)) | Kind::Exec);
+            || command.publishes()
+            || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
         if involves_pubsub && self.waits_for_pubsub(shared, command, &words, origin.0)? {
             return Ok(());
         }
@@ -178,8 +180,8 @@ impl Connection {
                 return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
             }
             Kind::PubSub(verb) => self.check_pubsub(command, verb, &words)?,
-            Kind::Data(name) => {
-                if let Ok(op) = name.parse(command.name, &words, self.context(shared)) {
+            Kind::Data(definition) => {
+                if let Ok(op) = Op::parse(definition, &words, self.context(shared)) {
                     check_op(self.user()?, command, &op)?;
                 }
             }
@@ -227,10 +229,10 @@ impl Connection {
 
     /// Parses a command on keys, or a script call.
     fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
-        let Kind::Data(name) = command.kind else {
+        let Kind::Data(definition) = command.kind else {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
-        let op = name.parse(command.name, words, self.context(shared))?;
+        let op = Op::parse(definition, words, self.context(shared))?;
         check_op(self.user()?, command, &op).map(|()| Step::Op(op))
     }
 
@@ -282,8 +284,8 @@ impl Connection {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
             }
             Kind::Watch => {
-                let keys = words[1..].iter().map(|name| self.session.database.key(name)).collect();
-                let mut unit = self.unit(vec![Step::Op(Op::Exists(keys))]);
+                let keys = words[1..].iter().map(|name| self.session.database.key(name));
+                let mut unit = self.unit(vec![Step::Op(Op::Native(Native::read_each(keys, Output::Count)))]);
                 unit.is_watch = true;
                 Ok(Work::Unit(unit, Form::Watch))
             }

@@ -12,7 +12,7 @@ use super::connection::Connection;
 use super::pubsub::sets_event_classes;
 use super::shared::Shared;
 use crate::commands::context::Context;
-use crate::commands::op::Name;
+use crate::commands::family;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::execution::backend::{Failure, Owner};
 use crate::protocol::parser::Parsed;
@@ -40,9 +40,8 @@ impl Connection {
         match command.kind {
             Kind::Local(Local::Select) => words[1] != "0",
             Kind::Local(Local::Config) => sets_event_classes(words),
-            Kind::Data(name) => {
-                matches!(name, Name::Family(_) | Name::Copy | Name::Publish(_))
-                    || self.session.database.number() != 0
+            Kind::Data(definition) => {
+                !matches!(definition.form, family::Form::Native(_)) || self.session.database.number() != 0
             }
             _ => uses_store(command),
         }

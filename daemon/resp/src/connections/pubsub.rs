@@ -6,7 +6,6 @@ use super::awaited::{Awaited, Form, Request, Work};
 use super::connection::Connection;
 use super::shared::{Port, Shared};
 use crate::commands::event_classes::EventClasses;
-use crate::commands::op::Name;
 use crate::commands::pubsub::{Topic, TopicKind};
 use crate::commands::table::{Command, Kind, Local, PubSub};
 use crate::execution::backend::Failure;
@@ -92,7 +91,7 @@ impl Connection {
         Some(match (command.kind, words) {
             (Kind::PubSub(PubSub::Subscribe(_)), _) => Gate::Subscribe(self.session.database),
             (Kind::PubSub(PubSub::Inspect), _) if self.port == Port::Standalone => pubsub.count_gate(),
-            (Kind::Data(Name::Publish(_)), _) => Gate::Publish,
+            _ if command.publishes() => Gate::Publish,
             _ if !self.subscriber.is_subscribed() => return None,
             (Kind::PubSub(PubSub::Unsubscribe(kind)), [_, name]) => {
                 pubsub.delivery_gate(&backend.audience, Some(&Topic { kind, name: name.clone() }))

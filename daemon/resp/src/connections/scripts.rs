@@ -8,6 +8,7 @@ use super::awaited::{Form, Work};
 use super::connection::Connection;
 use super::loads::{Loads, no_script};
 use super::shared::Shared;
+use crate::commands::native::{Native, Output};
 use crate::commands::op::Op;
 use crate::commands::script::{Call, Hash, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
@@ -48,7 +49,9 @@ impl Connection {
             .filter_map(|digits| Hash::parse(digits))
             .filter(|hash| shared.pool.scripts.read().get(hash).is_none())
             .collect();
-        (!missing.is_empty()).then(|| Step::Op(Op::MultiGet(missing.into_iter().map(Hash::key).collect())))
+        (!missing.is_empty()).then(|| {
+            Step::Op(Op::Native(Native::read_each(missing.into_iter().map(Hash::key), Output::Values)))
+        })
     }
 
     /// The work for a `SCRIPT` command outside a transaction.

@@ -83,8 +83,6 @@ impl Executor {
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
         unit.submitted = now;
-        // The feature level may have risen without this gateway's knowledge. Only a job can then notice a collection.
-        unit.must_read |= !backend.has_collections && unit.needs_type_check();
         let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
         if is_reads && !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
             self.reads.start_alone(now, backend, unit);
@@ -320,7 +318,7 @@ impl Executor {
         match outcome {
             Ok(Answer::Executed { verdict, .. }) => match verdict {
                 Verdict::Then(results) if unit.may_have_read_collection(&results) => {
-                    self.retry(now, backend, Unit { must_read: true, has_read_empty: true, ..unit })
+                    self.reads.start_alone(now, backend, unit)
                 }
                 Verdict::Then(results) => {
                     self.lookups.note_results(&results);
@@ -333,8 +331,8 @@ impl Executor {
             },
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
             Err(Failure::Claimed) => self.retry(now, backend, Unit { must_read: true, ..unit }),
-            // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
-            Err(failure) if backend.has_collections && failure.is_level_too_low() => {
+            // `GetNonEmpty` needs feature level 4, but a job on strings does not.
+            Err(failure) if failure.is_level_too_low() => {
                 self.retry(now, backend, Unit { must_read: true, ..unit })
             }
             Err(failure) => self.finish(&unit, Err(failure)),
@@ -430,10 +428,6 @@ impl Executor {
                 (Some(Failure::OldLeader), _) if !unit.is_pipeline => self.retry(now, backend, unit),
                 // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
                 (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
-                // Below feature level 3 no job can run, but then the key that had an empty value was a string.
-                (Some(failure), _) if unit.has_read_empty && failure.is_level_too_low() => {
-                    self.finish(&unit, Ok(unit.replies_for_empty_string()))
-                }
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
                 (Some(failure), _) => self.finish(&unit, Err(failure.clone())),
@@ -547,6 +541,7 @@ mod tests {
     use haystack_wire::rng::Rng;
 
     use super::*;
+    use crate::commands::native::{Change, Native, Output};
     use crate::commands::op::Op;
     use crate::execution::unit::Step;
 
@@ -556,8 +551,9 @@ mod tests {
         let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
         let mut backend = Backend::new(client, rng, Default::default(), Default::default());
         for (owner, deadline) in [(1, now + SWEEP_PERIOD), (2, now)] {
-            let steps = vec![Step::Op(Op::Persist("k".into()))];
-            executor.submit(now, &mut backend, Unit::new(ConnectionId(owner), steps, deadline));
+            let steps = vec![Step::Op(Op::Native(Native::new("k".into(), Change::Delete, Output::Count)))];
+            let unit = Unit { must_read: true, ..Unit::new(ConnectionId(owner), steps, deadline) };
+            executor.submit(now, &mut backend, unit);
         }
         assert!(matches!(executor.poll_done(), Some((ConnectionId(2), Err(Failure::Unavailable(_))))));
     }

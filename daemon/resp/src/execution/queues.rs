@@ -116,11 +116,13 @@ impl Queues {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::native::{Change, Native, Output};
     use crate::commands::op::Op;
     use crate::execution::unit::Step;
 
     fn unit(owner: u64, keys: &'static str) -> Unit {
-        let delete = Op::Delete(keys.split(' ').map(Bytes::from).collect());
+        let delete =
+            Op::Native(Native::each(keys.split(' ').map(|key| (key.into(), Change::Delete)), Output::Count));
         Unit::new(ConnectionId(owner), vec![Step::Op(delete)], Instant::ZERO)
     }
 

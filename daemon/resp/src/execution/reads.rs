@@ -3,18 +3,21 @@
 //! A pipeline within one partition is one linearizable read. A pipeline across partitions reads them all at once, and
 //! then again to prove that its values existed together, which preserves the order of its commands. Such pipelines of
 //! many connections share their requests.
+//!
+//! A lone read comes here only if its native transaction has found an empty value, which every collection has.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::message::data::Wanted;
+use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED, Wanted};
 
 use super::backend::{Backend, Deadline, Failure, Reader};
 use super::lookups::Lookups;
 use super::snapshot::{Mode, Round};
-use super::unit::{Done, Unit};
+use super::unit::{Done, Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
 
 /// While this many shared batches run, further pipelines wait and form a larger batch.
@@ -74,9 +77,9 @@ impl Reads {
         self.separate_until <= now
     }
 
-    /// Starts a pipeline whose keys lie in one partition.
+    /// Starts a unit whose keys lie in one partition.
     pub(super) fn start_alone(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
-        let deadline = Deadline::new(now, unit.deadline, true);
+        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
         self.start(now, backend, vec![unit], deadline, false);
     }
 
@@ -161,7 +164,14 @@ impl Reads {
             self.ended
                 .extend(units.into_iter().chain(self.waiting.drain(..)).map(|unit| (unit, Ended::Separated)));
         } else {
-            self.ended.extend(units.into_iter().map(|unit| (unit, Ended::Finished(Err(failure.clone())))));
+            for unit in units {
+                // Leaders refuse these reads below feature level 3, which proves that an empty value was a string.
+                let empty =
+                    OpResult::Got(Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None }));
+                let is_string = !unit.is_pipeline && failure.is_level_too_low();
+                let done = if is_string { Ok(unit.replies(true, &[empty])) } else { Err(failure.clone()) };
+                self.ended.push_back((unit, Ended::Finished(done)));
+            }
         }
     }
 
@@ -172,10 +182,17 @@ impl Reads {
         for unit in units {
             let (mut replies, mut has_changed) = (Vec::with_capacity(unit.steps.len()), false);
             let mut lookups = self.lookups;
-            for (read, seen) in unit.steps.iter().filter_map(|step| step.as_read()).zip(&mut values) {
-                has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
-                lookups.note(seen.item.is_some());
-                replies.push(read.reply(seen.into_entry()));
+            for step in &unit.steps {
+                if let Some(read) = step.as_read() {
+                    replies.push(read.reply(true, |_, _| {
+                        let seen = values.next()?;
+                        has_changed |= later.next().is_some_and(|later| !later.is_unchanged_since(&seen));
+                        lookups.note(seen.item.is_some());
+                        seen.into_entry()
+                    }));
+                } else if let Step::Reply(reply) = step {
+                    replies.push(reply.clone());
+                }
             }
             if !has_changed {
                 self.lookups = lookups;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::message::data::{Item, OpResult, UNCOMMITTED};
+use haystack_wire::message::data::OpResult;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
@@ -12,7 +12,8 @@ use super::audience::Audience;
 use super::backend::{ConnectionId, Failure};
 use super::snapshot::Seen;
 use super::span::Span;
-use crate::commands::op::{Op, Plan, Read};
+use crate::commands::native::{Native, Plan};
+use crate::commands::op::Op;
 use crate::commands::pubsub::{Publication, mailbox};
 use crate::commands::script::Call;
 use crate::commands::view::Need;
@@ -52,8 +53,6 @@ pub(crate) struct Unit {
     pub(crate) is_watch: bool,
     /// Whether the unit failed as a native transaction, and must run as an optimistic job.
     pub(super) must_read: bool,
-    /// Whether the unit has read an empty value, and runs again only to learn the key's type.
-    pub(super) has_read_empty: bool,
     /// Whether the steps are independent commands, which are merged only to save round trips.
     pub(crate) is_pipeline: bool,
     /// Whether the unit must not share a job with other units.
@@ -123,15 +122,15 @@ impl Step {
 
     /// Whether the step can need data that its job has not read. A job may commit the steps before it without it.
     pub(crate) const fn may_miss(&self) -> bool {
-        matches!(
-            self,
-            Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_) | Op::Copy { .. } | Op::Rename { .. })
-        )
+        matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_)))
     }
 
     /// The step as a read of a single key.
-    pub(crate) const fn as_read(&self) -> Option<&Read> {
-        if let Self::Op(Op::Read(_, read)) = self { Some(read) } else { None }
+    pub(crate) const fn as_read(&self) -> Option<&Native> {
+        match self {
+            Self::Op(Op::Native(read)) if read.only_reads_one_key() => Some(read),
+            _ => None,
+        }
     }
 
     /// Whether the step does the same operations whatever its keys hold.
@@ -154,7 +153,6 @@ impl Unit {
             deadline,
             is_watch: false,
             must_read: false,
-            has_read_empty: false,
             is_pipeline: false,
             is_solo: false,
             must_queue: false,
@@ -270,24 +268,6 @@ impl Unit {
             self.for_each_key(|_, needs| needs_value |= needs);
         }
         needs_value
-    }
-
-    /// Whether the unit writes, and its native transaction of feature level 3 would take a collection for an empty
-    /// string.
-    pub(super) fn needs_type_check(&self) -> bool {
-        let mut reads_value = false;
-        for op in self.ops().filter(|op| !matches!(op, Op::Increment(..) | Op::Expire { .. })) {
-            op.for_each_key(|_, needs_value| reads_value |= needs_value);
-        }
-        reads_value && self.writes()
-    }
-
-    /// The replies of a unit whose only key holds an empty string.
-    pub(super) fn replies_for_empty_string(&self) -> Done {
-        self.replies(
-            true,
-            &[OpResult::Got(Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None }))],
-        )
     }
 
     /// Builds the unit's replies from the results of its native transaction.

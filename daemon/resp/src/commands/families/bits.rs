@@ -8,6 +8,7 @@ use bytes::Bytes;
 use haystack_wire::message::data::{Expiry, parse_number};
 
 use crate::commands::context::integer;
+use crate::commands::event_classes::STRING;
 use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Value;
 use crate::commands::family::{Definition, Keys, Request, command};
@@ -18,12 +19,12 @@ use field::{Field, Overflow};
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("bitcount", -2, Read, Value, bitcount),
-    command("bitfield", -2, ReadWrite, Value, bitfield),
+    command("bitfield", -2, ReadWrite, Value, bitfield).notifies(STRING, "setbit"),
     command("bitfield_ro", -2, Read, Value, bitfield),
-    command("bitop", -4, ReadWrite, Value, bitop).with_keys(Keys::Between(2, -1)),
+    command("bitop", -4, ReadWrite, Value, bitop).with_keys(Keys::Between(2, -1)).notifies(STRING, "set"),
     command("bitpos", -3, Read, Value, bitpos),
     command("getbit", 3, Read, Value, getbit),
-    command("setbit", 4, ReadWrite, Value, setbit),
+    command("setbit", 4, ReadWrite, Value, setbit).notifies(STRING, "setbit"),
 ];
 
 /// What a subcommand of `BITFIELD` does to its field.

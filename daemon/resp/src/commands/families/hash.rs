@@ -7,6 +7,7 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{Index, Row, Type};
 
 use super::{arguments, cursor};
+use crate::commands::event_classes::HASH;
 use crate::commands::family::Access::{Read, Write};
 use crate::commands::family::Prefetch::{Head, Names, Preview};
 use crate::commands::family::{Definition, Request, command};
@@ -15,20 +16,21 @@ use crate::commands::view::{Collection, View};
 use crate::protocol::reply::{OK, Reply, wrong_arity};
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("hdel", -3, Write, Names(1), hdel),
+    command("hdel", -3, Write, Names(1), hdel).notifies(HASH, "hdel"),
     command("hexists", 3, Read, Names(1), hexists),
     command("hget", 3, Read, Names(1), hget),
     command("hgetall", 2, Read, Preview, hgetall),
-    command("hincrby", 4, Write, Names(2), hincrby),
-    command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat),
+    command("hincrby", 4, Write, Names(2), hincrby).notifies(HASH, "hincrby"),
+    command("hincrbyfloat", 4, Write, Names(2), hincrbyfloat).notifies(HASH, "hincrbyfloat"),
     command("hkeys", 2, Read, Preview, hkeys),
     command("hlen", 2, Read, Head, hlen),
     command("hmget", -3, Read, Names(1), hmget),
-    command("hmset", -4, Write, Names(2), |request, view| hset(request, view).map(|_| OK)),
+    command("hmset", -4, Write, Names(2), |request, view| hset(request, view).map(|_| OK))
+        .notifies(HASH, "hset"),
     command("hrandfield", -2, Read, Preview, hrandfield),
     command("hscan", -3, Read, Preview, hscan),
-    command("hset", -4, Write, Names(2), hset),
-    command("hsetnx", 4, Write, Names(2), hsetnx),
+    command("hset", -4, Write, Names(2), hset).notifies(HASH, "hset"),
+    command("hsetnx", 4, Write, Names(2), hsetnx).notifies(HASH, "hset"),
     command("hstrlen", 3, Read, Names(1), hstrlen),
     command("hvals", 2, Read, Preview, hvals),
 ];

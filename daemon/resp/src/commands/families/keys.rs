@@ -1,4 +1,4 @@
-//! Commands on keys of any type: `MOVE`, `MEMORY USAGE` and `OBJECT`.
+//! Commands on keys of any type.
 
 use std::ops::Range;
 
@@ -7,12 +7,14 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::Type;
 
 use crate::commands::context::integer;
-use crate::commands::family::Access::{Read, ReadWrite};
-use crate::commands::family::Prefetch::Value;
-use crate::commands::family::{Definition, Keys, Request, command};
+use crate::commands::event_classes::{GENERIC, NEW};
+use crate::commands::family::Access::{Read, ReadWrite, Write};
+use crate::commands::family::Prefetch::{Source, Value};
+use crate::commands::family::{Arguments, Definition, Keys, Request, command, native};
+use crate::commands::native::{Change, Native, Output};
 use crate::commands::view::{Entry, View};
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
 /// The bytes that a replica charges for a record, beyond its key and its value.
@@ -23,27 +25,85 @@ const ROW_BYTES: u64 = RECORD_BYTES + 10;
 const EMBEDDED_BYTES_MAX: usize = 44;
 
 pub(super) static COMMANDS: &[Definition] = &[
+    command("copy", -3, ReadWrite, Source, copy).with_keys(Keys::Between(1, 2)).at_level_3(),
+    native("del", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
+    native("exists", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
     command("memory", -2, Read, Value, memory).with_keys(Keys::Found(after_subcommand)),
     command("move", 3, ReadWrite, Value, move_key),
     command("object", -2, Read, Value, object).with_keys(Keys::Found(after_subcommand)),
+    command("rename", 3, ReadWrite, Source, |request, view| rename(request, view, true).map(|_| OK))
+        .with_keys(Keys::Between(1, 2))
+        .at_level_3(),
+    command("renamenx", 3, ReadWrite, Source, |request, view| rename(request, view, false))
+        .with_keys(Keys::Between(1, 2))
+        .at_level_3(),
+    native("touch", -2, Read, |args| Ok(count(args, &Change::None))).with_keys(Keys::ALL),
+    native("type", 2, Read, |args| Ok(args.read(Output::Type))),
+    native("unlink", -2, Write, |args| Ok(count(args, &Change::Delete))).with_keys(Keys::ALL),
 ];
 
 fn after_subcommand(words: &[Bytes]) -> Range<usize> {
     2..words.len().min(3)
 }
 
-fn move_key(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let database = request.context.parse_database(&request.words[2])?;
-    let (from, to) = (request.key(1), database.key(&request.words[1]));
+/// Applies a change to all arguments, and replies with the number that existed.
+fn count(args: &Arguments<'_>, change: &Change) -> Native {
+    Native::each(args.keys().map(|key| (key, change.clone())), Output::Count)
+}
+
+/// Whether the source exists and the destination may be written. The latter is undeclared if it is in another database.
+fn can_transfer(view: &mut View, from: &Bytes, to: &Bytes, replaces: bool) -> Result<bool, Reply> {
     if from == to {
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
-    view.require(&to, false)?;
-    let is_moved = view.get(&from).is_some() && view.get(&to).is_none();
-    if is_moved {
-        view.rename(&from, &to)?;
+    view.require(to, false)?;
+    Ok(view.get(from).is_some() && (replaces || view.get(to).is_none()))
+}
+
+fn transfer(view: &mut View, from: &Bytes, to: &Bytes, events: [&'static str; 2]) -> Result<(), Reply> {
+    view.rename(from, to)?;
+    view.notify(to, NEW, "new");
+    view.notify(from, GENERIC, events[0]);
+    view.notify(to, GENERIC, events[1]);
+    Ok(())
+}
+
+fn copy(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let (mut rest, mut replaces, mut database) = (request.words[3..].iter(), false, request.context.database);
+    while let Some(word) = rest.next() {
+        match &*lowercase(word) {
+            b"replace" => replaces = true,
+            b"db" => database = request.context.parse_database(rest.next().ok_or(SYNTAX)?)?,
+            _ => return Err(SYNTAX),
+        }
     }
-    Ok(Reply::Integer(is_moved.into()))
+    let (from, to) = (&request.keys[0], &database.key(&request.words[2]));
+    let is_copied = can_transfer(view, from, to, replaces)?;
+    if is_copied {
+        view.copy(from, to)?;
+        view.report(to, &[(GENERIC, "copy_to")]);
+    }
+    Ok(Reply::count(is_copied))
+}
+
+fn rename(request: &Request, view: &mut View, replaces: bool) -> Result<Reply, Reply> {
+    let (from, to) = (&request.keys[0], &request.keys[1]);
+    view.get(from).ok_or(Reply::error("ERR no such key"))?;
+    let is_renamed = from != to && can_transfer(view, from, to, replaces)?;
+    if is_renamed {
+        transfer(view, from, to, ["rename_from", "rename_to"])?;
+    }
+    Ok(Reply::count(is_renamed))
+}
+
+fn move_key(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let database = request.context.parse_database(&request.words[2])?;
+    let (from, to) = (&request.keys[0], &database.key(&request.words[1]));
+    let is_moved = can_transfer(view, from, to, false)?;
+    if is_moved {
+        transfer(view, from, to, ["move_from", "move_to"])?;
+    }
+    Ok(Reply::count(is_moved))
 }
 
 fn memory(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -10,6 +10,7 @@ use haystack_wire::message::rows::{Index, Row, SEARCHED_BYTES_MAX, Type};
 use super::arguments::{self, EndNames, MultiPop};
 use super::ranks::{self, Walk};
 use crate::commands::context::timeout;
+use crate::commands::event_classes::{Event, LIST};
 use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Keys::{Between, Counted};
 use crate::commands::family::Prefetch::{self, Head, Preview};
@@ -26,27 +27,31 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("blmove", 6, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
     command("blmpop", -5, ReadWrite, Preview, blmpop).with_keys(Counted(2)),
     command("blpop", -3, ReadWrite, Prefetch::End(Front), |request, view| bpop(request, view, Front))
-        .with_keys(Between(1, -2)),
+        .with_keys(Between(1, -2))
+        .notifies(LIST, "lpop"),
     command("brpop", -3, ReadWrite, Prefetch::End(Back), |request, view| bpop(request, view, Back))
-        .with_keys(Between(1, -2)),
+        .with_keys(Between(1, -2))
+        .notifies(LIST, "rpop"),
     command("brpoplpush", 4, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
     command("lindex", 3, Read, Preview, lindex),
-    command("linsert", 5, Write, Preview, linsert),
+    command("linsert", 5, Write, Preview, linsert).notifies(LIST, "linsert"),
     command("llen", 2, Read, Head, llen),
     command("lmove", 5, ReadWrite, Preview, lmove).with_keys(Between(1, 2)),
     command("lmpop", -4, ReadWrite, Preview, lmpop).with_keys(Counted(1)),
-    command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, view| pop(request, view, Front)),
+    command("lpop", -2, ReadWrite, Prefetch::End(Front), |request, view| pop(request, view, Front))
+        .notifies(LIST, "lpop"),
     command("lpos", -3, Read, Preview, lpos),
-    command("lpush", -3, Write, Head, |request, view| push(request, view, Front)),
-    command("lpushx", -3, Write, Head, |request, view| pushx(request, view, Front)),
+    command("lpush", -3, Write, Head, |request, view| push(request, view, Front)).notifies(LIST, "lpush"),
+    command("lpushx", -3, Write, Head, |request, view| pushx(request, view, Front)).notifies(LIST, "lpush"),
     command("lrange", 4, Read, Preview, lrange),
-    command("lrem", 4, Write, Preview, lrem),
-    command("lset", 4, Write, Preview, lset),
-    command("ltrim", 4, Write, Preview, ltrim),
-    command("rpop", -2, ReadWrite, Prefetch::End(Back), |request, view| pop(request, view, Back)),
+    command("lrem", 4, Write, Preview, lrem).notifies(LIST, "lrem"),
+    command("lset", 4, Write, Preview, lset).notifies(LIST, "lset"),
+    command("ltrim", 4, Write, Preview, ltrim).notifies(LIST, "ltrim"),
+    command("rpop", -2, ReadWrite, Prefetch::End(Back), |request, view| pop(request, view, Back))
+        .notifies(LIST, "rpop"),
     command("rpoplpush", 3, ReadWrite, Prefetch::End(Back), rpoplpush).with_keys(Between(1, 2)),
-    command("rpush", -3, Write, Head, |request, view| push(request, view, Back)),
-    command("rpushx", -3, Write, Head, |request, view| pushx(request, view, Back)),
+    command("rpush", -3, Write, Head, |request, view| push(request, view, Back)).notifies(LIST, "rpush"),
+    command("rpushx", -3, Write, Head, |request, view| pushx(request, view, Back)).notifies(LIST, "rpush"),
 ];
 
 fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
@@ -127,8 +132,14 @@ fn bpop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
     Ok(popped.map_or(Reply::NilArray, |(name, row)| Reply::strings([name, row.value])))
 }
 
+fn pop_event(end: End) -> Event {
+    (LIST, if end == Front { "lpop" } else { "rpop" })
+}
+
 fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, Reply> {
+    let event = pop_event(pop.end);
     let popped = ranks::pop_first(request, view, Type::List, pop)?;
+    request.keys.iter().for_each(|key| view.report(key, &[event]));
     Ok(popped.map_or(Reply::NilArray, |(name, rows)| Reply::Array(vec![Reply::Bulk(name), elements(rows)])))
 }
 
@@ -149,6 +160,9 @@ fn move_element(request: &Request, view: &mut View, from: End, to: End) -> Resul
     }
     let Some(row) = ranks::pop(&mut open(request, view)?, from, 1)?.pop() else { return Ok(Reply::Nil) };
     extend(&mut view.collection(request.key(2), Type::List)?, to, [row.value.clone()]);
+    let events = [(LIST, if to == Front { "lpush" } else { "rpush" }), pop_event(from)];
+    view.report(&request.keys[1], if request.keys[0] == request.keys[1] { &events } else { &events[..1] });
+    view.report(&request.keys[0], &events[1..]);
     Ok(Reply::Bulk(row.value))
 }
 

@@ -7,6 +7,7 @@ use haystack_wire::message::rows::{Index, Type};
 
 use super::algebra::Operation::{self, Difference, Intersection, Union};
 use super::{algebra, arguments, cursor, ranks};
+use crate::commands::event_classes::SET;
 use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Keys::{self, Between, Counted};
 use crate::commands::family::Prefetch::{Head, Names, Preview};
@@ -16,29 +17,33 @@ use crate::protocol::reply::{Reply, SYNTAX};
 
 /// Redis lists a set of up to this many integers in numeric order.
 const ORDERED_MEMBERS_MAX: usize = 512;
-const ALL: Keys = Between(1, -1);
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("sadd", -3, Write, Names(1), sadd),
+    command("sadd", -3, Write, Names(1), sadd).notifies(SET, "sadd"),
     command("scard", 2, Read, Head, scard),
-    command("sdiff", -2, Read, Preview, |request, view| combine(request, view, Difference)).with_keys(ALL),
+    command("sdiff", -2, Read, Preview, |request, view| combine(request, view, Difference))
+        .with_keys(Keys::ALL),
     command("sdiffstore", -3, ReadWrite, Preview, |request, view| store(request, view, Difference))
-        .with_keys(ALL),
-    command("sinter", -2, Read, Preview, |request, view| combine(request, view, Intersection)).with_keys(ALL),
+        .with_keys(Keys::ALL)
+        .notifies(SET, "sdiffstore"),
+    command("sinter", -2, Read, Preview, |request, view| combine(request, view, Intersection))
+        .with_keys(Keys::ALL),
     command("sintercard", -3, Read, Preview, sintercard).with_keys(Counted(1)),
     command("sinterstore", -3, ReadWrite, Preview, |request, view| store(request, view, Intersection))
-        .with_keys(ALL),
+        .with_keys(Keys::ALL)
+        .notifies(SET, "sinterstore"),
     command("sismember", 3, Read, Names(1), sismember),
     command("smembers", 2, Read, Preview, smembers),
     command("smismember", -3, Read, Names(1), smismember),
     command("smove", 4, Write, Names(1), smove).with_keys(Between(1, 2)),
-    command("spop", -2, ReadWrite, Preview, spop),
+    command("spop", -2, ReadWrite, Preview, spop).notifies(SET, "spop"),
     command("srandmember", -2, Read, Preview, srandmember),
-    command("srem", -3, Write, Names(1), srem),
+    command("srem", -3, Write, Names(1), srem).notifies(SET, "srem"),
     command("sscan", -3, Read, Preview, sscan),
-    command("sunion", -2, Read, Preview, |request, view| combine(request, view, Union)).with_keys(ALL),
+    command("sunion", -2, Read, Preview, |request, view| combine(request, view, Union)).with_keys(Keys::ALL),
     command("sunionstore", -3, ReadWrite, Preview, |request, view| store(request, view, Union))
-        .with_keys(ALL),
+        .with_keys(Keys::ALL)
+        .notifies(SET, "sunionstore"),
 ];
 
 fn open<'a>(request: &Request, view: &'a mut View) -> Result<Collection<'a>, Reply> {
@@ -132,6 +137,8 @@ fn smove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     if is_member && request.words[1] != request.words[2] {
         add(&mut destination, member);
         open(request, view)?.remove(Index::Names, names::subkey(member));
+        view.report(&request.keys[0], &[(SET, "srem")]);
+        view.report(&request.keys[1], &[(SET, "sadd")]);
     }
     Ok(Reply::count(is_member))
 }

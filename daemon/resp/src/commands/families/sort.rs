@@ -11,6 +11,7 @@ use super::{hash, list, ranks, set};
 use crate::commands::access::check_key;
 use crate::commands::context::integer;
 use crate::commands::context::pattern_too_long;
+use crate::commands::event_classes::LIST;
 use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Preview;
 use crate::commands::family::{Definition, Keys, Request, command};
@@ -23,7 +24,7 @@ use crate::protocol::words::lowercase;
 const KEYS: Keys = Keys::FirstAndOptions { named: destination, prefixes };
 
 pub(super) static COMMANDS: &[Definition] = &[
-    command("sort", -2, ReadWrite, Preview, sort).with_keys(KEYS),
+    command("sort", -2, ReadWrite, Preview, sort).with_keys(KEYS).notifies(LIST, "sortstore"),
     command("sort_ro", -2, Read, Preview, sort).with_keys(KEYS),
 ];
 

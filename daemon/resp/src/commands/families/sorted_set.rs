@@ -13,6 +13,7 @@ use super::algebra::Operation::{Difference, Intersection, Union};
 use super::arguments::{self, EndNames, MultiPop};
 use super::{cursor, ranks};
 use crate::commands::context::timeout;
+use crate::commands::event_classes::SORTED_SET;
 use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Keys::{Between, Counted, DestinationAndCounted};
 use crate::commands::family::Prefetch::{self, Head, Members, Names, Preview};
@@ -27,16 +28,19 @@ const ENDS: EndNames = ["min", "max"];
 pub(super) static COMMANDS: &[Definition] = &[
     command("bzmpop", -5, ReadWrite, Preview, bzmpop).with_keys(Counted(2)),
     command("bzpopmax", -3, ReadWrite, Prefetch::End(Back), |request, view| bzpop(request, view, Back))
-        .with_keys(Between(1, -2)),
+        .with_keys(Between(1, -2))
+        .notifies(SORTED_SET, "zpopmax"),
     command("bzpopmin", -3, ReadWrite, Prefetch::End(Front), |request, view| bzpop(request, view, Front))
-        .with_keys(Between(1, -2)),
+        .with_keys(Between(1, -2))
+        .notifies(SORTED_SET, "zpopmin"),
     command("zadd", -4, Write, Members, add::zadd),
     command("zcard", 2, Read, Head, zcard),
     command("zcount", 4, Read, Preview, |request, view| ranges::count(request, view, Score)),
     command("zdiff", -3, Read, Preview, |request, view| combine::list(request, view, Difference))
         .with_keys(Counted(1)),
     command("zdiffstore", -4, ReadWrite, Preview, |request, view| combine::store(request, view, Difference))
-        .with_keys(DestinationAndCounted),
+        .with_keys(DestinationAndCounted)
+        .notifies(SORTED_SET, "zdiffstore"),
     command("zincrby", 4, Write, Members, add::zincrby),
     command("zinter", -3, Read, Preview, |request, view| combine::list(request, view, Intersection))
         .with_keys(Counted(1)),
@@ -44,22 +48,30 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("zinterstore", -4, ReadWrite, Preview, |request, view| {
         combine::store(request, view, Intersection)
     })
-    .with_keys(DestinationAndCounted),
+    .with_keys(DestinationAndCounted)
+    .notifies(SORTED_SET, "zinterstore"),
     command("zlexcount", 4, Read, Preview, |request, view| ranges::count(request, view, Lex)),
     command("zmpop", -4, ReadWrite, Preview, zmpop).with_keys(Counted(1)),
     command("zmscore", -3, Read, Names(1), zmscore),
-    command("zpopmax", -2, ReadWrite, Prefetch::End(Back), |request, view| zpop(request, view, Back)),
-    command("zpopmin", -2, ReadWrite, Prefetch::End(Front), |request, view| zpop(request, view, Front)),
+    command("zpopmax", -2, ReadWrite, Prefetch::End(Back), |request, view| zpop(request, view, Back))
+        .notifies(SORTED_SET, "zpopmax"),
+    command("zpopmin", -2, ReadWrite, Prefetch::End(Front), |request, view| zpop(request, view, Front))
+        .notifies(SORTED_SET, "zpopmin"),
     command("zrandmember", -2, Read, Preview, zrandmember),
     command("zrange", -4, Read, Preview, ranges::zrange),
     command("zrangebylex", -4, Read, Preview, |request, view| ranges::list(request, view, Lex, Front)),
     command("zrangebyscore", -4, Read, Preview, |request, view| ranges::list(request, view, Score, Front)),
-    command("zrangestore", -5, ReadWrite, Preview, ranges::zrangestore).with_keys(Between(1, 2)),
+    command("zrangestore", -5, ReadWrite, Preview, ranges::zrangestore)
+        .with_keys(Between(1, 2))
+        .notifies(SORTED_SET, "zrangestore"),
     command("zrank", -3, Read, Names(2), |request, view| zrank(request, view, Front)),
-    command("zrem", -3, Write, Names(1), zrem),
-    command("zremrangebylex", 4, Write, Preview, |request, view| ranges::remove(request, view, Lex)),
-    command("zremrangebyrank", 4, Write, Preview, |request, view| ranges::remove(request, view, Rank)),
-    command("zremrangebyscore", 4, Write, Preview, |request, view| ranges::remove(request, view, Score)),
+    command("zrem", -3, Write, Names(1), zrem).notifies(SORTED_SET, "zrem"),
+    command("zremrangebylex", 4, Write, Preview, |request, view| ranges::remove(request, view, Lex))
+        .notifies(SORTED_SET, "zremrangebylex"),
+    command("zremrangebyrank", 4, Write, Preview, |request, view| ranges::remove(request, view, Rank))
+        .notifies(SORTED_SET, "zremrangebyrank"),
+    command("zremrangebyscore", 4, Write, Preview, |request, view| ranges::remove(request, view, Score))
+        .notifies(SORTED_SET, "zremrangebyscore"),
     command("zrevrange", -4, Read, Preview, |request, view| ranges::list(request, view, Rank, Back)),
     command("zrevrangebylex", -4, Read, Preview, |request, view| ranges::list(request, view, Lex, Back)),
     command("zrevrangebyscore", -4, Read, Preview, |request, view| ranges::list(request, view, Score, Back)),
@@ -69,7 +81,8 @@ pub(super) static COMMANDS: &[Definition] = &[
     command("zunion", -3, Read, Preview, |request, view| combine::list(request, view, Union))
         .with_keys(Counted(1)),
     command("zunionstore", -4, ReadWrite, Preview, |request, view| combine::store(request, view, Union))
-        .with_keys(DestinationAndCounted),
+        .with_keys(DestinationAndCounted)
+        .notifies(SORTED_SET, "zunionstore"),
 ];
 
 fn member_and_score(row: &Row) -> [Reply; 2] {
@@ -95,9 +108,11 @@ fn bzpop(request: &Request, view: &mut View, end: End) -> Result<Reply, Reply> {
 }
 
 fn pop_many(request: &Request, view: &mut View, pop: MultiPop) -> Result<Reply, Reply> {
+    let event = (SORTED_SET, if pop.end == Front { "zpopmin" } else { "zpopmax" });
     let Some((name, rows)) = ranks::pop_first(request, view, Type::SortedSet, pop)? else {
         return Ok(Reply::NilArray);
     };
+    request.keys.iter().for_each(|key| view.report(key, &[event]));
     let pairs = rows.iter().map(|row| Reply::Array(member_and_score(row).into()));
     Ok(Reply::Array(vec![Reply::Bulk(name), Reply::Array(pairs.collect())]))
 }

@@ -12,6 +12,7 @@ use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{End, Index, ROW_BYTES_MAX, Row, Type};
 
 use crate::commands::context::integer;
+use crate::commands::event_classes::STREAM;
 use crate::commands::family::Access::{Read, Write};
 use crate::commands::family::Prefetch::{self, Head, Preview};
 use crate::commands::family::{Definition, Keys, Request, command};
@@ -25,14 +26,14 @@ use trim::Trim;
 
 pub(super) static COMMANDS: &[Definition] = &[
     command("xadd", -5, Write, Head, xadd),
-    command("xdel", -3, Write, Preview, xdel),
+    command("xdel", -3, Write, Preview, xdel).notifies(STREAM, "xdel"),
     command("xinfo", -2, Read, Preview, info::xinfo).with_keys(Keys::Found(|words| 2..words.len().min(3))),
     command("xlen", 2, Read, Head, xlen),
     command("xrange", -4, Read, Preview, |request, view| xrange(request, view, End::Front)),
     command("xread", -4, Read, Head, xread).with_keys(Keys::Found(xread_keys)),
     command("xrevrange", -4, Read, Preview, |request, view| xrange(request, view, End::Back)),
-    command("xsetid", -3, Write, Prefetch::End(End::Back), xsetid),
-    command("xtrim", -4, Write, Head, xtrim),
+    command("xsetid", -3, Write, Prefetch::End(End::Back), xsetid).notifies(STREAM, "xsetid"),
+    command("xtrim", -4, Write, Head, xtrim).notifies(STREAM, "xtrim"),
 ];
 
 /// Opens the stream that the word at this position names.
@@ -108,12 +109,15 @@ fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let id = new_id.after(old.last_id, request.context.unix_ms)?;
     // Trimming can fail, so it comes first. It counts the new entry, which it may remove too.
     let old_len = stream.len();
-    if trim.apply(&mut stream, Some(id))? <= old_len {
+    let trimmed = trim.apply(&mut stream, Some(id))?;
+    if trimmed <= old_len {
         stream.push(End::Back, Row { subkey: id.subkey(), value });
     }
     stream.set_metadata(
         Metadata { last_id: id, entries_added: old.entries_added.saturating_add(1), ..old }.encode(),
     );
+    let events = [(STREAM, "xadd"), (STREAM, "xtrim")];
+    view.report(&request.keys[0], if trimmed > 0 { &events } else { &events[..1] });
     Ok(id_reply(id))
 }
 

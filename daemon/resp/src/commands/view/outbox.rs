@@ -7,7 +7,7 @@ use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
 use super::{View, exhausted};
-use crate::commands::event_classes::EventClasses;
+use crate::commands::event_classes::{Event, EventClasses, GENERIC, NEW};
 use crate::commands::pubsub::{Message, Publication, Topic, is_notified};
 use crate::protocol::reply::Reply;
 
@@ -22,7 +22,8 @@ pub(crate) struct Outbox {
     receivers: BTreeMap<Topic, u64>,
     recounts: u8,
     pub(crate) publications: Vec<(Database, Publication)>,
-    /// While notifications are on, the keys that the running command has changed, each with whether it existed before.
+    /// While notifications are on, the keys that the running command has changed but not reported, each with whether
+    /// it existed before.
     pub(crate) changed: Option<BTreeMap<Bytes, bool>>,
 }
 
@@ -60,10 +61,25 @@ impl View {
         Ok(self.outbox.receivers.get(&message.channel).copied().unwrap_or(0))
     }
 
+    /// Notifies of these events if the running command has changed the key, and also if it has created or emptied the key.
+    /// A key that it has deleted gets only `del`. Call this after the last change; further calls do nothing.
+    pub(crate) fn report(&mut self, key: &Bytes, events: &[Event]) {
+        let Some(existed) = self.outbox.changed.as_mut().and_then(|changed| changed.remove(key)) else {
+            return;
+        };
+        let is_deleted = self.get(key).is_none();
+        let exists = !is_deleted && self.draft_mut(key).is_none_or(|draft| !draft.is_emptied());
+        let new = (exists && !existed).then_some((NEW, "new"));
+        let del = (existed && !exists).then_some((GENERIC, "del"));
+        for (class, name) in new.iter().chain(events.iter().filter(|_| !is_deleted)).chain(&del) {
+            self.notify(key, *class, name);
+        }
+    }
+
     /// Publishes a keyspace notification, if its class is enabled.
     pub(crate) fn notify(&mut self, key: &Bytes, class: u8, name: &'static str) {
         let classes = self.outbox.classes;
-        if classes.has(class) && is_notified(key) {
+        if classes.covers_commands() && classes.has(class) && is_notified(key) {
             let event = Publication::Event { key: key.clone(), name: name.into(), classes };
             self.add_publication(Database::split(key).0, event);
         }

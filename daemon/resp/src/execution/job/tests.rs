@@ -6,7 +6,8 @@ use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITT
 use haystack_wire::rng::Rng;
 
 use super::*;
-use crate::commands::op::{Op, Read};
+use crate::commands::native::{Change, Native, Output};
+use crate::commands::op::Op;
 use crate::execution::unit::Step;
 use crate::limits::TIMEOUT;
 
@@ -15,7 +16,7 @@ fn item(value: &'static str, index: u64) -> Item {
 }
 
 /// Runs a read whose key changes before each request. Returns whether a locking read that finds `value` ends the job.
-fn ends_with_locking_read(op: Op, value: &'static str) -> bool {
+fn ends_with_locking_read(output: Output, value: &'static str) -> bool {
     let (now, mut rng) = (Instant::ZERO, Rng::from_u64(1));
     let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
     let backend = &mut Backend::new(client, rng, Default::default(), Default::default());
@@ -26,6 +27,7 @@ fn ends_with_locking_read(op: Op, value: &'static str) -> bool {
         contended: &mut Cache::default(),
         predictions: &mut Predictions::default(),
     };
+    let op = Op::Native(Native::new("k".into(), Change::None, output));
     let unit = Unit { is_queued: true, ..Unit::new(ConnectionId(1), vec![Step::Op(op)], now + TIMEOUT) };
     let mut job = Job::new(1, now, vec![unit]);
     job.start(cx).unwrap();
@@ -46,9 +48,8 @@ fn ends_with_locking_read(op: Op, value: &'static str) -> bool {
 
 #[test]
 fn a_locking_read_of_a_new_empty_value_suffices_only_if_the_type_does_not_matter() {
-    let keys = || vec![Bytes::from("k")];
-    assert!(ends_with_locking_read(Op::MultiGet(keys()), "new"));
-    assert!(ends_with_locking_read(Op::Exists(keys()), ""));
-    assert!(!ends_with_locking_read(Op::MultiGet(keys()), ""));
-    assert!(!ends_with_locking_read(Op::Read("k".into(), Read::Type), ""));
+    assert!(ends_with_locking_read(Output::Values, "new"));
+    assert!(ends_with_locking_read(Output::Count, ""));
+    assert!(!ends_with_locking_read(Output::Values, ""));
+    assert!(!ends_with_locking_read(Output::Type, ""));
 }

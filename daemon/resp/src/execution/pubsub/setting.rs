@@ -9,7 +9,8 @@ use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::turn::TurnRequest;
 
 use crate::commands::event_classes::EventClasses;
-use crate::commands::op::{Deadline, Op, SetReply};
+use crate::commands::native::{Change, Native, Output};
+use crate::commands::op::Op;
 use crate::execution::audience::Audience;
 use crate::execution::backend::{Backend, Failure, Owner, PubSubRequest};
 
@@ -28,8 +29,8 @@ impl Setting {
     /// The command that stores a new value.
     pub(crate) fn store(classes: EventClasses) -> Op {
         let value = Bytes::from(classes.to_string());
-        let deadline = if value.is_empty() { Deadline::Passed } else { Deadline::Set(Expiry::Never) };
-        Op::Set { key: KEY, value, deadline, condition: None, reply: SetReply::OkOrNil }
+        let change = if value.is_empty() { Change::Delete } else { Change::Put(value, Expiry::Never) };
+        Op::Native(Native::new(KEY, change, Output::OkOrNil))
     }
 
     /// Applies a value that this daemon has just stored.

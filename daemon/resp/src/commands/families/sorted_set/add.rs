@@ -6,6 +6,7 @@ use haystack_wire::layout::sorted_set::{Scored, score_of};
 use haystack_wire::message::rows::Index;
 
 use super::members;
+use crate::commands::event_classes::SORTED_SET;
 use crate::commands::family::Request;
 use crate::commands::float::parse_double;
 use crate::commands::view::View;
@@ -80,6 +81,7 @@ fn add(request: &Request, view: &mut View, mut flags: Flags) -> Result<Reply, Re
             count += i64::from(flags.ch || old.is_none());
         }
     }
+    view.report(&request.keys[0], &[(SORTED_SET, if flags.incr { "zincr" } else { "zadd" })]);
     Ok(if flags.incr { new.map_or(Reply::Nil, Reply::Double) } else { Reply::Integer(count) })
 }
 

@@ -96,7 +96,7 @@ pub(super) struct Server {
 fn parse(command: &str) -> Result<Op, Reply> {
     let words: Vec<Bytes> = command.split(' ').map(|word| word.to_owned().into()).collect();
     let command = Command::of(&words)?;
-    let Kind::Data(name) = command.kind else { panic!("{} uses no keys", command.name) };
+    let Kind::Data(definition) = command.kind else { panic!("{} uses no keys", command.name) };
     let context = Context {
         unix_ms: 0,
         value_limit: 1 << 20,
@@ -104,7 +104,7 @@ fn parse(command: &str) -> Result<Op, Reply> {
         has_collections: true,
         is_cluster: false,
     };
-    name.parse(command.name, &words, context)
+    Op::parse(definition, &words, context)
 }
 
 impl Server {

@@ -1,0 +1,149 @@
+//! Strings and counters.
+
+use bytes::{Bytes, BytesMut};
+use haystack_wire::message::data::Expiry;
+
+use super::expiry::{Time, TtlOption, persist};
+use crate::commands::context::integer;
+use crate::commands::event_classes::STRING;
+use crate::commands::family::Access::{Read, ReadWrite, Write};
+use crate::commands::family::Prefetch::Value;
+use crate::commands::family::{Arguments, Definition, Keys, Request, command, native};
+use crate::commands::float::Float;
+use crate::commands::native::{Change, Native, Output, When};
+use crate::commands::view::View;
+use crate::protocol::reply::{Reply, SYNTAX, wrong_arity};
+use crate::protocol::words::lowercase;
+
+const NEVER: Option<Expiry> = Some(Expiry::Never);
+
+pub(super) static COMMANDS: &[Definition] = &[
+    command("append", 3, Write, Value, append).notifies(STRING, "append").at_level_3(),
+    native("decr", 2, Write, |args| Ok(increment(args, -1))),
+    native("decrby", 3, Write, decrby),
+    native("delifeq", 3, Write, delifeq),
+    native("get", 2, Read, |args| Ok(args.read(Output::Value))),
+    native("getdel", 2, ReadWrite, |args| Ok(args.change(Change::Delete, Output::Value))),
+    native("getex", -2, ReadWrite, getex),
+    native("getrange", 4, Read, getrange),
+    native("getset", 3, ReadWrite, |args| put(args, 2, NEVER, Output::Value)),
+    native("haystack.token", 3, Read, |args| Ok(args.read(Output::Token(args.words[2].clone().into())))),
+    native("incr", 2, Write, |args| Ok(increment(args, 1))),
+    native("incrby", 3, Write, |args| Ok(increment(args, integer(&args.words[2])?))),
+    command("incrbyfloat", 3, Write, Value, incrbyfloat).notifies(STRING, "incrbyfloat").at_level_3(),
+    native("mget", -2, Read, |args| Ok(Native::read_each(args.keys(), Output::Values))).with_keys(Keys::ALL),
+    native("mset", -3, Write, |args| mset(args, Output::OkOrNil)).with_keys(Keys::Pairs),
+    native("msetnx", -3, Write, |args| Ok(mset(args, Output::OneOrZero)?.when(When::Absent)))
+        .with_keys(Keys::Pairs),
+    native("psetex", 4, Write, |args| setex(args, Time::Millis)),
+    native("set", -3, Write, set),
+    native("setex", 4, Write, |args| setex(args, Time::Seconds)),
+    native("setnx", 3, Write, |args| Ok(put(args, 2, NEVER, Output::OneOrZero)?.when(When::Absent))),
+    command("setrange", 4, Write, Value, setrange).notifies(STRING, "setrange").at_level_3(),
+    native("strlen", 2, Read, |args| Ok(args.read(Output::Length))),
+    native("substr", 4, Read, getrange),
+];
+
+/// Stores the word at this position. Without an expiry, the deadline has passed.
+#[inline]
+fn put(args: &Arguments<'_>, at: usize, expiry: Option<Expiry>, output: Output) -> Result<Native, Reply> {
+    let value = args.value(at)?;
+    Ok(args
+        .change(if let Some(expiry) = expiry { Change::Put(value, expiry) } else { Change::Delete }, output))
+}
+
+fn set(args: &Arguments<'_>) -> Result<Native, Reply> {
+    let (mut condition, mut output, mut ttl) = (None, Output::OkOrNil, TtlOption::Missing);
+    let mut rest = args.words[3..].iter();
+    while let Some(word) = rest.next() {
+        match (&*lowercase(word), &condition) {
+            (b"nx", None | Some(When::Absent)) => condition = Some(When::Absent),
+            (b"xx", None | Some(When::Present)) => condition = Some(When::Present),
+            (b"ifeq", None) => condition = Some(When::Equal(rest.next().ok_or(SYNTAX)?.clone().into())),
+            (b"get", _) => output = Output::Value,
+            (option, _) => ttl = ttl.and(option, b"keepttl", &mut rest)?,
+        }
+    }
+    let expiry = match ttl {
+        TtlOption::Missing => NEVER,
+        TtlOption::Flag => Some(Expiry::Keep),
+        TtlOption::Given(time, word) => time.expiry(args, word)?,
+    };
+    Ok(put(args, 2, expiry, output)?.when(condition))
+}
+
+fn setex(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
+    put(args, 3, time.expiry(args, &args.words[2])?, Output::OkOrNil)
+}
+
+fn mset(args: &Arguments<'_>, output: Output) -> Result<Native, Reply> {
+    let (pairs, []) = args.words[1..].as_chunks() else { return Err(wrong_arity(args.name)) };
+    pairs.iter().try_for_each(|[_, value]| args.context.check_value(value.len()))?;
+    let put = |[name, value]: &[Bytes; 2]| {
+        (args.context.database.key(name), Change::Put(value.clone(), Expiry::Never))
+    };
+    Ok(Native::each(pairs.iter().map(put), output))
+}
+
+fn getex(args: &Arguments<'_>) -> Result<Native, Reply> {
+    let (mut rest, mut ttl) = (args.words[2..].iter(), TtlOption::Missing);
+    while let Some(word) = rest.next() {
+        ttl = ttl.and(&lowercase(word), b"persist", &mut rest)?;
+    }
+    Ok(match ttl {
+        TtlOption::Missing => args.read(Output::Value),
+        TtlOption::Flag => persist(args, Output::Value),
+        TtlOption::Given(time, word) => match time.expiry(args, word) {
+            // Redis looks up the key before it checks the time.
+            Err(Reply::Error(text)) => args.read(Output::Error(text.into_owned().into())),
+            expiry => args.change(expiry?.map_or(Change::Delete, Change::Expire), Output::Value),
+        },
+    })
+}
+
+fn getrange(args: &Arguments<'_>) -> Result<Native, Reply> {
+    Ok(args.read(Output::Substring([integer(&args.words[2])?, integer(&args.words[3])?].into())))
+}
+
+fn delifeq(args: &Arguments<'_>) -> Result<Native, Reply> {
+    Ok(args.change(Change::Delete, Output::Count).when(When::Equal(args.value(2)?.into())))
+}
+
+fn increment(args: &Arguments<'_>, by: i64) -> Native {
+    args.change(Change::Increment(by), Output::Sum)
+}
+
+fn decrby(args: &Arguments<'_>) -> Result<Native, Reply> {
+    let by = integer(&args.words[2])?.checked_neg().ok_or(Reply::error("ERR decrement would overflow"))?;
+    Ok(increment(args, by))
+}
+
+fn incrbyfloat(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let old = Float::parse(view.string(&request.keys[0])?.as_deref().unwrap_or(b"0"))?;
+    let sum = Bytes::from(old.add(Float::parse(&request.words[2])?)?);
+    view.put(&request.keys[0], sum.clone(), Expiry::Keep).map(|()| Reply::Bulk(sum))
+}
+
+fn append(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    splice(request, view, None, &request.words[2])
+}
+
+fn setrange(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let offset = request.integer(2)?.try_into().map_err(|_| Reply::error("ERR offset is out of range"))?;
+    splice(request, view, Some(offset), &request.words[3])
+}
+
+/// Overwrites part of a value or appends to it, and replies with the new length.
+fn splice(request: &Request, view: &mut View, offset: Option<usize>, part: &[u8]) -> Result<Reply, Reply> {
+    let old = view.string(&request.keys[0])?.unwrap_or_default();
+    if offset.is_some() && part.is_empty() || view.is_exhausted() {
+        return Ok(Reply::count(old.len()));
+    }
+    let start = offset.unwrap_or(old.len());
+    let end = start.saturating_add(part.len());
+    request.context.check_value(end)?;
+    let mut new = BytesMut::zeroed(end.max(old.len()));
+    new[..old.len()].copy_from_slice(&old);
+    new[start..end].copy_from_slice(part);
+    view.put(&request.keys[0], new.freeze(), Expiry::Keep).map(|()| Reply::count(end.max(old.len())))
+}

@@ -1,0 +1,363 @@
+//! A command in the terms of a native transaction: a condition, a change to each key, and what to reply.
+//!
+//! The replicas can evaluate that transaction, so contention never makes it fail. A job or a script evaluates the same
+//! description on its view. Both ways yield what the keys held, from which [`Native::reply`] makes the reply.
+
+use std::slice;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use haystack_wire::message::data::{
+    Action, Condition, Expiry, Op, OpResult, Test, Transaction, parse_number,
+};
+use serde::{Deserialize, Serialize};
+
+use super::event_classes::{Event, GENERIC, STRING};
+use super::view::{Entry, View};
+use crate::protocol::reply::{NOT_AN_INTEGER, OK, Reply, WRONG_TYPE};
+
+/// The time to live of a key without a deadline, for [`When::TtlBetween`].
+pub(super) const FOREVER: i64 = i64::MAX;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Native {
+    key: Bytes,
+    change: Change,
+    /// Further keys, with changes of the same kind. A command on one key needs no allocation.
+    more: Option<Arc<Vec<(Bytes, Change)>>>,
+    /// Unless this holds for all keys, nothing changes.
+    condition: Option<When>,
+    output: Output,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Change {
+    #[default]
+    None,
+    Put(Bytes, Expiry),
+    Expire(Expiry),
+    Increment(i64),
+    Delete,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum When {
+    Absent,
+    Present,
+    Equal(Box<Bytes>),
+    /// The key exists, and its time to live lies within these inclusive bounds, in milliseconds.
+    TtlBetween(i64, i64),
+}
+
+/// What a command replies. It refers to the keys as they were before the command.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Output {
+    /// Whether the condition held.
+    OkOrNil,
+    OneOrZero,
+    /// The number of keys that existed, or 0 if the condition failed.
+    Count,
+    /// The result of the increment.
+    Sum,
+    Value,
+    /// The value of each key, and nil for a collection.
+    Values,
+    Length,
+    /// The bytes between two inclusive offsets, which count from the end if negative.
+    Substring(Box<[i64; 2]>),
+    Type,
+    /// The time to live plus `base_ms`.
+    Ttl {
+        base_ms: u64,
+        in_seconds: bool,
+    },
+    /// The fencing token, if the key has this value.
+    Token(Box<Bytes>),
+    /// This error if the key holds a string, and nil if it is absent.
+    Error(Arc<String>),
+}
+
+/// Whether the replicas can evaluate a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Plan {
+    /// A fixed list of operations, so several commands can share a transaction.
+    Unconditional,
+    /// A transaction with conditions.
+    Conditional,
+    /// The command must read before it can write, so it runs as an optimistic job.
+    Optimistic,
+}
+
+impl Change {
+    fn action(&self) -> Option<Action> {
+        Some(match self {
+            Self::None => return None,
+            Self::Put(value, expiry) => Action::Put { value: value.clone(), expiry: *expiry },
+            Self::Expire(expiry) => Action::Touch(*expiry),
+            Self::Increment(by) => Action::Increment(*by),
+            Self::Delete => Action::Delete,
+        })
+    }
+
+    const fn events(&self) -> &'static [Event] {
+        match self {
+            Self::None | Self::Delete => &[],
+            Self::Put(_, Expiry::After(_)) => &[(STRING, "set"), (GENERIC, "expire")],
+            Self::Put(..) => &[(STRING, "set")],
+            Self::Expire(Expiry::Never) => &[(GENERIC, "persist")],
+            Self::Expire(_) => &[(GENERIC, "expire")],
+            Self::Increment(_) => &[(STRING, "incrby")],
+        }
+    }
+
+    fn apply(&self, view: &mut View, key: &Bytes) -> Result<(), Reply> {
+        match self {
+            Self::Put(value, expiry) => view.put(key, value.clone(), *expiry)?,
+            Self::Expire(expiry) if view.get(key).is_some() => view.expire(key, *expiry),
+            Self::Increment(by) => {
+                let new = sum(view.string(key)?, *by)?;
+                view.put(
+                    key,
+                    Bytes::copy_from_slice(itoa::Buffer::new().format(new).as_bytes()),
+                    Expiry::Keep,
+                )?;
+            }
+            Self::Delete => drop(view.delete(key)),
+            Self::None | Self::Expire(_) => {}
+        }
+        view.report(key, self.events());
+        Ok(())
+    }
+}
+
+impl When {
+    fn test(&self) -> Option<Test> {
+        match self {
+            Self::Absent => Some(Test::Absent),
+            Self::Present => Some(Test::Present),
+            Self::Equal(value) => Some(Test::Value(Bytes::clone(value))),
+            Self::TtlBetween(..) => None,
+        }
+    }
+
+    fn holds(&self, entry: Option<&Entry>) -> bool {
+        entry.map_or(matches!(self, Self::Absent), |entry| match self {
+            Self::Absent => false,
+            Self::Present => true,
+            Self::Equal(value) => entry.value == **value,
+            Self::TtlBetween(min, max) => {
+                (*min..=*max).contains(&entry.ttl_ms.map_or(FOREVER, u64::cast_signed))
+            }
+        })
+    }
+}
+
+impl Native {
+    pub(crate) const fn new(key: Bytes, change: Change, output: Output) -> Self {
+        Self { key, change, more: None, condition: None, output }
+    }
+
+    /// A command on at least one key.
+    pub(crate) fn each(mut changes: impl Iterator<Item = (Bytes, Change)>, output: Output) -> Self {
+        let ((key, change), more) = (changes.next().unwrap_or_default(), Vec::from_iter(changes));
+        Self { key, change, more: (!more.is_empty()).then(|| Arc::new(more)), condition: None, output }
+    }
+
+    pub(crate) fn read_each(keys: impl IntoIterator<Item = Bytes>, output: Output) -> Self {
+        Self::each(keys.into_iter().map(|key| (key, Change::None)), output)
+    }
+
+    pub(super) fn when(self, condition: impl Into<Option<When>>) -> Self {
+        Self { condition: condition.into(), ..self }
+    }
+
+    #[inline]
+    pub(super) fn for_each_change<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, &'a Change)) {
+        visit(&self.key, &self.change);
+        if let Some(more) = &self.more {
+            more.iter().for_each(|(key, change)| visit(key, change));
+        }
+    }
+
+    pub(super) const fn writes(&self) -> bool {
+        !matches!(self.change, Change::None)
+    }
+
+    /// Whether the command needs read access. Conditional writes and counters do not, as in the native protocol.
+    pub(super) const fn reads(&self) -> bool {
+        !self.writes() || matches!(self.output, Output::Value)
+    }
+
+    pub(crate) const fn only_reads_one_key(&self) -> bool {
+        !self.writes() && self.more.is_none()
+    }
+
+    /// Whether the output or the condition depends on the values.
+    const fn gets_value(&self) -> bool {
+        use Output::{Error, Length, Substring, Token, Value, Values};
+        matches!(self.output, Value | Values | Length | Substring(_) | Token(_) | Error(_))
+            || matches!(self.condition, Some(When::Equal(_)))
+    }
+
+    /// Whether [`Self::execute`] needs the values.
+    pub(super) const fn needs_value(&self) -> bool {
+        self.gets_value() || matches!(self.change, Change::Expire(_) | Change::Increment(_))
+    }
+
+    fn has_wrong_type(&self, entry: Option<&Entry>) -> bool {
+        entry.is_some_and(|entry| entry.kind.is_some())
+            && self.gets_value()
+            && !matches!(self.output, Output::Values)
+    }
+
+    pub(super) const fn plan(&self) -> Plan {
+        match (&self.condition, &self.output) {
+            // A transaction neither tests deadlines nor tells types, and the writes in it have no token yet.
+            (Some(When::TtlBetween(..)), _) | (_, Output::Type | Output::Token(_)) => Plan::Optimistic,
+            (Some(_), _) => Plan::Conditional,
+            (None, _) => Plan::Unconditional,
+        }
+    }
+
+    /// Adds a command that is not [`Plan::Optimistic`] to a transaction.
+    pub(super) fn add_to(&self, transaction: &mut Transaction) {
+        self.for_each_change(|key, change| {
+            let read = || Op {
+                key: key.clone(),
+                action: if self.gets_value() { Action::Get } else { Action::Inspect },
+            };
+            if self.gets_value() || !self.writes() {
+                transaction.then.push(read());
+            }
+            if let Some(action) = change.action() {
+                transaction.then.push(Op { key: key.clone(), action });
+            }
+            if let Some(test) = self.condition.as_ref().and_then(When::test) {
+                transaction.conditions.push(Condition { key: key.clone(), test });
+                transaction.otherwise.push(read());
+            }
+        });
+    }
+
+    /// Builds the reply from the command's share of the results of the transaction branch that ran.
+    pub(super) fn take_results(&self, has_held: bool, results: &mut slice::Iter<'_, OpResult>) -> Reply {
+        if let [OpResult::Number(sum), ..] = results.as_slice() {
+            results.next();
+            return Reply::Integer(*sum);
+        }
+        self.reply(has_held, |_, _| match results.next()? {
+            OpResult::Got(item) => {
+                if has_held && self.writes() {
+                    results.next();
+                }
+                item.clone().map(Entry::from)
+            }
+            OpResult::Done { previous: Some(_) } if matches!(self.output, Output::Count) => {
+                Some(Entry::default())
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) fn execute(&self, view: &mut View) -> Result<Reply, Reply> {
+        let entry = view.get(&self.key);
+        if self.has_wrong_type(entry) {
+            return Err(WRONG_TYPE);
+        }
+        view.lacks_token |=
+            matches!(self.output, Output::Token(_)) && entry.is_some_and(|it| it.token.is_none());
+        let (mut holds, mut applied) = (true, Ok(()));
+        if let Some(condition) = &self.condition {
+            self.for_each_change(|key, _| holds &= condition.holds(view.get(key)));
+        }
+        let reply = self.reply(holds, |key, change| {
+            let before = view.get(key).cloned();
+            if holds && applied.is_ok() {
+                applied = change.apply(view, key);
+            }
+            before
+        });
+        applied.map(|()| reply)
+    }
+
+    /// Builds the reply. `before` is called once for each key, in order, and returns what the key held.
+    #[inline]
+    pub(crate) fn reply(
+        &self,
+        has_held: bool,
+        mut before: impl FnMut(&Bytes, &Change) -> Option<Entry>,
+    ) -> Reply {
+        let mut count = || {
+            let mut count = 0;
+            self.for_each_change(|key, change| count += i64::from(before(key, change).is_some()));
+            has_held.then_some(count)
+        };
+        match self.output {
+            Output::OkOrNil => {
+                if count().is_some() {
+                    OK
+                } else {
+                    Reply::Nil
+                }
+            }
+            Output::OneOrZero => Reply::count(count().is_some()),
+            Output::Count => Reply::Integer(count().unwrap_or(0)),
+            Output::Values => {
+                let mut values = Vec::new();
+                self.for_each_change(|key, change| values.push(self.describe(before(key, change))));
+                Reply::Array(values)
+            }
+            _ => self.describe(before(&self.key, &self.change)),
+        }
+    }
+
+    /// The output for one key.
+    fn describe(&self, entry: Option<Entry>) -> Reply {
+        match (&self.output, entry) {
+            (Output::Value | Output::Values, Some(Entry { kind: None, value, .. })) => Reply::Bulk(value),
+            (_, entry) if self.has_wrong_type(entry.as_ref()) => WRONG_TYPE,
+            (Output::Sum, entry) => {
+                let by = if let Change::Increment(by) = self.change { by } else { 0 };
+                sum(entry.map(|entry| entry.value), by).map_or_else(|error| error, Reply::Integer)
+            }
+            (Output::Length, entry) => Reply::count(entry.map_or(0, |entry| entry.value.len())),
+            (Output::Substring(offsets), entry) => {
+                Reply::Bulk(substring(&entry.unwrap_or_default().value, **offsets))
+            }
+            (Output::Type, entry) => Reply::Status(
+                entry.map_or("none", |entry| entry.kind.map_or("string", |kind| kind.name())).into(),
+            ),
+            (Output::Ttl { .. }, None) => Reply::Integer(-2),
+            (Output::Ttl { base_ms, in_seconds }, Some(entry)) => {
+                let unit = if *in_seconds { 1000 } else { 1 };
+                let rounded =
+                    |ms: u64| (base_ms.saturating_add(ms).saturating_add(unit / 2) / unit).cast_signed();
+                Reply::Integer(entry.ttl_ms.map_or(-1, rounded))
+            }
+            (Output::Token(value), Some(entry)) if entry.value == **value => entry.token.map_or(
+                Reply::error(
+                    "ERR the key's write is not committed yet; ask for its token in a separate command",
+                ),
+                |token| Reply::Integer(token.cast_signed()),
+            ),
+            (Output::Error(text), Some(_)) => Reply::error(String::clone(text)),
+            _ => Reply::Nil,
+        }
+    }
+}
+
+fn sum(value: Option<Bytes>, by: i64) -> Result<i64, Reply> {
+    let old = value.map_or(Some(0), |value| parse_number(&value)).ok_or(NOT_AN_INTEGER)?;
+    old.checked_add(by).ok_or(Reply::error("ERR increment or decrement would overflow"))
+}
+
+fn substring(value: &Bytes, [start, end]: [i64; 2]) -> Bytes {
+    let len = value.len() as i64;
+    let [first, last] = [start, end].map(|at| if at < 0 { (len + at).max(0) } else { at });
+    let last = last.min(len - 1);
+    if first > last || start < 0 && end < start {
+        Bytes::new()
+    } else {
+        value.slice(first as usize..=last as usize)
+    }
+}
