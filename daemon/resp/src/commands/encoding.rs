@@ -32,3 +32,28 @@ impl<'de> Deserialize<'de> for Request {
         Err(de::Error::custom("unknown command, wrong number of arguments or invalid context"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::op::Op;
+    use crate::commands::view::View;
+
+    #[test]
+    fn commands_survive_serialization_and_damaged_ones_cause_no_panic() {
+        let context = Context { has_collections: true, value_limit: 99, ..Context::default() };
+        for line in
+            "set k v ifeq w ex 9;mset a 1 b 2;getex k ex 0;ttl k;setrange k 5 v;smove a b c".split(';')
+        {
+            let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
+            let Kind::Data(definition) = Command::of(&words).unwrap().kind else { panic!("{line}") };
+            let op = Op::parse(definition, &words, context).unwrap();
+            let bytes = postcard::to_allocvec(&op).unwrap();
+            assert_eq!(format!("{:?}", postcard::from_bytes::<Op>(&bytes).unwrap()), format!("{op:?}"));
+            for (at, byte) in (0..bytes.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+                let damaged = [&bytes[..at], &[byte], &bytes[at + 1..]].concat();
+                let _ = postcard::from_bytes::<Op>(&damaged).map(|op| op.execute(&mut View::default()));
+            }
+        }
+    }
+}

@@ -234,11 +234,6 @@ fn exhausted() -> Reply {
 }
 
 impl View {
-    /// Adds the stored state of a string or an absent key, unless the view has the key already.
-    pub(crate) fn load(&mut self, key: &Bytes, entry: Option<Entry>) {
-        self.cells.entry(key.clone()).or_insert(Cell { entry, ..Cell::default() });
-    }
-
     /// Adds the stored state of any key.
     pub(crate) fn load_read(
         &mut self,

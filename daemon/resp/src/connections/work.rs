@@ -62,7 +62,7 @@ impl Connection {
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
-            merges_writes: !backend.has_old_leaders(*now),
+            merges_writes: backend.has_collections,
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.shares_reads(*now),
         };

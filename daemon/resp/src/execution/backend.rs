@@ -35,8 +35,6 @@ use crate::protocol::reply::Reply;
 const RESOLVE_SHARE: u32 = 6;
 /// A partition counts as available for this long after its majority has answered a request.
 const AVAILABLE_TIME: Duration = Duration::from_millis(100);
-/// After a leader of version 0.1.0 has refused a newer request, the gateway sends none for this long.
-const OLD_LEADER_TIME: Duration = Duration::from_secs(10);
 
 /// The time limits of a request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -112,8 +110,6 @@ pub(crate) enum Failure {
     Uncertain(Option<Doubt>),
     /// The keys of a query no longer lie in one partition.
     Split,
-    /// Nothing was applied, because a leader of version 0.1.0 did not understand the request.
-    OldLeader,
     /// Nothing was applied, and the merged commands must run separately.
     Unmergeable,
     /// Nothing was applied, because the commit ignored claims that its keys may have.
@@ -151,8 +147,6 @@ enum Purpose {
 struct Flight {
     owner: Owner,
     purpose: Purpose,
-    /// Whether version 0.1.0 lacks this kind of request.
-    is_new: bool,
     /// The mailbox and the payload, if the request posts messages.
     post: Option<Box<(Bytes, Bytes)>>,
     deadline: Instant,
@@ -170,8 +164,7 @@ pub(crate) struct Backend {
     background: usize,
     /// When each partition last proved that it has a majority.
     answered: IdMap<GroupId, Instant>,
-    pub(super) old_leaders_until: Instant,
-    /// Whether the cluster's feature level allows collections.
+    /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
     pub(crate) has_collections: bool,
     pub(crate) redelivers: bool,
     flights: IdMap<OpId, Flight>,
@@ -260,7 +253,7 @@ impl Failure {
         match self {
             Self::Unavailable(reason) => Reply::error(format!("{code} the command had no effect: {reason}")),
             Self::Split => Self::timeout("a partition was split").reply_as(code),
-            Self::OldLeader | Self::Unmergeable | Self::Claimed => {
+            Self::Unmergeable | Self::Claimed => {
                 Self::timeout("its batch could not be retried").reply_as(code)
             }
             Self::Skipped => Self::timeout("an earlier command of its pipeline failed").reply_as(code),
@@ -315,7 +308,6 @@ impl Backend {
             audience: Audience::default(),
             background: 0,
             answered: IdMap::default(),
-            old_leaders_until: Instant::ZERO,
             has_collections: true,
             redelivers: false,
             flights: IdMap::default(),
@@ -333,11 +325,6 @@ impl Backend {
 
     pub(crate) fn in_flight(&self) -> usize {
         self.flights.len() - self.background
-    }
-
-    /// Whether the cluster is being upgraded from version 0.1.0, so that turns and merged writes are unavailable.
-    pub(crate) fn has_old_leaders(&self, now: Instant) -> bool {
-        !self.has_collections && now < self.old_leaders_until
     }
 
     /// Whether deleting a key must also delete the claims on it.
@@ -429,7 +416,6 @@ impl Backend {
             _ if matches!(owner, Owner::Wait(_) | Owner::PubSub(_)) => (Purpose::Peek, attempt),
             _ => (Purpose::Read, attempt),
         };
-        let is_new = matches!(request, Request::Turn(_) | Request::Commit(..));
         let post = match &request {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
@@ -444,7 +430,7 @@ impl Backend {
             None => self.client.submit_data(now, request, until),
         };
         match submitted {
-            Ok(op) => self.track(op, Flight { owner, purpose, is_new, post, deadline }),
+            Ok(op) => self.track(op, Flight { owner, purpose, post, deadline }),
             Err(error) => {
                 self.large_edits.finish(owner);
                 self.ended.push_back((owner, Err(Failure::definite(error))));
@@ -505,7 +491,7 @@ impl Backend {
             None => self.fence(
                 now,
                 doubt.ticket.clone(),
-                Flight { owner, purpose: Purpose::Resolve(doubt), is_new: false, post: None, deadline },
+                Flight { owner, purpose: Purpose::Resolve(doubt), post: None, deadline },
             ),
         }
     }
@@ -546,7 +532,7 @@ impl Backend {
     fn end(
         &mut self,
         now: Instant,
-        Flight { owner, purpose, is_new, post, deadline }: Flight,
+        Flight { owner, purpose, post, deadline }: Flight,
         outcome: Result<Answer, Error>,
     ) {
         if let (Some(post), Ok(Answer::Executed { at, verdict: Verdict::Then(_) })) = (&post, &outcome)
@@ -555,10 +541,6 @@ impl Backend {
             self.audience.acknowledge(map, post, at.index);
         }
         let outcome = match (purpose, outcome) {
-            (_, Err(Error::Refused(Refusal::Malformed))) if is_new && !self.has_collections => {
-                self.old_leaders_until = now + OLD_LEADER_TIME;
-                Err(Failure::OldLeader)
-            }
             // A leader that is too old to check finds the request malformed. Any other cause recurs without the check.
             (
                 Purpose::Write { checks_claims: true, .. },
@@ -571,7 +553,7 @@ impl Backend {
                 return self.fence(
                     now,
                     ticket.clone(),
-                    Flight { owner, purpose: Purpose::Settle(ticket), is_new: false, post, deadline },
+                    Flight { owner, purpose: Purpose::Settle(ticket), post, deadline },
                 );
             }
             (Purpose::Write { .. }, Err(error)) if !error.is_definite() => Err(Failure::Uncertain(None)),

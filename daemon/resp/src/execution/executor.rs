@@ -148,10 +148,7 @@ impl Executor {
             return self.start(now, backend, unit);
         }
         let spans_partitions = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
-        if !spans_partitions
-            && unit.is_direct()
-            && !backend.has_old_leaders(now)
-            && unit.shared_mailbox().is_none()
+        if !spans_partitions && unit.is_direct() && backend.has_collections && unit.shared_mailbox().is_none()
         {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return self.start(now, backend, unit);
@@ -193,7 +190,7 @@ impl Executor {
     /// A unit may bring new keys into a batch only if all the batch's partitions fail together. Otherwise its partition
     /// could make the other units fail.
     fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
-        let map = backend.client.map().filter(|_| !backend.has_old_leaders(now));
+        let map = backend.client.map().filter(|_| backend.has_collections);
         let (mut first_keys, mut span, mut uses) = (BTreeSet::new(), Span::default(), 0);
         self.queues.next_batch(|batch, unit| {
             let Some(map) = map.filter(|_| !unit.is_solo && !batch[0].is_solo) else { return false };
@@ -425,7 +422,6 @@ impl Executor {
                 (Some(failure @ Failure::Uncertain(_)), _) if writers.contains(&at) => {
                     self.finish(&unit, Err(failure.clone()))
                 }
-                (Some(Failure::OldLeader), _) if !unit.is_pipeline => self.retry(now, backend, unit),
                 // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
                 (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.

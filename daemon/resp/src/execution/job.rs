@@ -247,7 +247,7 @@ None => failure,
     }
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
-        let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { mode };
+        let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
         self.turn = if let Mode::Turn { turn, .. } = mode { Some(turn) } else { None };
         self.phase = Phase::Reading(self.round(cx, mode, &self.inputs.needs));
         Progress::Waits

@@ -231,6 +231,8 @@ impl Round {
                 self.store(&positions, at, keys, Vec::new())?
             }
             Ok(Answer::Response(Response::Fetched { at, keys, excerpts })) => {
+                // A collection proves feature level 4, which reading its rows needs.
+                backend.has_collections |= !excerpts.is_empty();
                 self.store(&positions, at, keys, excerpts)?
             }
             Ok(Answer::Response(Response::TooLarge)) => return Err(Failure::too_large()),

@@ -143,9 +143,7 @@ impl Job {
             },
             ..CommitOptions::default()
         };
-        let is_unguarded = self.is_unguarded
-            || cx.backend.has_old_leaders(cx.now)
-            || cx.backend.mutation.is("WatchUnguarded");
+        let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
         let absences = if is_unguarded { Absences::new() } else { self.absences() };
         let owner = Owner::Part(Reader::Job(self.id), 0);
         cx.backend.commit(cx.now, owner, transaction, options, absences, self.deadline);
@@ -199,7 +197,7 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
-        } else if self.units[0].is_queued && (self.has_turn() || cx.backend.has_old_leaders(cx.now))
+        } else if self.units[0].is_queued && (self.has_turn() || !cx.backend.has_collections)
             // A locking read would not tell whether a watched key was set and deleted again.
             && self.absences().is_empty()
         {

@@ -229,7 +229,7 @@ impl Job {
                 *ahead = 4_u32.saturating_pow(self.passes).min(AHEAD_ROWS_MAX).max(*ahead);
             }
         }
-        let mode = if cx.backend.has_old_leaders(cx.now) { Mode::Confirmed } else { Mode::Peek };
+        let mode = if cx.backend.has_collections { Mode::Peek } else { Mode::Confirmed };
         self.supplement_start = cx.now;
         self.effort.begin_read(cx.now);
         self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));

@@ -20,7 +20,7 @@ fn ends_with_locking_read(output: Output, value: &'static str) -> bool {
     let (now, mut rng) = (Instant::ZERO, Rng::from_u64(1));
     let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
     let backend = &mut Backend::new(client, rng, Default::default(), Default::default());
-    (backend.has_collections, backend.old_leaders_until) = (false, now + TIMEOUT);
+    backend.has_collections = false;
     let cx = &mut Context {
         now,
         backend,
