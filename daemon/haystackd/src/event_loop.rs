@@ -210,6 +210,7 @@ impl EventLoop {
             started.map_err(|source| Failure::Metrics { addr, source })
         };
         let questions = parts.metrics.take().map(metrics).transpose()?;
+        parts.redis.iter_mut().for_each(|redis| redis.connect(Arc::clone(&waker)));
         let (writer, lanes) = (start_writer(&parts, &waker)?, start_lanes(&parts, &waker)?);
         Ok(Self {
             parts,
@@ -362,6 +363,9 @@ impl EventLoop {
         if woken {
             self.take_names(now);
             self.take_reload(now);
+        }
+        if let Some(redis) = &mut self.parts.redis {
+            redis.exchange(now, &mut self.parts.node, woken);
         }
         self.persist(now)?;
         let jobs = self.poll_disk(self.phase != Phase::Over);

@@ -28,6 +28,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::maintenance::LEVEL_MIN;
 use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
 use haystack_wire::rng::Rng;
@@ -42,7 +43,7 @@ use crate::error::Failure;
 use crate::random;
 use node_stats::Sampler;
 use server::Server;
-use threads::{Mailbox, Order, Threads};
+use threads::{Mailbox, Order, Reports, Threads};
 
 /// File descriptors that connections must leave for the log, the metrics port and everything else.
 const RESERVED_FILES: u64 = 512;
@@ -70,6 +71,11 @@ pub(crate) struct RedisPort {
     /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
     level: u32,
+    node: Option<NodeId>,
+    reports: Option<mpsc::Receiver<Reports>>,
+    /// Counts the replacements of the node, in the bits of a handle that no node reaches.
+    generation: u64,
+    is_stopping: bool,
     sampler: Sampler,
     log: Logger,
 }
@@ -200,6 +206,10 @@ impl Listeners {
             peers,
             epoch: Epoch(0),
             level: LEVEL_MIN,
+            node: None,
+            reports: None,
+            generation: 0,
+            is_stopping: false,
             sampler,
             log: log.clone(),
         })
@@ -228,6 +238,37 @@ impl RedisPort {
         users.iter().for_each(|users| info!(self.log, "Redis users loaded"; "users" => users.count()));
         self.config.warnings(&keys, unix_millis()).for_each(|warning| warn!(self.log, "{}", warning));
         self.threads.broadcast(&Order::Reload { keys, users, tls });
+    }
+
+    /// Lets the threads wake the event loop with their answers to forwarded units.
+    pub(crate) fn connect(&mut self, waker: Arc<mio::Waker>) {
+        let (sender, receiver) = mpsc::channel();
+        self.reports = self.threads.reports.set((sender, waker)).is_ok().then_some(receiver);
+    }
+
+    /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
+    pub(crate) const fn handle_new_node(&mut self) {
+        (self.node, self.generation) = (None, self.generation.wrapping_add(1 << 48));
+    }
+
+    /// Passes forwarded units from the node to the threads, and their answers back.
+    pub(crate) fn exchange(&mut self, now: Instant, node: &mut Node, is_woken: bool) {
+        if self.node.replace(node.id()) != self.node {
+            node.set_executor(!self.is_stopping);
+            self.threads.broadcast(&Order::Node(node.id()));
+        }
+        if let Some(first) = node.poll_forwarded() {
+            let units = std::iter::successors(Some(first), |_| node.poll_forwarded());
+            self.threads.execute(
+                units.map(|unit| Forwarded { handle: unit.handle ^ self.generation, ..unit }).collect(),
+            );
+        }
+        if let Some(reports) = self.reports.as_ref().filter(|_| is_woken) {
+            reports
+                .try_iter()
+                .flatten()
+                .for_each(|(handle, report)| node.answer_forwarded(now, handle ^ self.generation, report));
+        }
     }
 
     /// Tells the Redis threads if the node has a new partition map, feature level or statistics.
@@ -278,13 +319,15 @@ impl RedisPort {
     }
 
     /// Refuses new connections, and closes the others once their commands are answered.
-    pub(crate) fn stop(&self) {
+    pub(crate) fn stop(&mut self, node: &mut Node) {
+        self.is_stopping = true;
+        node.set_executor(false);
         self.threads.broadcast(&Order::Stop);
     }
 
     /// Waits for the connections to drain. A client that is cut off would resend its last command.
     pub(crate) fn join(self) {
-        self.stop();
+        self.threads.broadcast(&Order::Stop);
         let _ = self.ended.recv_timeout(2 * self.config.timeout + stream::LINGER);
     }
 }

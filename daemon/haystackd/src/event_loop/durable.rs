@@ -10,6 +10,7 @@ use slog::warn;
 use super::log_writes::{LogWrites, Placement};
 use super::{EventLoop, Parts, Phase, start_lanes, start_writer};
 use crate::error::Failure;
+use crate::resp::RedisPort;
 use crate::storage::Lanes;
 use crate::{advice, random, storage};
 
@@ -137,6 +138,7 @@ impl EventLoop {
         reporter.identity(config.advertise, opened.node);
         self.now = self.parts.clock.now();
         self.parts.node = Node::durable(config, opened, self.now, Rng::from_seed(random::bytes()?), log);
+        self.parts.redis.iter_mut().for_each(RedisPort::handle_new_node);
         self.writer = start_writer(&self.parts, &self.waker)?;
         self.lanes = start_lanes(&self.parts, &self.waker)?;
         Ok(Some(self))

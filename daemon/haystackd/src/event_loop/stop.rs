@@ -11,7 +11,6 @@ use slog::{info, warn};
 
 use super::{End, EventLoop, Phase, STOP_LIMIT};
 use crate::report::signal_name;
-use crate::resp::RedisPort;
 
 impl EventLoop {
     pub(super) fn on_signals(&mut self, now: Instant) {
@@ -77,7 +76,7 @@ impl EventLoop {
         let signal = signal_name(signal);
         info!(self.parts.log, "stopping"; "signal" => &signal);
         self.parts.reporter.stopping("stopping: transferring leadership", &signal);
-        self.parts.redis.iter().for_each(RedisPort::stop);
+        self.parts.redis.iter_mut().for_each(|redis| redis.stop(&mut self.parts.node));
         self.phase = Phase::Stopping(now + REPAIR_WAIT_MAX + STOP_LIMIT);
         if self.parts.node.handle_command(now, Command::Stop).is_err() {
             self.phase = Phase::Over;

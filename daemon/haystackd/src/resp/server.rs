@@ -149,7 +149,7 @@ impl Server {
             if self.accept_at.is_some_and(|at| at <= now) {
                 self.accept(now, &mut mailbox);
             }
-            self.step(now);
+            self.step(now, &mailbox);
             while let Some(interrupt) = self.gateway.poll_interrupt() {
                 mailbox.interrupt(interrupt);
             }
@@ -185,6 +185,9 @@ impl Server {
             match message {
                 Message::Order(order) => self.handle_order(now, order),
                 Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
+                Message::Forwarded(units) => {
+                    units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
+                }
                 Message::Connection(_) if self.is_stopping => {}
                 Message::Connection(accepted) => self.offer(accepted, mailbox),
             }
@@ -202,6 +205,7 @@ impl Server {
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Level(level) => self.gateway.set_level(level),
+            Order::Node(node) => self.gateway.set_node(node),
             Order::Stop => {
                 self.is_stopping = true;
                 self.listeners.clear();
@@ -226,7 +230,13 @@ impl Server {
         self.schedule_read(id);
     }
 
-    fn step(&mut self, now: Instant) {
+    fn report(&mut self, mailbox: &Mailbox) {
+        if let Some(first) = self.gateway.poll_report() {
+            mailbox.report(std::iter::successors(Some(first), |_| self.gateway.poll_report()).collect());
+        }
+    }
+
+    fn step(&mut self, now: Instant, mailbox: &Mailbox) {
         self.receive(now);
         for _ in 0..self.readable.len().min(READS_BUDGET) {
             self.readable.pop_front().into_iter().for_each(|id| self.read(id));
@@ -249,6 +259,7 @@ impl Server {
         }
         self.workers.run(now, &mut self.gateway);
         self.transmit();
+        self.report(mailbox);
         while let Some(id) = self.gateway.poll_ready() {
             self.flush(id);
             self.schedule_read(id);

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
+use bytes::Bytes;
 use haystack_resp::{Interrupt, Peer, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::forward::Forwarded;
 use mio::Waker;
 use mio::net::TcpStream;
 use rustls::ServerConfig;
@@ -21,6 +23,7 @@ pub(super) enum Order {
     Peers(Vec<Peer>, BTreeSet<NodeId>),
     Epoch(Epoch),
     Level(u32),
+    Node(NodeId),
     Stop,
 }
 
@@ -37,13 +40,19 @@ pub(super) enum Message {
     Order(Order),
     Connection(Accepted),
     Interrupt(Interrupt),
+    Forwarded(Vec<Forwarded>),
 }
+
+/// The answers to forwarded units, by handle. The node bounds how many it has handed out.
+pub(super) type Reports = Vec<(u64, Option<Bytes>)>;
 
 /// The queues of all Redis threads.
 #[derive(Default)]
 pub(super) struct Threads {
     queues: Vec<(mpsc::Sender<Message>, Waker)>,
     in_transit: AtomicUsize,
+    /// The way back to the node, once its event loop exists.
+    pub(super) reports: OnceLock<(mpsc::Sender<Reports>, Arc<Waker>)>,
 }
 
 /// One thread's end of its queue, and its access to the other threads.
@@ -66,6 +75,17 @@ impl Threads {
     pub(super) fn broadcast(&self, order: &Order) {
         for index in 0..self.queues.len() {
             self.send(index, Message::Order(order.clone()));
+        }
+    }
+
+    /// Gives all units of one partition to the same thread, where they can share commits.
+    pub(super) fn execute(&self, mut units: Vec<Forwarded>) {
+        let thread = |unit: &Forwarded| unit.group.0 as usize % self.queues.len();
+        while let Some(index) = units.first().map(thread) {
+            self.send(
+                index,
+                Message::Forwarded(units.extract_if(.., |unit| thread(unit) == index).collect()),
+            );
         }
     }
 
@@ -94,6 +114,13 @@ impl Mailbox {
 
     pub(super) fn interrupt(&self, interrupt: Interrupt) {
         self.threads.send(interrupt.gateway, Message::Interrupt(interrupt));
+    }
+
+    pub(super) fn report(&self, reports: Reports) {
+        if let Some((sender, waker)) = self.threads.reports.get() {
+            // These fail only if the event loop has ended. The origins then fence their units.
+            let _ = (sender.send(reports), waker.wake());
+        }
     }
 
     pub(super) fn is_congested(&self) -> bool {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{End, Type};
+use serde::{Deserialize, Serialize};
 
 use super::claims::{Element, Source, store_claims};
 use super::context::timeout;
@@ -24,7 +25,8 @@ use crate::protocol::reply::Reply;
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// A command that waits if its keys have nothing for it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(try_from = "Arc<Request>", into = "Arc<Request>")]
 pub(crate) struct Blocking {
     pub(crate) request: Arc<Request>,
     /// The type that the command waits for.
@@ -34,6 +36,20 @@ pub(crate) struct Blocking {
     /// The end from which the command removes elements, unless it only reads or moves them.
     pub(crate) pops: Option<End>,
     pub(crate) timeout: Option<Duration>,
+}
+
+impl From<Blocking> for Arc<Request> {
+    fn from(command: Blocking) -> Self {
+        command.request
+    }
+}
+
+impl TryFrom<Arc<Request>> for Blocking {
+    type Error = &'static str;
+
+    fn try_from(request: Arc<Request>) -> Result<Self, Self::Error> {
+        Self::of(&request).ok_or("not a blocking command")
+    }
 }
 
 /// The `BLOCK` option of `XREAD`.
@@ -116,7 +132,7 @@ impl Blocking {
 }
 
 /// The state of an awaited key after an attempt.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct KeyState {
     /// The number of elements of the awaited type.
     pub(crate) len: u64,
@@ -125,7 +141,7 @@ pub(crate) struct KeyState {
 }
 
 /// The result of an attempt's latest evaluation. It counts only if the attempt's job succeeds.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Findings {
     /// The reply, unless the client must wait.
     pub(crate) reply: Option<Reply>,
@@ -147,7 +163,7 @@ pub(crate) struct Progress {
     pub(crate) findings: Findings,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Attempt {
     pub(crate) command: Blocking,
     /// Whether the client has waited already. As in Redis, it then ignores keys of other types.
@@ -157,6 +173,7 @@ pub(crate) struct Attempt {
     /// With redelivery, the key that stores the claims for each awaited key.
     pub(crate) claim_keys: Vec<Bytes>,
     pub(crate) first_claim: u64,
+    #[serde(skip)]
     pub(crate) progress: Locked<Progress>,
 }
 

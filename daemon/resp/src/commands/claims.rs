@@ -10,6 +10,7 @@ use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::data::Expiry;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
+use serde::{Deserialize, Serialize};
 
 use super::context::Context;
 use super::family::{Access, Definition, Internal, Prefetch, Request, command};
@@ -23,14 +24,14 @@ pub(crate) fn queue_of(claim_key: &Bytes) -> Option<Bytes> {
 }
 
 /// Where an element was before its pop.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Source {
     List(End),
     /// The member had this score.
     SortedSet(f64),
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Element {
     pub(crate) source: Source,
     /// The key's time to live at the pop. The key gets it again if the element's return has to create the key.
@@ -114,7 +115,7 @@ pub(super) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &
 }
 
 /// What to do about one popped element.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Task {
     /// Puts back an element that has no claim. This is the only task that must not be repeated.
     PutBack(Element),
@@ -126,7 +127,7 @@ pub(crate) enum Task {
 
 /// An internal step that does the tasks of one queue, and renews the lease on its other claims. It replies with the
 /// number of elements that it put back, and the number of claims that remain.
-#[derive(Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settle {
     pub(crate) queue: Bytes,
     pub(crate) claim_key: Option<Bytes>,

@@ -157,7 +157,7 @@ impl Keys {
 }
 
 /// A step of the gateway itself, which needs more input than a command's words. The rules of [`Run`] apply.
-pub(crate) trait Internal: std::fmt::Debug + Send + Sync {
+pub(crate) trait Internal: std::any::Any + std::fmt::Debug + Send + Sync {
     fn run(&self, view: &mut View) -> Result<Reply, Reply>;
 
     /// Adds rows to those that the step's definition prefetches.
@@ -222,6 +222,11 @@ impl Request {
         step: impl Internal + 'static,
     ) -> Self {
         Self { definition, words: Vec::new(), keys, context, internal: Some(Box::new(step)) }
+    }
+
+    /// The request's internal step, if it has this type.
+    pub(crate) fn step<T: Internal>(&self) -> Option<&T> {
+        (self.internal.as_deref()? as &dyn std::any::Any).downcast_ref()
     }
 
     /// The stored key that the word at this position names.

@@ -37,6 +37,8 @@ pub(super) struct Blocked {
     pub(super) user: Option<Arc<User>>,
     pub(super) timeout_at: Option<Instant>,
     pub(super) timer: Option<Instant>,
+    /// Whether the next attempt may stay parked for a push.
+    pub(super) lingers: bool,
     /// Whether an attempt has succeeded without serving the client.
     pub(super) has_waited: bool,
     /// Whether an attempt has found the keys empty, so that nil is a true reply.

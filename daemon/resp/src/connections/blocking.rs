@@ -10,6 +10,8 @@ use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
 use haystack_wire::message::client::KEY_LIMIT;
+use haystack_wire::message::rows::Type;
+use haystack_wire::time::earliest;
 
 use super::awaited::{Awaited, Form, Work};
 use super::blocked::{Blocked, Phase};
@@ -21,8 +23,10 @@ use crate::commands::blocking::{Attempt, Blocking, Findings};
 use crate::commands::claims::Element;
 use crate::commands::family::Access;
 use crate::execution::backend::{Failure, Owner};
+use crate::execution::parcel;
 use crate::execution::returns::Popped;
 use crate::execution::unit::Step;
+use crate::execution::waiters::LINGER_TIME;
 use crate::limits::{BLOCKED_BYTES_MAX, BLOCKED_KEY_BYTES};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
@@ -75,6 +79,8 @@ impl Connection {
             user: self.session.user.clone(),
             timeout_at: command.timeout.map(|timeout| shared.now + timeout),
             timer: None,
+            lingers: command.kind != Type::Stream
+                && command.keys().iter().any(|key| shared.executor.waiters.is_busy(shared.now, key)),
             has_waited: false,
             was_empty: false,
             charge: None,
@@ -97,8 +103,9 @@ impl Connection {
     }
 
     /// Tries the command again, because a key may have elements or a timer has fired.
-    pub(super) fn wake(&mut self, shared: &mut Shared) {
-        let Some(blocked) = self.take_blocked() else { return };
+    pub(super) fn wake(&mut self, shared: &mut Shared, is_ahead: bool) {
+        let Some(mut blocked) = self.take_blocked() else { return };
+        blocked.lingers = is_ahead;
         if blocked.was_empty
             && blocked.doubt.is_none()
             && blocked.timeout_at.is_some_and(|at| at <= shared.now)
@@ -138,7 +145,9 @@ impl Connection {
             first_claim: blocked.first_claim.unwrap_or(0),
             progress: blocked.progress.clone(),
         };
+        let lingers = std::mem::take(&mut blocked.lingers) && attempt.reserved.is_empty();
         let mut unit = self.unit(vec![Step::Op(attempt.into_op())]);
+        unit.lingers_until = earliest([Some(now + LINGER_TIME), blocked.timeout_at]).filter(|_| lingers);
         // The readers of a stream wake together, and share jobs only if they queue.
         (unit.must_queue, unit.is_solo) = (is_woken, !shared.config.batches);
         let work = Work::Unit(unit, Form::Single);
@@ -169,6 +178,10 @@ impl Connection {
                 blocked.doubt = None;
                 let failure = match answer {
                     Answer::Executed { .. } => None,
+                    Answer::Forwarded(report) if let Some(findings) = parcel::findings(&report) => {
+                        blocked.progress.write().findings = findings;
+                        None
+                    }
                     Answer::NeverApplies => Some(Failure::timeout("its partition did not answer in time")),
                     _ => Some(Failure::Uncertain(None)),
                 };
@@ -225,6 +238,10 @@ impl Connection {
         Findings { reply, states, popped, .. }: Findings,
     ) {
         shared.executor.waiters.observe(&blocked.command, &states);
+        if blocked.command.kind != Type::Stream {
+            let key = &blocked.command.keys()[popped.as_ref().map_or(0, |(at, _)| *at)];
+            shared.executor.waiters.handle_served(shared.now, key);
+        }
         let (popped, has_left) =
             (popped.map(|popped| take_popped(shared, &blocked, popped)), self.has_left(&blocked));
         self.end_blocking(shared, blocked);

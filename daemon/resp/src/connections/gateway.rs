@@ -8,10 +8,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_client::Error;
 use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
@@ -152,9 +154,10 @@ impl Gateway {
     /// The gateway's counters and gauges.
     pub fn stats(&self) -> Stats {
         let users = self.shared.config.users.as_ref().map_or(0, |users| users.count() as u64);
-        let Executor { conflicts, scripts_aborted, bytes: job_bytes, .. } = self.shared.executor;
+        let Executor { conflicts, forwarded, scripts_aborted, bytes: job_bytes, .. } = self.shared.executor;
         Stats {
             conflicts,
+            forwarded,
             scripts_aborted,
             job_bytes,
             users,
@@ -202,6 +205,22 @@ impl Gateway {
     pub const fn set_level(&mut self, level: u32) {
         self.shared.node_level = level;
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
+        self.shared.backend.forwards = level >= LEVEL_FORWARDING;
+    }
+
+    /// Sets the node of this daemon.
+    pub const fn set_node(&mut self, node: NodeId) {
+        self.shared.backend.node = Some(node);
+    }
+
+    /// Runs a unit that another gateway has forwarded to this daemon's node.
+    pub fn handle_forwarded(&mut self, now: Instant, forwarded: Forwarded) {
+        self.shared.executor.handle_forwarded(now, &mut self.shared.backend, forwarded);
+    }
+
+    /// The handle of a forwarded unit and its answer, which the driver passes to the node.
+    pub fn poll_report(&mut self) -> Option<(u64, Option<Bytes>)> {
+        self.shared.executor.poll_report()
     }
 
     fn next_map_request(&self) -> Option<Instant> {
@@ -456,6 +475,10 @@ impl Gateway {
                             self.update(id, Connection::handle_census);
                         }
                     }
+                    Some((Owner::Forward(id), outcome)) => executor.handle_report(now, backend, id, outcome),
+                    Some((Owner::Decided(id), outcome)) => executor.handle_decided(now, backend, id, outcome),
+                    Some((Owner::Unlocked(id), _)) => executor.handle_unlocked(now, backend, id),
+                    Some((Owner::Parking(id), _)) => executor.handle_parking(now, backend, id),
                     Some((Owner::Direct(id), outcome)) => executor.handle_direct(now, backend, id, outcome),
                     Some((Owner::Part(Reader::Batch(id), part), outcome)) => {
                         executor.handle_reads(now, backend, (id, part), outcome)

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use haystack_wire::message::directory::PartitionMap;
 
+use crate::execution::health::Health;
 use crate::execution::span::Span;
 use crate::execution::unit::Step;
 
@@ -15,9 +16,6 @@ const BYTES_MAX: usize = 512 << 10;
 /// The fewest switches between partitions at which merging saves time: for reads, and for writes.
 const READ_SWITCHES_MIN: usize = 2;
 const WRITE_SWITCHES_MIN: usize = 6;
-/// From this many switches on, writes are merged even across partitions that can fail separately. One commit per switch
-/// would take so long that clients time out and send the pipeline again.
-const BULK_SWITCHES_MIN: usize = 256;
 /// After a unit of up to this many commands has failed, they run one by one. A longer one is divided by this.
 const DIVISOR: usize = 8;
 /// An empty run keeps room for this many commands.
@@ -25,7 +23,8 @@ const KEPT_STEPS: usize = 4;
 
 /// The state of the gateway that limits a unit.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Budget {
+pub(super) struct Budget<'a> {
+    pub(super) health: &'a Health,
     pub(super) merges_writes: bool,
     /// Whether the gateway can afford more requests to save round trips.
     pub(super) is_idle: bool,
@@ -101,7 +100,7 @@ impl Run {
     pub(super) fn next_unit(
         &mut self,
         map: Option<&PartitionMap>,
-        budget: Budget,
+        budget: Budget<'_>,
     ) -> impl Iterator<Item = &Step> {
         let mut limit =
             self.divisions.last().map_or(self.len(), |(following, len)| (self.len() - following).min(*len));
@@ -112,7 +111,7 @@ impl Run {
         self.steps.range(..count)
     }
 
-    fn unit_len(&mut self, map: &PartitionMap, limit: usize, budget: Budget) -> usize {
+    fn unit_len(&mut self, map: &PartitionMap, limit: usize, budget: Budget<'_>) -> usize {
         self.is_by_partition = self.is_by_partition || !self.is_worth_merging(map, limit, budget);
         if !self.is_by_partition {
             return limit;
@@ -126,7 +125,7 @@ impl Run {
     }
 
     /// Whether the first `count` commands should form one unit, whatever their partitions.
-    fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget) -> bool {
+    fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget<'_>) -> bool {
         let are_reads = || self.steps.range(..count).all(|step| step.as_read().is_some());
         if map.partitions.len() == 1 || budget.shares_reads && count > READ_SWITCHES_MIN && are_reads() {
             return true;
@@ -139,9 +138,9 @@ impl Run {
                 partitions.extend(span.last.map(|partition| partition.group));
             });
         }
-        // A write across partitions locks its keys until its home partition has decided it.
-        if writes && span.can_fail_separately {
-            return span.switches.min(count) >= BULK_SWITCHES_MIN;
+        // The commands before the first one on a lost partition must not wait for it.
+        if writes && partitions.len() > 1 && partitions.iter().any(|group| budget.health.is_down(*group)) {
+            return false;
         }
         // A merged unit costs two requests per partition, and separate ones cost a request per switch.
         let is_cheaper = span.switches == 0 || span.switches >= 2 * partitions.len();

@@ -27,6 +27,7 @@ pub struct Stats {
     pub(super) unavailable: u64,
     pub(super) uncertain: u64,
     pub(super) conflicts: u64,
+    pub(super) forwarded: u64,
     pub(super) blocked: u64,
     pub(super) requeued: u64,
     pub(super) scripts_aborted: u64,
@@ -59,6 +60,7 @@ impl Stats {
             blocked: self.blocked + other.blocked,
             requeued: self.requeued + other.requeued,
             conflicts: self.conflicts + other.conflicts,
+            forwarded: self.forwarded + other.forwarded,
             scripts_aborted: self.scripts_aborted + other.scripts_aborted,
             subscribers: self.subscribers + other.subscribers,
             subscribers_interrupted: self.subscribers_interrupted + other.subscribers_interrupted,
@@ -100,6 +102,7 @@ impl Stats {
                 "Subscribers disconnected because this daemon may have missed messages.",
                 self.subscribers_interrupted,
             ),
+            ("forwarded", "Commands, transactions and scripts sent to a leader's daemon.", self.forwarded),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
             (
                 "scripts_aborted",

@@ -62,6 +62,7 @@ impl Connection {
     pub(super) fn start_run(&mut self, shared: &mut Shared) {
         let Shared { backend, config, executor, now, .. } = &*shared;
         let budget = Budget {
+            health: &backend.health,
             merges_writes: backend.has_collections,
             is_idle: backend.in_flight() < IDLE_REQUESTS + executor.waiters.queries_in_flight(),
             shares_reads: executor.shares_reads(*now),
@@ -195,7 +196,7 @@ impl Connection {
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
             (Some(Awaited::Map(request)), _) if shared.topology().is_some() => self.held = Some(request),
             (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
-            (_, Ok(Answer::Executed { .. })) => self.reply(&Reply::Integer(1)),
+            (_, Ok(Answer::Executed { .. } | Answer::Forwarded(_))) => self.reply(&Reply::Integer(1)),
             (_, Ok(Answer::NeverApplies)) => self.reply(&Reply::Integer(0)),
             (_, Ok(_)) => self.reply(&Failure::Uncertain(None).reply()),
             (_, Err(failure)) => self.fail(shared, &Form::Single, &failure),

@@ -2,19 +2,19 @@
 
 use std::collections::VecDeque;
 use std::mem::take;
-use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Absences, Answer, Request};
 use haystack_client::core::{self, Client, OpId, Operation};
 use haystack_client::{ClientError, Error, Ticket, Usage};
 use haystack_wire::Instant;
-use haystack_wire::ids::GroupId;
+use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
     Action, Expiry, Feed, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
 };
+use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
@@ -22,7 +22,9 @@ use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::cursors::Cursors;
+use super::health::Health;
 use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
+use super::parcel::Report;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
@@ -33,8 +35,8 @@ use crate::protocol::reply::Reply;
 
 /// A write's timeout divided by this is reserved for resolving its outcome.
 const RESOLVE_SHARE: u32 = 6;
-/// A partition counts as available for this long after its majority has answered a request.
-const AVAILABLE_TIME: Duration = Duration::from_millis(100);
+
+const APPLIED: Answer = Answer::Executed { at: UNCOMMITTED, verdict: Verdict::Then(Vec::new()) };
 
 /// The time limits of a request.
 #[derive(Clone, Copy, Debug, Default)]
@@ -71,6 +73,13 @@ pub(crate) enum Owner {
     Census,
     /// The connection's commands, as one native transaction.
     Direct(ConnectionId),
+    /// The connection's unit, which another daemon runs.
+    Forward(ConnectionId),
+    /// A job's commit across partitions, once it is decided and once its keys are unlocked.
+    Decided(u64),
+    Unlocked(u64),
+    /// The ID of a query that waits for the key of parked pops.
+    Parking(u64),
     /// One of a reader's requests, by index.
     Part(Reader, usize),
     PubSub(PubSubRequest),
@@ -120,6 +129,14 @@ pub(crate) enum Failure {
     Unsettled,
 }
 
+/// What a commit carries besides its transaction.
+pub(super) enum Rider {
+    None,
+    /// The watched keys that must have stayed absent.
+    Absences(Absences),
+    Receipts(Vec<Receipt>),
+}
+
 /// A write of unknown outcome.
 #[derive(Clone, Debug)]
 pub(crate) struct Doubt {
@@ -162,8 +179,11 @@ pub(crate) struct Backend {
     pub(crate) audience: Audience,
     /// How many of the flights belong to pub/sub's background work.
     background: usize,
-    /// When each partition last proved that it has a majority.
-    answered: IdMap<GroupId, Instant>,
+    pub(crate) health: Health,
+    /// Whether the feature level allows forwarding.
+    pub(crate) forwards: bool,
+    /// The node of this daemon.
+    pub(crate) node: Option<NodeId>,
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
     pub(crate) has_collections: bool,
     pub(crate) redelivers: bool,
@@ -307,7 +327,9 @@ impl Backend {
             mutation: Mutation::default(),
             audience: Audience::default(),
             background: 0,
-            answered: IdMap::default(),
+            health: Health::default(),
+            forwards: false,
+            node: None,
             has_collections: true,
             redelivers: false,
             flights: IdMap::default(),
@@ -335,7 +357,7 @@ impl Backend {
     /// The key's partition, unless it has recently proved that it is available.
     pub(super) fn silent_partition(&self, now: Instant, key: &[u8]) -> Option<GroupId> {
         let group = self.partition(key)?;
-        self.answered.get(&group).is_none_or(|at| *at + AVAILABLE_TIME <= now).then_some(group)
+        self.health.is_silent(now, group).then_some(group)
     }
 
     /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`].
@@ -345,7 +367,7 @@ impl Backend {
         owner: Owner,
         transaction: Transaction,
         mut options: CommitOptions,
-        absences: Absences,
+        rider: Rider,
         deadline: Deadline,
     ) {
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
@@ -353,12 +375,11 @@ impl Backend {
         let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
         let home = self.client.map().filter(|_| is_large).and_then(|map| map.group_of(transaction.home()?.1));
         let is_plain = options == CommitOptions::default();
-        let request = if !absences.is_empty() {
-            Request::Guarded(transaction, options, absences)
-        } else if is_plain {
-            Request::Transaction(transaction)
-        } else {
-            Request::Commit(transaction, options)
+        let request = match rider {
+            Rider::Absences(absences) => Request::Guarded(transaction, options, absences),
+            Rider::Receipts(receipts) => Request::CommitFor(transaction, options, receipts),
+            Rider::None if is_plain => Request::Transaction(transaction),
+            Rider::None => Request::Commit(transaction, options),
         };
         if !is_large {
             return self.submit(now, owner, request, deadline);
@@ -405,21 +426,31 @@ impl Backend {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
             | Request::Guarded(transaction, ..)
+            | Request::CommitFor(transaction, ..)
                 if !transaction.is_read_only() =>
             {
-                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::Guarded(_, options, _) if !options.unclaimed.is_empty());
+                let checks_claims = matches!(&request, Request::Commit(_, options) | Request::Guarded(_, options, _)
+                    | Request::CommitFor(_, options, _) if !options.unclaimed.is_empty());
                 let purpose =
                     Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)), checks_claims };
                 (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
+            // The client fences the unit by itself if the leader fails, so less time is reserved for that.
+            Request::Forward { .. } => (
+                Purpose::Write { is_guarded: false, checks_claims: false },
+                attempt.min(deadline - deadline.saturating_since(now) / (2 * RESOLVE_SHARE)),
+            ),
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
-            _ if matches!(owner, Owner::Wait(_) | Owner::PubSub(_)) => (Purpose::Peek, attempt),
+            _ if matches!(owner, Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_)) => {
+                (Purpose::Peek, attempt)
+            }
             _ => (Purpose::Read, attempt),
         };
         let post = match &request {
             Request::Transaction(transaction)
             | Request::Commit(transaction, _)
-            | Request::Guarded(transaction, ..) => transaction.post(),
+            | Request::Guarded(transaction, ..)
+            | Request::CommitFor(transaction, ..) => transaction.post(),
             _ => None,
         };
         let post = post
@@ -467,6 +498,11 @@ impl Backend {
         });
     }
 
+    /// Whether this daemon is believed to lead a partition.
+    pub(crate) fn leads(&self, group: GroupId) -> bool {
+        self.node.is_some() && self.client.leader(group) == self.node
+    }
+
     /// The key's partition, if the map is known.
     pub(crate) fn partition(&self, key: &[u8]) -> Option<GroupId> {
         self.client.map()?.group_of(slot_of(key))
@@ -512,13 +548,24 @@ impl Backend {
                 }
                 None => match self.client.poll_data_completion() {
                     Some(completion) => (completion.op, completion.group, completion.outcome),
-                    None => return self.posted.pop_front(),
+                    None => return self.poll_decided(now).or_else(|| self.posted.pop_front()),
                 },
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
                 self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_)));
-                if outcome.is_ok() && !matches!(flight.purpose, Purpose::Peek) {
-                    self.answered.insert(group, now);
+                match &outcome {
+                    // An executor can answer without a majority.
+                    Ok(Answer::Forwarded(_)) => {}
+                    Ok(_) if !matches!(flight.purpose, Purpose::Peek) => {
+                        self.health.handle_answer(now, group)
+                    }
+                    Err(
+                        Error::Timeout(_)
+                        | Error::Unreachable(_)
+                        | Error::Unknown(_)
+                        | Error::Refused(Refusal::NotLeader | Refusal::NotReady),
+                    ) => self.health.handle_timeout(now, group),
+                    _ => {}
                 }
                 if self.large_edits.finish(flight.owner) {
                     self.start_large_edits(now);
@@ -527,6 +574,22 @@ impl Backend {
             }
         }
         self.ended.pop_front()
+    }
+
+    /// A job's commit that is decided, but whose participants have not applied it. Its replies may leave, since reads of
+    /// its keys wait for the locks. A commit with messages must wait for its log position.
+    fn poll_decided(&mut self, now: Instant) -> Option<(Owner, Result<Answer, Failure>)> {
+        loop {
+            let op = self.client.poll_decided()?;
+            if let Some(flight) = self.flights.get_mut(&op).filter(|flight| flight.post.is_none())
+                && let owner @ Owner::Part(Reader::Job(id), _) = flight.owner
+            {
+                (flight.owner, flight.purpose) = (Owner::Unlocked(id), Purpose::Read);
+                self.large_edits.finish(owner);
+                self.start_large_edits(now);
+                return Some((Owner::Decided(id), Ok(APPLIED)));
+            }
+        }
     }
 
     fn end(
@@ -567,6 +630,15 @@ impl Backend {
                 self.doubts.write().insert(id, (ticket.clone(), None), ticket.key.len());
                 Err(Failure::Uncertain(Some(Doubt { id, ticket })))
             }
+            // Only the first to ask needs the report: a blocked pop shows nobody its ticket.
+            (Purpose::Resolve(doubt), Ok(Answer::Forwarded(report))) => Ok(match Report::decode(&report) {
+                Some(Report::Done(results)) if results.has_written => {
+                    self.remember(doubt, APPLIED);
+                    Answer::Forwarded(report)
+                }
+                Some(_) => self.remember(doubt, Answer::NeverApplies),
+                None => self.remember(doubt, Answer::Expired),
+            }),
             (Purpose::Resolve(doubt), Ok(answer)) => Ok(self.remember(doubt, answer)),
             // A write of an earlier history cannot be applied any more.
             (Purpose::Resolve(doubt), Err(Error::HistoryForked { .. })) => {

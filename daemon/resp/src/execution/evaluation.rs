@@ -30,6 +30,8 @@ pub(super) struct Evaluation {
     pub(super) results: Vec<Result<Done, LimitError>>,
     /// For each independent write so far, the index of its unit. Only a pipeline appears more than once.
     pub(super) writers: Vec<usize>,
+    /// For each message so far, the index of its unit.
+    pub(super) publishers: Vec<usize>,
     /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
@@ -112,6 +114,7 @@ impl Evaluation {
         if has_written && (unit.is_pipeline || self.writers.last() != Some(&self.results.len())) {
             self.writers.push(self.results.len());
         }
+        self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
         let error = match reply {
             _ if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX => too_much_data(),

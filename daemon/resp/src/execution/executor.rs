@@ -3,50 +3,79 @@
 //! A unit becomes one native transaction if it can, and otherwise runs in a [`Job`]. Writes that can conflict queue by key
 //! and then share a job, so that a key has at most one such writer per gateway.
 
+mod batches;
+mod origin;
+mod remote;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Absences, Answer};
+use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Action, Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
+use haystack_wire::slot::slot_of;
+use haystack_wire::time::earliest;
 
-use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader};
+use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader, Rider};
 use super::evaluation::Evaluation;
 use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys};
 use super::lookups::Lookups;
+use super::parcel::Decline;
+use super::parking::Parking;
 use super::predictions::Predictions;
 use super::queues::Queues;
 use super::reads::{Ended, Reads};
+use super::routes::Routes;
 use super::snapshot::{Mode, Round};
-use super::span::Span;
 use super::unit::{Done, Unit};
 use super::waiters::Waiters;
 use crate::cache::Cache;
 use crate::commands::pubsub::add_post;
-use crate::commands::script::{Batch, BatchId, Outcomes};
+use crate::commands::script::{Batch, BatchId, Hash, Outcomes};
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
-use crate::protocol::limit::LimitError;
+use crate::protocol::limit::{Limit, LimitError};
 
-/// The maximum number of units in one job, and of uses of keys by those units.
-const BATCH_UNITS_MAX: usize = 256;
-const BATCH_KEYS_MAX: usize = 2048;
+/// After a shared job has failed, its units run in batches that are this many times smaller.
+const BATCH_DIVISOR: usize = 4;
+/// The IDs of owners that are not connections start here.
+const FIRST_INTERNAL_OWNER: u64 = 1 << 61;
 /// Larger replies to writes are acknowledged at once, so that commands such as `GETDEL` free memory without delay.
 const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
-/// The times left to the units of a job differ by at most the longest divided by this.
-const DEADLINE_SPREAD_SHARE: u32 = 4;
+/// How much longer than usual a unit waits for its anchor to answer, before it runs here instead.
+const ANCHOR_PATIENCE: Duration = Duration::from_millis(200);
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+enum Probed {
+    Anchor,
+    Partitions,
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Executor {
     /// Units that wait for their partitions to answer a read before they queue. Their IDs are job IDs.
-    probing: BTreeMap<u64, (Unit, Round)>,
+    probing: BTreeMap<u64, (Unit, Probed, Round)>,
     queues: Queues,
     direct: IdMap<ConnectionId, Unit>,
+    routes: Routes,
+    /// The units that other daemons run.
+    sent: IdMap<ConnectionId, Unit>,
+    /// The number of units sent so far.
+    pub(crate) forwarded: u64,
+    /// The number of units that run here for other gateways, the scripts that those have sent, and the reports for them.
+    remote_units: usize,
+    sources: Cache<Hash, Bytes>,
+    reports: VecDeque<(u64, Option<Bytes>)>,
+    parking: Parking,
+    /// The pushes that wait for this gateway's blocked clients to be parked.
+    pushes: Vec<Unit>,
+    /// For each decided job that still has locks, the keys that it keeps busy and their holder.
+    unlocking: IdMap<u64, (ConnectionId, Vec<Bytes>)>,
     reads: Reads,
     pub(crate) waiters: Waiters,
     jobs: BTreeMap<u64, Box<Job>>,
@@ -77,6 +106,10 @@ impl Executor {
         self.last_id
     }
 
+    const fn next_owner(&mut self) -> ConnectionId {
+        ConnectionId(FIRST_INTERNAL_OWNER + self.next_id())
+    }
+
     pub(crate) const fn lookups(&self) -> Lookups {
         self.lookups.plus(self.reads.lookups)
     }
@@ -88,9 +121,38 @@ impl Executor {
             self.reads.start_alone(now, backend, unit);
         } else if is_reads && self.shares_reads(now) {
             self.reads.share(now, backend, unit);
+        } else if self.waiters.has_lines() && self.wakes_ahead(&unit) {
+            self.pushes.push(unit);
         } else {
             self.admit(now, backend, unit);
             self.resume(now, backend);
+        }
+    }
+
+    fn wakes_ahead(&mut self, unit: &Unit) -> bool {
+        let mut wakes = false;
+        unit.for_each_push(|key, count| wakes |= self.waiters.expect(key, count));
+        wakes
+    }
+
+    /// Starts the pushes for which clients were woken. Those clients' attempts have been submitted.
+    pub(crate) fn admit_pushes(&mut self, now: Instant, backend: &mut Backend) {
+        std::mem::take(&mut self.pushes).into_iter().for_each(|unit| self.admit(now, backend, unit));
+        self.resume(now, backend);
+    }
+
+    /// Runs the parked pops whose query has ended.
+    pub(crate) fn handle_parking(&mut self, now: Instant, backend: &mut Backend, query: u64) {
+        for unit in self.parking.handle_answer(query) {
+            self.unpark(unit);
+        }
+        self.resume(now, backend);
+    }
+
+    /// Queues a parked pop without starting it, so that all those of one key share a job.
+    fn unpark(&mut self, unit: Unit) {
+        if let Some(unit) = self.queues.enter(Unit { lingers_until: None, ..unit }) {
+            self.queues.put_back(unit);
         }
     }
 
@@ -153,6 +215,25 @@ impl Executor {
             // The partition's leader orders this write fairly with the turns of jobs, so it need not queue here.
             return self.start(now, backend, unit);
         }
+        let is_busy = |key: &Bytes| self.queues.is_busy(key) || is_contended(&self.contended, now, key);
+        unit.anchor =
+            if unit.writes() { self.routes.anchor(now, backend, &unit, is_busy).map(Box::new) } else { None };
+        if let Some((key, group)) =
+            unit.anchor.as_deref().and_then(|key| Some((key, backend.partition(key)?)))
+            && !backend.leads(group)
+        {
+            let is_own = || {
+                !spans_partitions && unit.home_key().is_none_or(|key| backend.partition(key) == Some(group))
+            };
+            if !backend.health.is_silent(now, group) || is_own() {
+                return self.forward(now, backend, unit, false);
+            }
+            // A lost anchor would leave the outcome on the other partitions unknown.
+            let keys = vec![Wanted { key: key.clone(), needs_value: false }];
+            let until =
+                unit.deadline.min(now + ANCHOR_PATIENCE + backend.client.answer_time().smoothed() * 4);
+            return self.probe(now, backend, (unit, Probed::Anchor), keys, until.into());
+        }
         let mut silent = BTreeMap::new();
         if spans_partitions {
             unit.for_each_place(|key| silent.extend(backend.silent_partition(now, key).zip(Some(key))));
@@ -163,15 +244,32 @@ impl Executor {
         // A write that involves an unavailable partition must hold no key of the others, in the queues or as a lock.
         let keys: Vec<_> =
             silent.into_values().map(|key| Wanted { key: key.clone(), needs_value: false }).collect();
-        let (id, deadline) = (self.next_id(), Deadline::new(now, unit.deadline, unit.is_pipeline));
-        self.probing
-            .insert(id, (unit, Round::start(now, backend, Reader::Job(id), Mode::Confirmed, keys, deadline)));
+        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
+        self.probe(now, backend, (unit, Probed::Partitions), keys, deadline);
+    }
+
+    fn probe(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        (unit, probed): (Unit, Probed),
+        keys: Vec<Wanted>,
+        deadline: Deadline,
+    ) {
+        let id = self.next_id();
+        self.probing.insert(
+            id,
+            (unit, probed, Round::start(now, backend, Reader::Job(id), Mode::Confirmed, keys, deadline)),
+        );
     }
 
     fn enqueue(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
         if unit.deadline <= now {
             // The first command of a pipeline that has timed out must not wait for another sweep.
             self.finish(&unit, Err(Failure::timeout("its keys were busy or unavailable for too long")));
+        } else if unit.lingers_until.is_some() && unit.attempt().is_some_and(|attempt| attempt.has_waited) {
+            // The client has found its keys empty, and the parking's query notices if that has changed.
+            self.parking.park(now, backend, unit);
         } else if let Some(unit) = self.queues.enter(unit) {
             self.start(now, backend, unit);
         }
@@ -185,37 +283,6 @@ impl Executor {
                 Err(units) => self.start_job(now, backend, units),
             }
         }
-    }
-
-    /// A unit may bring new keys into a batch only if all the batch's partitions fail together. Otherwise its partition
-    /// could make the other units fail.
-    fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
-        let map = backend.client.map().filter(|_| backend.has_collections);
-        let (mut first_keys, mut span, mut uses) = (BTreeSet::new(), Span::default(), 0);
-        self.queues.next_batch(|batch, unit| {
-            let Some(map) = map.filter(|_| !unit.is_solo && !batch[0].is_solo) else { return false };
-            // A job has the earliest deadline of its units, which must not take much time from the others.
-            let [first, own] = [&batch[0], unit].map(|unit| unit.deadline.saturating_since(now));
-            if first.abs_diff(own) > first.max(own) / DEADLINE_SPREAD_SHARE {
-                return false;
-            }
-            if uses == 0 {
-                batch[0].for_each_place(|key| {
-                    first_keys.insert(key.clone());
-                    span.add(map, key);
-                    uses += 1;
-                });
-            }
-            let (mut joint, mut has_new_keys) = (span, false);
-            unit.for_each_place(|key| {
-                has_new_keys |= !first_keys.contains(key);
-                joint.add(map, key);
-                uses += 1;
-            });
-            batch.len() < BATCH_UNITS_MAX
-                && uses <= BATCH_KEYS_MAX
-                && !(has_new_keys && joint.can_fail_separately)
-        })
     }
 
     fn start(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
@@ -246,24 +313,27 @@ impl Executor {
             CommitOptions { is_merged, unclaimed, ..CommitOptions::default() },
             Deadline::new(now, unit.deadline, unit.is_pipeline),
         );
-        backend.commit(now, Owner::Direct(unit.owner), transaction, options, Absences::new(), deadline);
+        backend.commit(now, Owner::Direct(unit.owner), transaction, options, Rider::None, deadline);
         self.direct.insert(unit.owner, unit);
     }
 
     fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
-        let id = self.next_id();
+        let (id, units) = (self.next_id(), self.with_parked(now, backend, units));
         self.jobs.insert(id, Box::new(Job::new(id, now, units)));
         self.advance(now, backend, id, Job::start);
     }
 
     /// Keeps an owner's unit from taking effect, if that is still possible. A commit that it shares runs on.
     pub(crate) fn cancel(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
-        let probing = self.probing.extract_if(.., |_, (unit, _)| unit.owner == owner).next();
-        if let Some(unit) = probing.map(|(_, (unit, _))| unit).or_else(|| self.queues.take(owner)) {
+        let probing = self.probing.extract_if(.., |_, (unit, ..)| unit.owner == owner).next();
+        if let Some(unit) = probing.map(|(_, (unit, ..))| unit).or_else(|| self.queues.take(owner)) {
             self.finish(&unit, Err(Failure::cancelled()));
         } else if self.direct.contains_key(&owner) {
             self.cancelled.insert(owner);
             backend.give_up(now, Owner::Direct(owner));
+        } else if self.sent.contains_key(&owner) {
+            self.cancelled.insert(owner);
+            backend.give_up(now, Owner::Forward(owner));
         } else if let Some((&id, job)) = self.jobs.iter().find(|(_, job)| job.owners().any(|it| it == owner))
         {
             self.cancelled.insert(owner);
@@ -278,7 +348,8 @@ impl Executor {
 
     /// Runs a unit again that has had no effect.
     fn retry(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
-        if self.cancelled.contains(&unit.owner) {
+        if self.cancelled.contains(&unit.owner) || unit.remote.as_ref().is_some_and(|it| it.decline.is_some())
+        {
             self.finish(&unit, Err(Failure::cancelled()))
         } else if !unit.found_hot_keys.is_empty() {
             self.queues.leave(&unit);
@@ -294,7 +365,10 @@ impl Executor {
     fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
         self.cancelled.remove(&unit.owner);
         self.queues.leave(unit);
-        self.done.push_back((unit.owner, done));
+        match &unit.remote {
+            Some(remote) => self.report(remote, done.err()),
+            None => self.done.push_back((unit.owner, done)),
+        }
     }
 
     pub(crate) fn handle_direct(
@@ -346,11 +420,39 @@ impl Executor {
     ) {
         match self.probing.remove(&id) {
             None => self.advance(now, backend, id, |job, cx| job.handle_answer(cx, part, outcome)),
-            Some((unit, mut round)) => match round.handle_answer(now, backend, part, outcome) {
+            Some((unit, Probed::Anchor, _)) => {
+                self.admit(now, backend, Unit { stays: outcome.is_err(), ..unit })
+            }
+            Some((unit, probed, mut round)) => match round.handle_answer(now, backend, part, outcome) {
                 Err(failure) => self.finish(&unit, Err(failure)),
                 Ok(()) if round.is_complete() => self.enqueue(now, backend, unit),
-                Ok(()) => drop(self.probing.insert(id, (unit, round))),
+                Ok(()) => drop(self.probing.insert(id, (unit, probed, round))),
             },
+        }
+        self.resume(now, backend);
+    }
+
+    /// Ends a job at its commit point. Its first unit's keys stay busy until they are unlocked, since the next job would
+    /// only wait for that. Meanwhile the answered clients return, and join that job instead of the one after it.
+    pub(crate) fn handle_decided(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        id: u64,
+        outcome: Result<Answer, Failure>,
+    ) {
+        let (holder, mut keys) = (self.next_owner(), Vec::new());
+        if let Some(unit) = self.jobs.get(&id).map(|job| job.first_unit()).filter(|unit| unit.is_queued) {
+            unit.for_each_key(|key, _| keys.push(key.clone()));
+        }
+        keys.iter().for_each(|key| self.queues.hold(key, holder));
+        self.unlocking.insert(id, (holder, keys));
+        self.handle_job(now, backend, (id, 0), outcome);
+    }
+
+    pub(crate) fn handle_unlocked(&mut self, now: Instant, backend: &mut Backend, id: u64) {
+        if let Some((holder, keys)) = self.unlocking.swap_remove(&id) {
+            keys.iter().for_each(|key| self.queues.remove(key, holder));
         }
         self.resume(now, backend);
     }
@@ -395,6 +497,7 @@ impl Executor {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
         let failure = failure.map(|failure| job.explain(now, failure));
+        let last_slot = if job.spans_partitions(backend) { job.last_slot() } else { None };
         let (units, Evaluation { results, writers, view, lookups, .. }) = job.end(&mut Context {
             now,
             backend,
@@ -408,22 +511,50 @@ impl Executor {
             self.waiters.handle_commit(
                 now,
                 units[0].deadline,
-                &view,
-                writers.iter().map(|at| units[*at].owner),
+                view.written_collections(),
+                writers
+                    .iter()
+                    .map(|at| &units[*at])
+                    .filter(|unit| unit.remote.is_none())
+                    .map(|unit| unit.owner),
             );
         }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
+        // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
+        let stays_shared = match &failure {
+            Some(Failure::Unavailable(_)) => !backend.health.has_recent_failure(now),
+            Some(Failure::Refused(error)) => matches!(error.limit, Limit::DataSize | Limit::Keys),
+            _ => false,
+        };
+        let batch_max = if stays_shared { units.len().div_ceil(BATCH_DIVISOR) as u16 } else { 1 };
         for (at, mut unit) in units.into_iter().enumerate() {
+            if let Some(slot) = last_slot.filter(|_| unit.remote.is_none()) {
+                self.routes.renew(now, &unit, unit.busy_keys);
+                let home = unit.home_key().and_then(|key| backend.client.map()?.partition_of(slot_of(key)));
+                if home.is_some_and(|home| home.slots().last < slot) {
+                    self.routes.expect(now, &unit, Decline::Spans);
+                }
+            }
+            let has_receipt = unit.remote.as_ref().is_some_and(|remote| remote.report.is_some());
             match (&failure, results.next()) {
+                (None, Some(Ok(_))) if unit.must_park() => {
+                    self.queues.leave(&unit);
+                    self.parking.park(now, backend, Unit { is_queued: false, ..unit })
+                }
+                (Some(Failure::Uncertain(_)), _)
+                    if has_receipt && backend.mutation.is("UncertainUnitDeclined") =>
+                {
+                    self.finish(&unit, Err(Failure::Split))
+                }
                 (None, Some(done)) => self.finish(&unit, done.map_err(Failure::Refused)),
                 (None, None) => self.retry(now, backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
-                (Some(failure @ Failure::Uncertain(_)), _) if writers.contains(&at) => {
+                (Some(failure @ Failure::Uncertain(_)), _) if has_receipt || writers.contains(&at) => {
                     self.finish(&unit, Err(failure.clone()))
                 }
-                // Retry the units separately, so that one unit neither fails the others nor shortens their timeouts.
-                (Some(_), _) if is_shared => self.retry(now, backend, Unit { is_solo: true, ..unit }),
+                // One unit must neither fail the others nor shorten their timeouts.
+                (Some(_), _) if is_shared => self.retry(now, backend, Unit { batch_max, ..unit }),
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
                 (Some(failure), _) => self.finish(&unit, Err(failure.clone())),
@@ -492,13 +623,20 @@ impl Executor {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep)
+        let sweep = (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep);
+        earliest([sweep, self.parking.poll_timeout()])
     }
 
     /// Fails overdue work that has no request in flight. Requests have their own timeouts.
     pub(crate) fn handle_timeout(&mut self, now: Instant, backend: &mut Backend) {
         if self.poll_timeout().is_none_or(|at| now < at) {
             return;
+        }
+        while let Some(unit) = self.parking.take_overdue(now) {
+            self.unpark(unit);
+        }
+        if now < self.next_sweep {
+            return self.resume(now, backend);
         }
         self.next_sweep = now + SWEEP_PERIOD;
         let may_yield = !backend.mutation.is("TurnKeptWhileStalled");

@@ -11,6 +11,7 @@ mod compact;
 mod effort;
 mod passes;
 mod postponed;
+mod receipts;
 #[cfg(test)]
 mod tests;
 
@@ -20,8 +21,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
-use haystack_wire::ids::GroupId;
+use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Transaction;
+use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
 use super::evaluation::Evaluation;
@@ -29,6 +31,7 @@ use super::inputs::Inputs;
 use super::lister::Lister;
 use super::predictions::Predictions;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
+use super::span::Span;
 use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::view::Needs;
@@ -168,6 +171,24 @@ impl Job {
         self.units.iter().map(|unit| unit.owner)
     }
 
+    pub(super) fn first_unit(&self) -> &Unit {
+        &self.units[0]
+    }
+
+    pub(super) fn spans_partitions(&self, backend: &Backend) -> bool {
+        let Some(map) = backend.client.map().filter(|map| map.partitions.len() > 1) else { return false };
+        let mut span = Span::default();
+        self.inputs.needs.keys().any(|key| {
+            span.add(map, key);
+            span.switches > 0
+        })
+    }
+
+    /// The highest slot among the keys that the job has read.
+    pub(super) fn last_slot(&self) -> Option<Slot> {
+        self.inputs.needs.keys().map(|key| slot_of(key)).max()
+    }
+
     pub(super) const fn has_turn(&self) -> bool {
         self.turn.is_some()
     }
@@ -249,7 +270,11 @@ None => failure,
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
         let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
         self.turn = if let Mode::Turn { turn, .. } = mode { Some(turn) } else { None };
-        self.phase = Phase::Reading(self.round(cx, mode, &self.inputs.needs));
+        let mut wants = Wants::from(&self.inputs.needs);
+        if self.has_turn() && self.turns <= NARROW_TURNS {
+            wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
+        }
+        self.phase = Phase::Reading(self.round(cx, mode, wants));
         Progress::Waits
     }
 
@@ -261,7 +286,12 @@ None => failure,
     /// Ends the job without effect. Its unit then shares jobs and turns with the other users of these keys.
     fn requeue(&mut self, hot_keys: Needs) -> Progress {
         self.units[0].found_hot_keys = hot_keys.into_iter().collect();
-        self.evaluation.results.clear();
+        self.abandon()
+    }
+
+    /// Ends the job without effect. Its units run again.
+    fn abandon(&mut self) -> Progress {
+        self.evaluation = Evaluation::default();
         Progress::Done
     }
 

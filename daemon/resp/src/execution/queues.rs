@@ -23,7 +23,7 @@ pub(super) struct Queues {
 impl Queues {
     /// Queues a unit, and returns it if it may run at once.
     pub(super) fn enter(&mut self, mut unit: Unit) -> Option<Unit> {
-        let mut is_first = true;
+        let (mut is_first, mut busy_keys, mut bit) = (true, 0, 1_u64);
         unit.for_each_key(|key, _| {
             // Copy the key, since the queue may outlive the request's buffer.
             let queue = self.keys.entry(Bytes::copy_from_slice(key)).or_default();
@@ -31,8 +31,10 @@ impl Queues {
                 queue.push_back(unit.owner);
             }
             is_first &= queue.len() == 1;
+            busy_keys |= if queue.len() > 1 { bit } else { 0 };
+            bit <<= 1;
         });
-        unit.is_queued = true;
+        (unit.is_queued, unit.busy_keys) = (true, busy_keys);
         if is_first {
             return Some(unit);
         }
@@ -51,22 +53,33 @@ impl Queues {
         if !unit.is_queued {
             return;
         }
-        unit.for_each_key(|key, _| {
-            let Some(queue) = self.keys.get_mut(key) else { return };
-            let Some(at) = queue.iter().position(|owner| *owner == unit.owner) else { return };
-            queue.remove(at);
-            match queue.front() {
-                None => drop(self.keys.remove(key)),
-                Some(next) => self.candidates.extend([*next]),
-            }
-        });
+        unit.for_each_key(|key, _| self.remove(key, unit.owner));
     }
 
-    /// Takes the next waiting unit that may run, and those directly behind it that `accepts` adds to its batch.
-    pub(super) fn next_batch(
-        &mut self,
-        mut accepts: impl FnMut(&[Unit], &Unit) -> bool,
-    ) -> Option<Vec<Unit>> {
+    pub(super) fn remove(&mut self, key: &Bytes, leaver: ConnectionId) {
+        let Some(queue) = self.keys.get_mut(key) else { return };
+        let Some(at) = queue.iter().position(|owner| *owner == leaver) else { return };
+        queue.remove(at);
+        match queue.front() {
+            None => drop(self.keys.remove(key)),
+            Some(next) => self.candidates.extend([*next]),
+        }
+    }
+
+    /// Keeps a running unit's key busy after that unit has left, until `holder` is [removed](Self::remove).
+    pub(super) fn hold(&mut self, key: &Bytes, holder: ConnectionId) {
+        if let Some(queue) = self.keys.get_mut(key) {
+            queue.push_front(holder);
+        }
+    }
+
+    pub(super) fn is_busy(&self, key: &Bytes) -> bool {
+        self.keys.contains_key(key)
+    }
+
+    /// Takes the next waiting unit that may run, and those directly behind it that `accepts` adds to its batch. It
+    /// must accept the first.
+    pub(super) fn next_batch(&mut self, mut accepts: impl FnMut(&Unit) -> bool) -> Option<Vec<Unit>> {
         let (mut batch, mut followers, mut rejected) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         // Per key, how many units at the front of its queue are in the batch.
         let mut taken: BTreeMap<&Bytes, usize> = BTreeMap::new();
@@ -81,7 +94,7 @@ impl Queues {
             if !is_next {
                 continue;
             }
-            if !batch.is_empty() && !accepts(&batch, unit) {
+            if !accepts(unit) {
                 rejected.insert(owner);
                 continue;
             }

@@ -22,6 +22,8 @@ use crate::commands::view::{Entry, Needs, Stored};
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
+/// A turn takes a round trip per partition. With more partitions than this, it skips those without a contended key.
+const RESERVED_PARTITIONS_MAX: usize = 3;
 /// The most bytes of selections in one request. The rows of any others are missed, and read later.
 const SELECTION_BYTES_MAX: usize = 512 << 10;
 
@@ -126,13 +128,19 @@ pub(super) struct Round {
     pub(super) bytes: usize,
 }
 
-/// What a round reads.
+/// What a round reads, and for each key whether a turn can do without reserving it.
 #[derive(Debug)]
-pub(super) struct Wants(Vec<Wanted>, Vec<Selection>);
+pub(super) struct Wants(Vec<Wanted>, Vec<Selection>, Vec<bool>);
+
+impl Wants {
+    pub(super) fn reserve_only(&mut self, is_needed: impl Fn(&Bytes) -> bool) {
+        self.2 = self.0.iter().map(|wanted| !is_needed(&wanted.key)).collect();
+    }
+}
 
 impl From<Vec<Wanted>> for Wants {
     fn from(keys: Vec<Wanted>) -> Self {
-        Self(keys, Vec::new())
+        Self(keys, Vec::new(), Vec::new())
     }
 }
 
@@ -146,7 +154,7 @@ impl From<&Needs> for Wants {
                 ahead: *ahead,
             })
         });
-        Self(keys.collect(), selections.collect())
+        Self(keys.collect(), selections.collect(), Vec::new())
     }
 }
 
@@ -159,11 +167,17 @@ impl Round {
         wants: impl Into<Wants>,
         deadline: Deadline,
     ) -> Self {
-        let Wants(keys, selections) = wants.into();
+        let Wants(keys, selections, optional) = wants.into();
         let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
         let mut round =
             Self { reader, mode, deadline, keys, selections, seen, unsent, parts, in_flight: 0, bytes: 0 };
         round.plan(backend, 0..round.keys.len());
+        if !optional.is_empty() && round.unsent.len() > RESERVED_PARTITIONS_MAX {
+            // These reads come first, since one that waited for a lock during the turn could deadlock.
+            let free: Vec<_> =
+                round.unsent.extract_if(.., |_, part| part.iter().all(|at| optional[*at])).collect();
+            free.into_iter().for_each(|(_, part)| round.request(now, backend, Mode::Peek, part));
+        }
         round.send(now, backend);
         round
     }
@@ -197,24 +211,26 @@ impl Round {
         while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
-            let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
-            let selections = self.selections(&part);
-            let request = match self.mode {
-                Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
-                Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
-                Mode::Peek => Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections }),
-                Mode::Turn { turn, lost } => {
-                    let requests =
-                        backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
-                    let hold_ms =
-                        ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
-                    Request::Turn(TurnRequest::Take { turn, hold_ms, keys, selections })
-                }
-            };
-            backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
-            self.parts.push(part);
-            self.in_flight += 1;
+            self.request(now, backend, self.mode, part);
         }
+    }
+
+    fn request(&mut self, now: Instant, backend: &mut Backend, mode: Mode, part: Vec<usize>) {
+        let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
+        let selections = self.selections(&part);
+        let request = match mode {
+            Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
+            Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
+            Mode::Peek => Request::Turn(TurnRequest::Fetch { is_peek: true, keys, selections }),
+            Mode::Turn { turn, lost } => {
+                let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
+                let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
+                Request::Turn(TurnRequest::Take { turn, hold_ms, keys, selections })
+            }
+        };
+        backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
+        self.parts.push(part);
+        self.in_flight += 1;
     }
 
     pub(super) fn handle_answer(

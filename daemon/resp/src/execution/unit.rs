@@ -5,13 +5,16 @@ use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::message::data::OpResult;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::forward::Number;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::backend::{ConnectionId, Failure};
+use super::parcel::{Decline, Terms};
 use super::snapshot::Seen;
 use super::span::Span;
+use crate::commands::blocking::Attempt;
 use crate::commands::native::{Native, Plan};
 use crate::commands::op::Op;
 use crate::commands::pubsub::{Publication, mailbox};
@@ -41,6 +44,21 @@ pub(crate) struct Watch {
 /// Keys, and what to read of them. Nearly every unit has none, and an empty slice is cheaper to move and drop than a map.
 type HotKeys = Box<[(Bytes, Need)]>;
 
+/// The most units in one job.
+pub(super) const BATCH_UNITS_MAX: u16 = 256;
+
+/// What the executor keeps for a unit that another gateway has forwarded.
+#[derive(Debug)]
+pub(super) struct Remote {
+    pub(super) handle: u64,
+    pub(super) number: Number,
+    pub(super) terms: Terms,
+    /// The report on the latest evaluation. A commit of that evaluation stores it under the unit's number.
+    pub(super) report: Option<Bytes>,
+    /// Why the unit must return to its origin instead of running again.
+    pub(super) decline: Option<Decline>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Unit {
     pub(crate) owner: ConnectionId,
@@ -69,6 +87,18 @@ pub(crate) struct Unit {
     pub(super) guessed_failure: Option<Box<Failure>>,
     /// A key of each of the connection's writes of unknown outcome. A script must not overtake such a write.
     pub(crate) doubted: Box<[Bytes]>,
+    /// The most units in this unit's job. It shrinks whenever a shared job fails.
+    pub(super) batch_max: u16,
+    /// A key of the partition whose leader should run the unit.
+    pub(super) anchor: Option<Box<Bytes>>,
+    /// Whether the unit must not be forwarded.
+    pub(super) stays: bool,
+    pub(super) was_declined: bool,
+    /// For each of the unit's first 64 uses of keys, whether other units were queued for that key.
+    pub(super) busy_keys: u64,
+    pub(super) remote: Option<Box<Remote>>,
+    /// For a blocking pop's attempt, until when it may stay parked for a push.
+    pub(crate) lingers_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -161,6 +191,13 @@ impl Unit {
             found_hot_keys: Box::default(),
             guessed_failure: None,
             doubted: Box::default(),
+            batch_max: BATCH_UNITS_MAX,
+            anchor: None,
+            stays: false,
+            was_declined: false,
+            busy_keys: 0,
+            remote: None,
+            lingers_until: None,
         }
     }
 
@@ -214,7 +251,7 @@ impl Unit {
         home.map(|(_, key)| key)
     }
 
-    fn key_uses(&self) -> usize {
+    pub(super) fn key_uses(&self) -> usize {
         let mut uses = 0;
         self.for_each_place(|_| uses += 1);
         uses
@@ -243,6 +280,32 @@ impl Unit {
             }
         }
         would_store
+    }
+
+    pub(super) fn calls(&self) -> impl Iterator<Item = &Call> {
+        self.steps.iter().filter_map(|step| if let Step::Script(call) = step { Some(&**call) } else { None })
+    }
+
+    pub(super) fn attempt(&self) -> Option<&Attempt> {
+        if let [Step::Op(Op::Family(request))] = &self.steps[..] { request.step() } else { None }
+    }
+
+    /// Whether the unit's latest evaluation has found nothing to pop, and it may wait for a push.
+    pub(super) fn must_park(&self) -> bool {
+        self.lingers_until.is_some() && self.attempt().is_some_and(|it| it.progress.read().findings.is_empty)
+    }
+
+    /// Calls `visit` with each key to which the unit's commands add elements, and about how many.
+    pub(super) fn for_each_push<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, usize)) {
+        for op in self.ops() {
+            let Op::Family(request) = op else { continue };
+            match request.definition.name {
+                "lpush" | "rpush" => visit(&request.keys[0], request.words.len() - 2),
+                "zadd" => visit(&request.keys[0], request.words.len() / 2 - 1),
+                "lmove" | "rpoplpush" => visit(&request.keys[1], 1),
+                _ => {}
+            }
+        }
     }
 
     pub(super) fn ops(&self) -> impl Iterator<Item = &Op> {

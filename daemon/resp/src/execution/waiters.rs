@@ -15,8 +15,8 @@ use haystack_wire::message::rows::Type;
 use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Failure, Owner};
+use crate::cache::Cache;
 use crate::commands::blocking::{Blocking, KeyState};
-use crate::commands::view::View;
 use crate::id_map::IdMap;
 use crate::limits::BLOCKED_KEY_BYTES;
 
@@ -30,6 +30,10 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The most pops that one key starts at a time. They fit one job.
 const ATTEMPTS_MAX: u64 = 256;
+/// How long an attempt stays parked. It must be short, since the executor cannot tell whether its client is still there.
+pub(crate) const LINGER_TIME: Duration = Duration::from_millis(25);
+/// No client is woken ahead of its element while this many attempts of its line run.
+const AHEAD_MAX: usize = 64;
 /// How long a writer's next command may wait for the clients that the writer has woken.
 const HOLD_MAX: Duration = Duration::from_millis(250);
 
@@ -50,6 +54,8 @@ struct Line {
     trying: BTreeSet<Place>,
     /// An estimate of the key's elements. For a stream, any number but 0 means that the stream has changed.
     supply: u64,
+    /// How many clients to wake ahead of their elements, so that they are parked when those are pushed.
+    expected: usize,
     /// The log position of a write after which the key had nothing for any sleeping client.
     seen: Option<u64>,
     /// The `Wait` query that covers the key.
@@ -87,6 +93,8 @@ pub(crate) struct Waiters {
     failed: Option<(Instant, BTreeSet<LineId>)>,
     holds: Vec<Hold>,
     held: BTreeSet<ConnectionId>,
+    /// When each key last served two pops, the earlier first.
+    served: Cache<Bytes, [Option<Instant>; 2]>,
     last_arrival: u64,
     last_query: u64,
 }
@@ -95,6 +103,37 @@ impl Waiters {
     pub(crate) const fn arrive(&mut self, id: ConnectionId) -> Place {
         self.last_arrival += 1;
         (self.last_arrival, id)
+    }
+
+    pub(super) fn has_lines(&self) -> bool {
+        !self.lines.is_empty()
+    }
+
+    /// Wakes up to `count` clients ahead of a push to this key. Returns whether any sleep there.
+    pub(super) fn expect(&mut self, key: &Bytes, count: usize) -> bool {
+        let mut is_found = false;
+        for id in [Type::List, Type::SortedSet].map(|kind| line_id(key, kind)) {
+            if let Some(line) = self.lines.get_mut(&id).filter(|line| !line.sleeping.is_empty()) {
+                line.expected += count;
+                self.changed.insert(id);
+                is_found = true;
+            }
+        }
+        is_found
+    }
+
+    /// Whether the key serves pops so often that a parked one would probably be served too.
+    pub(crate) fn is_busy(&self, now: Instant, key: &Bytes) -> bool {
+        self.served.get(key).and_then(|times| times[0]).is_some_and(|at| now < at + LINGER_TIME)
+    }
+
+    /// Notes that a pop was served. On a busy key two clients take its place, until enough are parked for all pushes.
+    pub(crate) fn handle_served(&mut self, now: Instant, key: &Bytes) {
+        let last = self.served.get(key).and_then(|times| times[1]);
+        self.served.insert(Bytes::copy_from_slice(key), [last, Some(now)], key.len());
+        if self.is_busy(now, key) {
+            self.expect(key, 2);
+        }
     }
 
     pub(crate) fn queries_in_flight(&self) -> usize {
@@ -161,20 +200,20 @@ impl Waiters {
     }
 
     /// Notes the writes of one of this gateway's jobs, which wake clients without the leader's help.
-    pub(super) fn handle_commit(
+    pub(super) fn handle_commit<'a>(
         &mut self,
         now: Instant,
         deadline: Instant,
-        view: &View,
+        lengths: impl Iterator<Item = (&'a Bytes, Type, u64)>,
         owners: impl Iterator<Item = ConnectionId>,
     ) {
         if self.lines.is_empty() {
             return;
         }
         let mut lines = BTreeSet::new();
-        for (key, kind, len) in view.written_collections() {
+        for (key, kind, len) in lengths {
             let id = line_id(key, kind);
-            if let Some(line) = self.lines.get_mut(&id).filter(|line| !line.sleeping.is_empty()) {
+            if let Some(line) = self.lines.get_mut(&id) {
                 (line.supply, line.query) = (len, None);
                 self.changed.insert(id.clone());
                 lines.insert(id);
@@ -228,9 +267,10 @@ impl Waiters {
         ])
     }
 
-    /// Returns the clients that must try again, and sends queries for the keys of the others.
-    pub(crate) fn wake(&mut self, now: Instant, backend: &mut Backend) -> BTreeSet<Place> {
-        let (mut changed, mut woken) = (std::mem::take(&mut self.changed), BTreeSet::new());
+    /// Returns the clients that must try again, each with whether its element is still to come.
+    /// Sends queries for the keys of the others.
+    pub(crate) fn wake(&mut self, now: Instant, backend: &mut Backend) -> BTreeMap<Place, bool> {
+        let (mut changed, mut woken) = (std::mem::take(&mut self.changed), BTreeMap::new());
         if let Some((_, failed)) = self.failed.take_if(|(at, _)| *at <= now) {
             changed.extend(failed);
         }
@@ -241,9 +281,12 @@ impl Waiters {
             } else {
                 (line.supply.min(ATTEMPTS_MAX) as usize).saturating_sub(line.trying.len())
             };
-            woken.extend(line.sleeping.iter().take(count).copied());
+            let ahead = std::mem::take(&mut line.expected).min(AHEAD_MAX.saturating_sub(line.trying.len()));
+            for (at, place) in line.sleeping.iter().take(count.saturating_add(ahead)).enumerate() {
+                *woken.entry(*place).or_insert(true) &= at >= count;
+            }
         }
-        for place in &woken {
+        for place in woken.keys() {
             for id in &self.members[&place.1] {
                 if let Some(line) = self.lines.get_mut(id) {
                     line.sleeping.remove(place);
@@ -287,7 +330,10 @@ impl Waiters {
     /// Returns the writers that may continue. Call this after [`Self::wake`].
     pub(crate) fn release(&mut self, now: Instant) -> Vec<ConnectionId> {
         let is_over = |hold: &mut Hold| {
-            let mut attempts = hold.lines.iter().filter_map(|id| self.lines.get(id)?.trying.first());
+            // The attempts on an emptied queue are parked, and wait for the writer's next push.
+            let supplied =
+                |id: &LineId| self.lines.get(id).filter(|line| line.supply > 0 || id.1 == Type::Stream as u8);
+            let mut attempts = hold.lines.iter().filter_map(|id| supplied(id)?.trying.first());
             hold.until <= now || attempts.all(|(arrival, _)| *arrival > hold.last_arrival)
         };
         self.holds

@@ -23,7 +23,7 @@ pub enum Protocol {
 }
 
 /// A reply. RESP2 gets the nearest equivalent of the types that it lacks.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
     /// A line of text. Line breaks in it become spaces.
     Status(Cow<'static, str>),

@@ -5,16 +5,17 @@ use haystack_wire::database::Database;
 use haystack_wire::time::earliest;
 
 use super::Gateway;
-use crate::connections::connection::Connection;
 use crate::connections::shared::Shared;
 use crate::execution::backend::ConnectionId;
 use crate::execution::orphans::Orphans;
 
 impl Gateway {
-    /// Whether a stopping gateway still has to find out about popped elements, or to put some back. The driver should
-    /// keep it running then, even without connections.
+    /// Whether a stopping gateway still has to find out about popped elements, to put some back, or to report on
+    /// forwarded units. The driver should keep it running then, even without connections.
     pub fn has_undelivered(&self) -> bool {
-        !self.connections.is_empty() || !self.shared.blocked.returns.is_idle()
+        !self.connections.is_empty()
+            || self.shared.executor.has_remote_units()
+            || !self.shared.blocked.returns.is_idle()
     }
 
     /// Whether jobs would stay hidden if this client's host vanished, until the driver closes the connection.
@@ -68,11 +69,12 @@ impl Gateway {
         while let Some(&(_, place)) = self.shared.blocked.timers.first().filter(|(at, _)| *at <= now) {
             self.shared.blocked.timers.pop_first();
             self.shared.executor.waiters.leave(place);
-            self.update(place.1, Connection::wake);
+            self.update(place.1, |connection, shared| connection.wake(shared, false));
         }
-        for (_, id) in self.shared.executor.waiters.wake(now, &mut self.shared.backend) {
-            self.update(id, Connection::wake);
+        for ((_, id), is_ahead) in self.shared.executor.waiters.wake(now, &mut self.shared.backend) {
+            self.update(id, |connection, shared| connection.wake(shared, is_ahead));
         }
+        self.shared.executor.admit_pushes(now, &mut self.shared.backend);
         for id in self.shared.executor.waiters.release(now) {
             self.update(id, |_, _| {});
         }

@@ -9,7 +9,7 @@ use haystack_wire::message::turn::CommitOptions;
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::view::Need;
-use crate::execution::backend::{Failure, Owner, Reader};
+use crate::execution::backend::{Failure, Owner, Reader, Rider};
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Done, Step};
 
@@ -31,6 +31,9 @@ impl Job {
         {
             self.evaluation.repeat(&self.inputs, false);
             return self.evaluate(cx);
+        }
+        if !self.write_reports(cx) {
+            return Ok(self.abandon());
         }
         let then = self.changes();
         // Without a commit, no leader would report claims.
@@ -128,7 +131,7 @@ impl Job {
         &mut self,
         cx: &mut Context<'_>,
         phase: Phase,
-        transaction: Transaction,
+        mut transaction: Transaction,
     ) -> Progress {
         let options = CommitOptions {
             turn: self.turn,
@@ -145,8 +148,20 @@ impl Job {
         };
         let is_unguarded = self.is_unguarded || cx.backend.mutation.is("WatchUnguarded");
         let absences = if is_unguarded { Absences::new() } else { self.absences() };
+        // Remote units share no job with a `WATCH`, so no commit needs both riders.
+        let rider = if !absences.is_empty() {
+            Rider::Absences(absences)
+        } else if matches!(phase, Phase::Committing) {
+            match self.receipts(cx, &mut transaction) {
+                None => return self.abandon(),
+                Some(receipts) if receipts.is_empty() && !cx.backend.forwards => Rider::None,
+                Some(receipts) => Rider::Receipts(receipts),
+            }
+        } else {
+            Rider::None
+        };
         let owner = Owner::Part(Reader::Job(self.id), 0);
-        cx.backend.commit(cx.now, owner, transaction, options, absences, self.deadline);
+        cx.backend.commit(cx.now, owner, transaction, options, rider, self.deadline);
         self.phase = phase;
         Progress::Waits
     }
@@ -174,6 +189,9 @@ impl Job {
                 Ok(self.take_turn(cx))
             }
             Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
+            Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
+                Ok(self.on_fenced(&fenced))
+            }
             Answer::Executed { verdict, .. } => {
                 // The commit has ended the turn in every partition.
                 self.turn = None;

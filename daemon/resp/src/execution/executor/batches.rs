@@ -1,0 +1,87 @@
+//! Decides which units share a job (docs/internals/redis.md#batching).
+
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+
+use super::Executor;
+use crate::execution::backend::Backend;
+use crate::execution::unit::Unit;
+
+/// The most uses of keys by the units of one job.
+const BATCH_KEYS_MAX: usize = 2048;
+/// The times left to the units of a job differ by at most the longest divided by this.
+const DEADLINE_SPREAD_SHARE: u32 = 4;
+
+/// What the units of a growing batch require of further ones.
+#[derive(Clone, Copy, Default)]
+struct Batch {
+    units: u16,
+    units_max: Option<u16>,
+    key_uses: usize,
+    has_watches: bool,
+    /// The partition that has numbered the remote units. Only one can decide a commit.
+    anchor: Option<GroupId>,
+    deadline: Option<Instant>,
+}
+
+impl Batch {
+    /// Adds a unit if it fits, which the first always does.
+    fn add(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        let anchor = unit.remote.as_ref().and_then(|remote| backend.partition(&remote.terms.anchor));
+        let own_max = if unit.is_solo || backend.client.map().is_none() || !backend.has_collections {
+            1
+        } else {
+            unit.batch_max
+        };
+        let (units_max, deadline) =
+            (self.units_max.unwrap_or(own_max).min(own_max), self.deadline.unwrap_or(unit.deadline));
+        let joint = Self {
+            units: self.units + 1,
+            units_max: Some(units_max),
+            key_uses: self.key_uses + unit.key_uses(),
+            has_watches: self.has_watches || !unit.watches.is_empty(),
+            anchor: self.anchor.or(anchor),
+            deadline: Some(deadline),
+        };
+        // A job has the earliest deadline of its units, which must not take much time from the others.
+        let [first, own] = [deadline, unit.deadline].map(|at| at.saturating_since(now));
+        let fits = self.units == 0
+            || joint.units <= units_max
+                && joint.key_uses <= BATCH_KEYS_MAX
+                && first.abs_diff(own) <= first.max(own) / DEADLINE_SPREAD_SHARE
+                && (anchor.is_none() || anchor == joint.anchor)
+                && !(joint.has_watches && joint.anchor.is_some());
+        if fits {
+            *self = joint;
+        }
+        fits
+    }
+}
+
+impl Executor {
+    /// The next waiting units whose keys are free. All their partitions have answered before they queued.
+    pub(super) fn next_batch(&mut self, now: Instant, backend: &Backend) -> Option<Vec<Unit>> {
+        let mut batch = Batch::default();
+        self.queues.next_batch(|unit| batch.add(now, backend, unit))
+    }
+
+    /// Puts parked pops directly behind the pushes that will serve them. They need no place in the queues: the push
+    /// holds the contended key, and the commit validates any others.
+    pub(super) fn with_parked(&mut self, now: Instant, backend: &Backend, units: Vec<Unit>) -> Vec<Unit> {
+        let mut batch = Batch::default();
+        if self.parking.is_empty() || !units.iter().all(|unit| batch.add(now, backend, unit)) {
+            return units;
+        }
+        let (mut all, mut pops) = (Vec::with_capacity(2 * units.len()), Vec::new());
+        for unit in units {
+            unit.for_each_push(|key, count| {
+                pops.extend(
+                    (0..count).map_while(|_| self.parking.take(key, |pop| batch.add(now, backend, pop))),
+                )
+            });
+            all.push(unit);
+            all.append(&mut pops);
+        }
+        all
+    }
+}

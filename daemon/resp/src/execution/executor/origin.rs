@@ -1,0 +1,97 @@
+//! Sends this gateway's units to the daemons that lead their partitions (docs/internals/forwarding.md).
+
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::Instant;
+
+use super::Executor;
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use crate::execution::parcel::{Decline, Report, Results, Terms, pack};
+use crate::execution::unit::{Done, Step, Unit};
+
+/// A unit's timeout divided by this is kept for its report's way back, and for fencing it if none comes.
+const RETURN_SHARE: u32 = 8;
+
+impl Executor {
+    /// Sends a unit to the leader of its anchor.
+    pub(super) fn forward(&mut self, now: Instant, backend: &mut Backend, unit: Unit, with_sources: bool) {
+        let key = unit.anchor.as_deref().cloned().unwrap_or_default();
+        let timeout = unit.deadline.saturating_since(now);
+        let terms = Terms {
+            anchor: key.clone(),
+            timeout_ms: (timeout - timeout / RETURN_SHARE).as_millis().try_into().unwrap_or(u16::MAX),
+            redelivers: backend.redelivers,
+            wants_lengths: self.waiters.has_lines(),
+        };
+        let Some(payload) = pack(now, &unit, terms, with_sources) else {
+            return self.admit(now, backend, Unit { stays: true, ..unit });
+        };
+        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
+        backend.submit(now, Owner::Forward(unit.owner), Request::Forward { key, payload }, deadline);
+        self.forwarded += 1;
+        self.sent.insert(unit.owner, unit);
+    }
+
+    pub(crate) fn handle_report(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        owner: ConnectionId,
+        outcome: Result<Answer, Failure>,
+    ) {
+        let Some(unit) = self.sent.swap_remove(&owner) else { return };
+        let report = match outcome {
+            Ok(Answer::Forwarded(bytes)) => Report::decode(&bytes).ok_or(Failure::Uncertain(None)),
+            // The unit runs here, and not at the next leader, in case it is what stopped the last one.
+            Ok(Answer::NeverApplies) | Err(Failure::Refused(_)) => {
+                Ok(Report::Declined(Decline::Incompatible))
+            }
+            Ok(_) => Err(Failure::Uncertain(None)),
+            Err(failure) => Err(failure),
+        };
+        match report {
+            Ok(Report::Done(results)) => self.on_results(now, backend, &unit, results),
+            Ok(Report::Declined(reason)) => self.on_declined(now, backend, unit, reason),
+            Ok(Report::Refused(error)) => self.finish(&unit, Err(error.into())),
+            Ok(Report::Unavailable(reason)) => self.finish(&unit, Err(Failure::Unavailable(reason))),
+            Ok(Report::Unmergeable) => self.finish(&unit, Err(Failure::Unmergeable)),
+            Err(failure) => self.finish(&unit, Err(failure)),
+        }
+        self.resume(now, backend);
+    }
+
+    fn on_results(&mut self, now: Instant, backend: &mut Backend, unit: &Unit, results: Results) {
+        let Results { mut replies, findings, has_written, lengths, busy_keys } = results;
+        for (step, reply) in unit.steps.iter().zip(&mut replies) {
+            if let Step::Reply(known) = step {
+                reply.clone_from(known);
+            }
+        }
+        if let Some((attempt, findings)) = unit.attempt().zip(findings) {
+            attempt.progress.write().findings = findings;
+        }
+        if has_written && let Some(group) = unit.anchor.as_ref().and_then(|key| backend.partition(key)) {
+            backend.health.handle_answer(now, group);
+        }
+        let lengths = lengths.iter().map(|(key, kind, len)| (key, *kind, *len));
+        self.waiters.handle_commit(now, unit.deadline, lengths, [unit.owner].into_iter());
+        self.routes.renew(now, unit, busy_keys);
+        self.finish(unit, Ok(Done::Replies(replies)));
+    }
+
+    /// Continues with a unit that has had no effect, and whose number no executor holds any more.
+    fn on_declined(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, reason: Decline) {
+        let was_declined = std::mem::replace(&mut unit.was_declined, true);
+        match reason {
+            Decline::NeedsSource if !was_declined && !self.cancelled.contains(&unit.owner) => {
+                return self.forward(now, backend, unit, true);
+            }
+            Decline::Incompatible => {
+                self.routes.avoid(now, unit.anchor.as_ref().and_then(|key| backend.partition(key)))
+            }
+            Decline::Spans | Decline::Publishes => self.routes.expect(now, &unit, reason),
+            Decline::NeedsSource | Decline::Other => {}
+        }
+        unit.stays = was_declined || reason != Decline::Spans;
+        self.retry(now, backend, unit);
+    }
+}

@@ -1,0 +1,50 @@
+//! Which partitions answer this gateway. A write across partitions must lock no key while one of them is down.
+
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::GroupId;
+
+use crate::IdMap;
+
+/// A partition counts as available for this long after its majority has answered a request.
+const AVAILABLE_TIME: Duration = Duration::from_millis(100);
+/// After this time, a partition that has failed is worth another try.
+const FAILED_TIME: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Default)]
+pub(crate) struct Health {
+    /// When each partition last proved that it has a majority.
+    answered: IdMap<GroupId, Instant>,
+    /// When a request timed out, for each partition that has not answered since.
+    failed: IdMap<GroupId, Instant>,
+}
+
+impl Health {
+    pub(super) fn handle_answer(&mut self, now: Instant, group: GroupId) {
+        self.answered.insert(group, now);
+        self.failed.swap_remove(&group);
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Instant, group: GroupId) {
+        if self.is_silent(now, group) {
+            self.failed.insert(group, now);
+        }
+    }
+
+    pub(super) fn is_silent(&self, now: Instant, group: GroupId) -> bool {
+        self.answered.get(&group).is_none_or(|at| *at + AVAILABLE_TIME <= now)
+    }
+
+    pub(crate) fn is_down(&self, group: GroupId) -> bool {
+        self.failed.contains_key(&group)
+    }
+
+    pub(super) fn has_just_failed(&self, now: Instant, group: GroupId) -> bool {
+        self.failed.get(&group).is_some_and(|at| now < *at + FAILED_TIME)
+    }
+
+    pub(super) fn has_recent_failure(&self, now: Instant) -> bool {
+        self.failed.values().any(|at| now < *at + FAILED_TIME)
+    }
+}

@@ -1,0 +1,103 @@
+//! Ties a job's commit to the numbers of its remote units (docs/internals/forwarding.md#exactly-once).
+
+use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
+use haystack_wire::message::forward::Receipt;
+use haystack_wire::message::rows::Type;
+
+use super::{Context, Job, Progress};
+use crate::execution::parcel::{Decline, PARCEL_BYTES_MAX, Report, Results};
+use crate::execution::unit::{Done, Remote};
+
+/// The bytes of all reports in one commit.
+const REPORTS_BYTES_MAX: usize = 1 << 20;
+/// The most lengths in one report. The leader's `Wait` queries cover any further keys.
+const LENGTHS_MAX: usize = 16;
+
+impl Job {
+    /// Writes the reports for the finished evaluation. Returns false if a unit must be declined instead.
+    pub(super) fn write_reports(&mut self, cx: &Context<'_>) -> bool {
+        if self.units.iter().all(|unit| unit.remote.is_none()) {
+            return true;
+        }
+        let (spans, evaluation, mut bytes) = (self.spans_partitions(cx.backend), &self.evaluation, 0);
+        let queues = evaluation
+            .view
+            .written_collections()
+            .filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
+        let lengths: Vec<_> =
+            queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect();
+        for (at, unit) in self.units.iter_mut().enumerate() {
+            let Some(mut remote) = unit.remote.take() else { continue };
+            remote.report = None;
+            // An attempt that will be parked has done nothing, and keeps its number for a later commit.
+            if let Some(Ok(Done::Replies(replies))) = evaluation.results.get(at).filter(|_| !unit.must_park())
+            {
+                let has_written = evaluation.writers.binary_search(&at).is_ok();
+                let findings = unit.attempt().map(|attempt| attempt.progress.read().findings.clone());
+                let report = Report::Done(Results {
+                    replies: if findings.is_some() { Vec::new() } else { replies.clone() },
+                    findings,
+                    has_written,
+                    lengths: if has_written && remote.terms.wants_lengths {
+                        lengths.clone()
+                    } else {
+                        Vec::new()
+                    },
+                    busy_keys: if spans { unit.busy_keys } else { 0 },
+                })
+                .encode();
+                bytes += report.len();
+                if evaluation.publishers.contains(&at) {
+                    remote.decline = Some(Decline::Publishes);
+                } else if report.len() > PARCEL_BYTES_MAX || bytes > REPORTS_BYTES_MAX {
+                    remote.decline = Some(Decline::Other);
+                }
+                remote.report = Some(report);
+            }
+            unit.remote = Some(remote);
+        }
+        self.reported().all(|remote| remote.decline.is_none())
+    }
+
+    fn reported(&mut self) -> impl Iterator<Item = &mut Remote> {
+        self.units
+            .iter_mut()
+            .filter_map(|unit| unit.remote.as_deref_mut())
+            .filter(|remote| remote.report.is_some())
+    }
+
+    /// The receipts for a commit, which this makes their partition decide. Returns `None` if that partition cannot.
+    pub(super) fn receipts(
+        &mut self,
+        cx: &Context<'_>,
+        transaction: &mut Transaction,
+    ) -> Option<Vec<Receipt>> {
+        let Some(anchor) = self.reported().next().map(|remote| remote.terms.anchor.clone()) else {
+            return Some(Vec::new());
+        };
+        let is_home = |transaction: &Transaction| {
+            transaction.home().and_then(|(key, _)| cx.backend.partition(key)) == cx.backend.partition(&anchor)
+        };
+        // The highest slot decides. A post must stay in that partition, so its transaction cannot be extended.
+        if !is_home(transaction) && transaction.post().is_none() {
+            transaction.then.push(Op { key: anchor.clone(), action: Action::Inspect });
+        }
+        if !is_home(transaction) {
+            self.reported().for_each(|remote| remote.decline = Some(Decline::Spans));
+            return None;
+        }
+        let is_omitted = cx.backend.mutation.is("ReceiptOmitted");
+        self.reported()
+            .filter(|_| !is_omitted)
+            .map(|remote| Some(Receipt { number: remote.number, reply: remote.report.clone()? }))
+            .collect()
+    }
+
+    /// Ends a job whose commit has failed because the receipts with these indexes were fenced.
+    pub(super) fn on_fenced(&mut self, indexes: &[OpResult]) -> Progress {
+        for (index, remote) in (0..).zip(self.reported()) {
+            remote.decline = indexes.contains(&OpResult::Number(index)).then_some(Decline::Other);
+        }
+        self.abandon()
+    }
+}

@@ -1,0 +1,177 @@
+//! What gateways send each other: a forwarded unit, and the report on it (docs/internals/forwarding.md).
+//!
+//! Only gateways of one release understand each other, so these formats may change freely. A report is logged, but only
+//! the gateway that sent the unit ever reads it.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::message::rows::Type;
+use serde::{Deserialize, Serialize};
+
+use super::backend::ConnectionId;
+use super::unit::{Step, Unit};
+use crate::cache::Cache;
+use crate::commands::blocking::{Attempt, Findings};
+use crate::commands::claims::Settle;
+use crate::commands::context::Context;
+use crate::commands::op::Op;
+use crate::commands::script::{Call, Hash};
+use crate::protocol::limit::LimitError;
+use crate::protocol::reply::Reply;
+
+/// A larger unit or report stays at its origin, where its size costs more than its round trips.
+pub(super) const PARCEL_BYTES_MAX: usize = 256 << 10;
+/// A longer script travels as its hash, until the executor asks for it.
+const INLINE_SOURCE_BYTES_MAX: usize = 512;
+const RELEASE: &str = concat!(env!("CARGO_PKG_VERSION"), "\0");
+
+#[derive(Serialize, Deserialize)]
+enum SentStep<'a> {
+    Op(Cow<'a, Op>),
+    Attempt(Cow<'a, Attempt>),
+    Settle(Cow<'a, Settle>, Context),
+    Script(Cow<'a, Call>, Option<Bytes>),
+    /// The origin knows the reply.
+    Answered,
+}
+
+/// How the origin wants a unit to be run.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Terms {
+    /// A key of the partition that has numbered the unit, and must decide its commit.
+    pub(super) anchor: Bytes,
+    pub(super) timeout_ms: u16,
+    pub(super) redelivers: bool,
+    /// Whether the origin has blocked clients that the unit's writes may wake.
+    pub(super) wants_lengths: bool,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Parcel<'a> {
+    terms: Terms,
+    steps: Vec<SentStep<'a>>,
+    is_pipeline: bool,
+    is_solo: bool,
+    linger_ms: Option<u8>,
+}
+
+/// Why a unit has returned to its origin without effect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Decline {
+    /// The executor has another release or other settings.
+    Incompatible,
+    NeedsSource,
+    /// The commit has a key beyond the partition that numbered the unit.
+    Spans,
+    /// The unit publishes. Its origin must count the receivers, and order the message with its own subscriptions.
+    Publishes,
+    Other,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Results {
+    pub(super) replies: Vec<Reply>,
+    pub(super) findings: Option<Findings>,
+    pub(super) has_written: bool,
+    /// The lengths of the queues that the commit has changed.
+    pub(super) lengths: Vec<(Bytes, Type, u64)>,
+    /// See [`Unit::busy_keys`].
+    pub(super) busy_keys: u64,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Report {
+    Done(Results),
+    Refused(LimitError),
+    Unavailable(String),
+    Unmergeable,
+    Declined(Decline),
+}
+
+/// Encodes a unit, unless it is too large or has a step that only its origin can run.
+pub(super) fn pack(now: Instant, unit: &Unit, terms: Terms, with_sources: bool) -> Option<Bytes> {
+    let steps = unit.steps.iter().map(|step| match step {
+        Step::Op(op @ Op::Family(request)) => match (request.step(), request.step()) {
+            (Some(attempt), _) => SentStep::Attempt(Cow::Borrowed(attempt)),
+            (_, Some(settle)) => SentStep::Settle(Cow::Borrowed(settle), request.context),
+            _ => SentStep::Op(Cow::Borrowed(op)),
+        },
+        Step::Op(op) => SentStep::Op(Cow::Borrowed(op)),
+        Step::Script(call) => {
+            let is_inline = with_sources || call.source.len() <= INLINE_SOURCE_BYTES_MAX;
+            SentStep::Script(Cow::Borrowed(call), is_inline.then(|| call.source.clone()))
+        }
+        Step::Reply(_) => SentStep::Answered,
+    });
+    let linger_ms =
+        unit.lingers_until.map(|at| at.saturating_since(now).as_millis().try_into().unwrap_or(u8::MAX));
+    let parcel = Parcel {
+        terms,
+        steps: steps.collect(),
+        is_pipeline: unit.is_pipeline,
+        is_solo: unit.is_solo,
+        linger_ms,
+    };
+    let mut bytes = Vec::with_capacity(256);
+    bytes.extend_from_slice(RELEASE.as_bytes());
+    postcard::to_extend(&parcel, bytes).ok().filter(|bytes| bytes.len() <= PARCEL_BYTES_MAX).map(Bytes::from)
+}
+
+pub(super) fn unpack(
+    now: Instant,
+    owner: ConnectionId,
+    payload: &[u8],
+    sources: &mut Cache<Hash, Bytes>,
+) -> Result<(Unit, Terms), Decline> {
+    let parcel = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
+    let Parcel { terms, steps, is_pipeline, is_solo, linger_ms } = parcel.ok_or(Decline::Incompatible)?;
+    let step = |step| {
+        Ok(match step {
+            SentStep::Op(op) => Step::Op(op.into_owned()),
+            SentStep::Attempt(attempt) => Step::Op(attempt.into_owned().into_op()),
+            SentStep::Settle(settle, context) => Step::Op(settle.into_owned().into_op(context)),
+            SentStep::Script(call, source) => {
+                if let Some(source) = source.filter(|_| sources.get(&call.hash).is_none()) {
+                    sources.insert(Hash::of(&source), source.clone(), source.len());
+                }
+                let source = sources.get(&call.hash).ok_or(Decline::NeedsSource)?.clone();
+                Step::Script(Box::new(Call { source, ..call.into_owned() }))
+            }
+            SentStep::Answered => Step::Reply(Reply::Nil),
+        })
+    };
+    let after = |ms: u16| now + Duration::from_millis(ms.into());
+    let mut unit =
+        Unit::new(owner, steps.into_iter().map(step).collect::<Result<_, _>>()?, after(terms.timeout_ms));
+    (unit.is_pipeline, unit.lingers_until) = (is_pipeline, linger_ms.map(|ms| after(ms.into())));
+    unit.is_solo = is_solo;
+    // Only a job's commit carries receipts.
+    (unit.must_read, unit.stays) = (true, true);
+    if unit.writes() { Ok((unit, terms)) } else { Err(Decline::Other) }
+}
+
+impl Report {
+    /// Every release encodes [`Decline::Incompatible`] as no bytes.
+    pub(super) fn encode(&self) -> Bytes {
+        match self {
+            Self::Declined(Decline::Incompatible) => Bytes::new(),
+            _ => postcard::to_allocvec(self).expect("a vector has room for any report").into(),
+        }
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        if bytes.is_empty() {
+            Some(Self::Declined(Decline::Incompatible))
+        } else {
+            postcard::from_bytes(bytes).ok()
+        }
+    }
+}
+
+/// The findings in the logged report on a blocking command's attempt.
+pub(crate) fn findings(report: &[u8]) -> Option<Findings> {
+    if let Report::Done(results) = Report::decode(report)? { results.findings } else { None }
+}

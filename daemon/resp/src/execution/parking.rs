@@ -1,0 +1,90 @@
+//! Holds blocked pops briefly, so that the next push serves them in its own commit (docs/internals/blocking.md#parking).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::Request;
+use haystack_wire::Instant;
+use haystack_wire::message::data::{AwaitedKey, Query};
+
+use super::backend::{Backend, Owner};
+use super::unit::Unit;
+use crate::IdMap;
+
+/// How long a leader holds the query that reports the pushes of other gateways.
+const WAIT_MS: u32 = 500;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// When a unit was submitted, and its order among those of one instant.
+type Place = (Instant, u64);
+
+#[derive(Debug, Default)]
+pub(super) struct Parking {
+    units: BTreeMap<Place, Unit>,
+    /// A key has a line exactly while it has a query.
+    lines: BTreeMap<Bytes, BTreeSet<Place>>,
+    queries: IdMap<u64, Bytes>,
+    timers: BTreeSet<(Instant, Place)>,
+    last_id: u64,
+}
+
+fn awaited(unit: &Unit) -> &[Bytes] {
+    unit.attempt().map_or(&[], |attempt| attempt.command.keys())
+}
+
+impl Parking {
+    pub(super) fn is_empty(&self) -> bool {
+        self.units.is_empty()
+    }
+
+    /// Holds an attempt until [`Unit::lingers_until`].
+    pub(super) fn park(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        self.last_id += 1;
+        let place = (unit.submitted, self.last_id);
+        for key in awaited(&unit) {
+            if !self.lines.contains_key(key) {
+                let key = Bytes::copy_from_slice(key);
+                let query =
+                    Query::Wait { keys: vec![AwaitedKey { key: key.clone(), seen: None }], wait_ms: WAIT_MS };
+                self.last_id += 1;
+                backend.submit(now, Owner::Parking(self.last_id), Request::Query(query), now + QUERY_TIMEOUT);
+                self.queries.insert(self.last_id, key.clone());
+                self.lines.insert(key, BTreeSet::new());
+            }
+            self.lines.entry(key.clone()).or_default().insert(place);
+        }
+        self.timers.insert((*unit.lingers_until.get_or_insert(now), place));
+        self.units.insert(place, unit);
+    }
+
+    fn remove(&mut self, place: Place) -> Option<Unit> {
+        let unit = self.units.remove(&place)?;
+        for key in awaited(&unit) {
+            self.lines.get_mut(key).map(|line| line.remove(&place));
+        }
+        unit.lingers_until.map(|at| self.timers.remove(&(at, place)));
+        Some(unit)
+    }
+
+    /// Takes the first attempt that waits for this key, if it `fits` the push's job.
+    pub(super) fn take(&mut self, key: &Bytes, fits: impl FnOnce(&Unit) -> bool) -> Option<Unit> {
+        let place = *self.lines.get(key)?.first()?;
+        if fits(&self.units[&place]) { self.remove(place) } else { None }
+    }
+
+    /// Takes the attempts whose query has ended. Their key may have elements that no job here has pushed.
+    pub(super) fn handle_answer(&mut self, query: u64) -> Vec<Unit> {
+        let line = self.queries.swap_remove(&query).and_then(|key| self.lines.remove(&key));
+        line.into_iter().flatten().filter_map(|place| self.remove(place)).collect()
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        self.timers.first().map(|(at, _)| *at)
+    }
+
+    pub(super) fn take_overdue(&mut self, now: Instant) -> Option<Unit> {
+        let (_, place) = *self.timers.first().filter(|(at, _)| *at <= now)?;
+        self.remove(place)
+    }
+}

@@ -1,0 +1,121 @@
+//! Chooses the partition whose leader runs a unit (docs/internals/forwarding.md#routing). The choice affects only speed.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::database::Database;
+use haystack_wire::ids::GroupId;
+
+use super::backend::Backend;
+use super::parcel::Decline;
+use super::unit::{Step, Unit};
+use crate::IdMap;
+use crate::cache::Cache;
+use crate::commands::pubsub::mailbox;
+use crate::commands::script::Hash;
+
+/// How long a busy key keeps its anchor, and how long a partition without an executor gets no units.
+const ROUTE_TIME: Duration = Duration::from_secs(1);
+/// How long a script is expected to behave like a call that was declined.
+const SCRIPT_TIME: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(super) struct Routes {
+    /// The anchors of the keys for which units across partitions have recently queued.
+    busy: Cache<Bytes, (Instant, Bytes)>,
+    scripts: Cache<Hash, (Instant, Decline)>,
+    avoided: IdMap<GroupId, Instant>,
+}
+
+/// A key of the last partition, which can decide any transaction.
+fn last_key() -> &'static Bytes {
+    mailbox(Database::default())
+}
+
+impl Routes {
+    /// A key of the partition whose leader should run this write, or `None` if it should run here.
+    pub(super) fn anchor(
+        &mut self,
+        now: Instant,
+        backend: &Backend,
+        unit: &Unit,
+        is_busy: impl Fn(&Bytes) -> bool,
+    ) -> Option<Bytes> {
+        let map = backend.client.map().filter(|_| backend.forwards && !unit.stays)?;
+        let expects = |reason| {
+            unit.calls()
+                .any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
+        };
+        // These depend on the state of their connection or gateway.
+        if !unit.watches.is_empty()
+            || !unit.doubted.is_empty()
+            || unit.calls().any(|call| call.only_loads)
+            || unit.steps.iter().filter_map(Step::mailbox).next().is_some()
+            || backend.audience.classes().covers_commands()
+            || expects(Decline::Publishes)
+        {
+            return None;
+        }
+        let anchor = if map.partitions.len() == 1 {
+            last_key().clone()
+        } else {
+            let (strays, own) = (expects(Decline::Spans), unit.home_key()?);
+            let home = if strays { last_key() } else { own };
+            let (mut anchors, mut newly_busy) = (Vec::new(), Vec::new());
+            unit.for_each_key(|key, _| match self.busy.get(key).filter(|(until, _)| now < *until) {
+                Some((_, anchor)) => anchors.push((key, anchor.clone())),
+                None => newly_busy.extend(is_busy(key).then_some(key)),
+            });
+            if !strays && !unit.spans_partitions(map) {
+                anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
+            } else if anchors.is_empty() && newly_busy.is_empty() {
+                // Some reads are remote wherever the unit runs, so it moves only to share a commit.
+                return None;
+            } else {
+                // Units with different homes can share a commit only in a partition beyond them all.
+                let agree = anchors.iter().all(|(_, it)| backend.partition(it) == backend.partition(home));
+                let anchor = if agree { home } else { last_key() };
+                let moved = anchors.iter().filter(|(_, old)| !agree && old != anchor).map(|(key, _)| *key);
+                moved.chain(newly_busy).for_each(|key| self.mark(now, key, anchor));
+                anchor.clone()
+            }
+        };
+        let group = backend.partition(&anchor)?;
+        let is_avoided = self.avoided.get(&group).is_some_and(|until| now < *until);
+        (!is_avoided && !backend.health.has_just_failed(now, group)).then_some(anchor)
+    }
+
+    fn mark(&mut self, now: Instant, key: &[u8], anchor: &[u8]) {
+        let value = (now + ROUTE_TIME, Bytes::copy_from_slice(anchor));
+        self.busy.insert(Bytes::copy_from_slice(key), value, key.len() + anchor.len());
+    }
+
+    /// Keeps the [busy keys](Unit::busy_keys) of a finished unit at its anchor.
+    pub(super) fn renew(&mut self, now: Instant, unit: &Unit, mut busy_keys: u64) {
+        let Some(anchor) = unit.anchor.as_deref().filter(|_| busy_keys != 0) else { return };
+        unit.for_each_key(|key, _| {
+            if busy_keys & 1 == 1 {
+                // A late report must not undo a move to the last partition.
+                match self.busy.get(key).filter(|(until, _)| now < *until).cloned() {
+                    Some((until, _)) if now + ROUTE_TIME * 3 / 4 < until => {}
+                    Some((_, current)) if current == last_key() => self.mark(now, key, &current),
+                    _ => self.mark(now, key, anchor),
+                }
+            }
+            busy_keys >>= 1;
+        });
+    }
+
+    pub(super) fn expect(&mut self, now: Instant, unit: &Unit, reason: Decline) {
+        for call in unit.calls() {
+            if self.scripts.get(&call.hash).is_none_or(|it| it.0 <= now || it.1 != Decline::Publishes) {
+                self.scripts.insert(call.hash, (now + SCRIPT_TIME, reason), 0);
+            }
+        }
+    }
+
+    pub(super) fn avoid(&mut self, now: Instant, group: Option<GroupId>) {
+        self.avoided.extend(group.map(|group| (group, now + ROUTE_TIME)));
+    }
+}
