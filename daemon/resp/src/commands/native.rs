@@ -193,7 +193,7 @@ impl Native {
     }
 
     /// Whether the output or the condition depends on the values.
-    const fn gets_value(&self) -> bool {
+    pub(crate) const fn gets_value(&self) -> bool {
         use Output::{Error, Length, Substring, Token, Value, Values};
         matches!(self.output, Value | Values | Length | Substring(_) | Token(_) | Error(_))
             || matches!(self.condition, Some(When::Equal(_)))

@@ -116,6 +116,8 @@ impl Executor {
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
         unit.submitted = now;
+        // Below feature level 4, only a job's write can tell a collection from an empty string.
+        unit.must_read |= !backend.has_collections && unit.writes() && unit.gets_value();
         let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
         if is_reads && !backend.client.map().is_some_and(|map| unit.spans_partitions(map)) {
             self.reads.start_alone(now, backend, unit);
@@ -402,8 +404,8 @@ impl Executor {
             },
             Ok(_) => self.finish(&unit, Err(Failure::Uncertain(None))),
             Err(Failure::Claimed) => self.retry(now, backend, Unit { must_read: true, ..unit }),
-            // `GetNonEmpty` needs feature level 4, but a job on strings does not.
-            Err(failure) if failure.is_level_too_low() => {
+            // The leader may learn of feature level 4 after this gateway. A job on strings does not need that level.
+            Err(failure) if backend.has_collections && failure.is_level_too_low() => {
                 self.retry(now, backend, Unit { must_read: true, ..unit })
             }
             Err(failure) => self.finish(&unit, Err(failure)),

@@ -326,11 +326,13 @@ impl Unit {
 
     /// Whether the unit is a read whose native result may have come from a collection, which has an empty value.
     pub(super) fn may_have_read_collection(&self, results: &[OpResult]) -> bool {
-        let mut needs_value = false;
-        if matches!(results, [OpResult::Got(Some(item))] if item.value.is_empty()) && !self.writes() {
-            self.for_each_key(|_, needs| needs_value |= needs);
-        }
-        needs_value
+        matches!(results, [OpResult::Got(Some(item))] if item.value.is_empty())
+            && !self.writes()
+            && self.gets_value()
+    }
+
+    pub(super) fn gets_value(&self) -> bool {
+        self.ops().any(|op| matches!(op, Op::Native(native) if native.gets_value()))
     }
 
     /// Builds the unit's replies from the results of its native transaction.

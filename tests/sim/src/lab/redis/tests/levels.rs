@@ -87,10 +87,9 @@ fn large_transactions_are_atomic_with_concurrent_increments() {
         let (taken, tickets) = (Rc::clone(&taken), Rc::clone(&tickets));
         connect(sim, gateway, move |mut io| async move {
             for round in 0..rounds {
-                // The empty value makes the large transactions run as jobs.
                 let pipeline = match (gateway, round) {
-                    (0, 0) => large_transaction("GETDEL quiet; INCR tickets; GET t:empty"),
-                    (0, _) => large_transaction("GETDEL count; INCR tickets; GET t:empty"),
+                    (0, 0) => large_transaction("GETDEL quiet; INCR tickets"),
+                    (0, _) => large_transaction("GETDEL count; INCR tickets"),
                     _ => commands("MULTI; INCR count; GET quiet; INCR tickets; EXEC"),
                 };
                 let Reply::Array(replies) = io.ask(pipeline).await? else { panic!("EXEC failed") };
