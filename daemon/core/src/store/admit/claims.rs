@@ -44,7 +44,9 @@ impl Store {
             Ok(Call::Prepare { id, keys, .. }) => {
                 keys.iter().any(|wanted| is_claimed(&wanted.key) && self.lock_of(id, &wanted.key).is_none())
             }
-            Ok(Call::Execute { transaction, .. }) => transaction.keys().any(|(key, _)| is_claimed(key)),
+            Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
+                transaction.keys().any(|(key, _)| is_claimed(key))
+            }
             _ => false,
         }
     }

@@ -160,7 +160,12 @@ fn a_rolling_upgrade_and_rollback_under_load_keep_collections_and_claims() {
 /// from the backups and dumps of either `haystackctl`.
 fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
     // A single node has no peer that could repair what it fails to read.
-    let (mut source, port) = single_node(writer("haystackd"));
+    let (mut source, port) = single_node(THIRD.binary("haystackd"));
+    // The old release bootstraps the cluster, so that both releases support its feature level.
+    connect(port);
+    source.stop("n1");
+    source.use_haystackd(writer("haystackd"));
+    source.start_all();
     let (ctl, mut redis) = (Ctl::new(writer("haystackctl"), &source), connect(port));
     let mut records = ctl.load("early", 500);
     extend(&mut redis, 1);
@@ -204,6 +209,27 @@ fn check_stored_data(writer: fn(&str) -> PathBuf, reader: fn(&str) -> PathBuf) {
         Ctl::new(reader("haystackctl"), cluster).assert_data(&records);
         ["early", "late"].iter().for_each(|queue| await_redelivery(*port, queue));
     }
+}
+
+#[test]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
+fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
+    let (mut cluster, port) = single_node(THIRD.binary("haystackd"));
+    extend(&mut connect(port), 1);
+    let expected = contents(&mut connect(port));
+    cluster.use_haystackd(binary("haystackd"));
+    for previous in [THIRD.level, LEVEL_MAX] {
+        cluster.stop("n1");
+        cluster.start_all();
+        let raised = Ctl::new(binary("haystackctl"), &cluster).json("upgrade finalize");
+        assert!(raised["previous_level"] == previous && raised["level"] == LEVEL_MAX, "{raised}");
+        assert_eq!(contents(&mut connect(port)), expected);
+    }
+    cluster.stop("n1");
+    cluster.use_haystackd(THIRD.binary("haystackd"));
+    cluster.start("n1");
+    let (status, said) = cluster.until_exit("n1");
+    assert!(status != Some(0) && said.contains("newer release"), "{status:?}: {said}");
 }
 
 /// Splits the only partition, which makes the daemon checkpoint the new half. Waits until that file holds every type and a
