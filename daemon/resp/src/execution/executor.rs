@@ -218,8 +218,8 @@ impl Executor {
             return self.start(now, backend, unit);
         }
         let is_busy = |key: &Bytes| self.queues.is_busy(key) || is_contended(&self.contended, now, key);
-        unit.anchor =
-            if unit.writes() { self.routes.anchor(now, backend, &unit, is_busy).map(Box::new) } else { None };
+        unit.stays = unit.stays || self.routes.must_stay(now, backend, &unit);
+        unit.anchor = self.routes.anchor(now, backend, &unit, is_busy).map(Box::new);
         if let Some((key, group)) =
             unit.anchor.as_deref().and_then(|key| Some((key, backend.partition(key)?)))
             && !backend.leads(group)
@@ -357,6 +357,9 @@ impl Executor {
             self.queues.leave(&unit);
             (unit.hot_keys, unit.is_queued) = (std::mem::take(&mut unit.found_hot_keys), false);
             self.enqueue(now, backend, unit)
+        } else if unit.is_queued && self.belongs_elsewhere(now, backend, &unit) {
+            self.queues.leave(&unit);
+            self.admit(now, backend, Unit { is_queued: false, ..unit })
         } else if unit.is_queued {
             self.queues.put_back(unit)
         } else {
@@ -427,6 +430,9 @@ impl Executor {
             }
             Some((unit, probed, mut round)) => match round.handle_answer(now, backend, part, outcome) {
                 Err(failure) => self.finish(&unit, Err(failure)),
+                Ok(()) if round.is_complete() && self.belongs_elsewhere(now, backend, &unit) => {
+                    self.admit(now, backend, unit)
+                }
                 Ok(()) if round.is_complete() => self.enqueue(now, backend, unit),
                 Ok(()) => drop(self.probing.insert(id, (unit, probed, round))),
             },

@@ -297,6 +297,13 @@ None => failure,
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         self.effort = Effort::default();
+        // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
+        if self.units.iter().all(|unit| unit.is_queued && !unit.stays && !unit.is_contested)
+            && self.spans_partitions(cx.backend)
+        {
+            self.units.iter_mut().for_each(|unit| unit.is_contested = true);
+            return self.abandon();
+        }
         self.release(cx);
         let first_missed = std::mem::take(&mut self.first_missed);
         if !first_missed.is_empty() && self.may_requeue() {

@@ -9,7 +9,7 @@ use haystack_wire::ids::GroupId;
 
 use super::backend::Backend;
 use super::parcel::Decline;
-use super::unit::{Step, Unit};
+use super::unit::Unit;
 use crate::IdMap;
 use crate::cache::Cache;
 use crate::commands::pubsub::mailbox;
@@ -34,7 +34,24 @@ fn last_key() -> &'static Bytes {
 }
 
 impl Routes {
-    /// A key of the partition whose leader should run this write, or `None` if it should run here.
+    fn expects(&self, now: Instant, unit: &Unit, reason: Decline) -> bool {
+        unit.calls().any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
+    }
+
+    /// Whether a unit depends on the state of its connection or gateway, or has nothing to gain elsewhere.
+    pub(super) fn must_stay(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        !backend.forwards
+            || !unit.writes()
+            || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
+            || !unit.watches.is_empty()
+            || !unit.doubted.is_empty()
+            || unit.calls().any(|call| call.only_loads)
+            || unit.steps.iter().any(|step| step.mailbox().is_some())
+            || backend.audience.classes().covers_commands()
+            || self.expects(now, unit, Decline::Publishes)
+    }
+
+    /// A key of the partition whose leader should run this unit, or `None` if it should run here.
     pub(super) fn anchor(
         &mut self,
         now: Instant,
@@ -42,25 +59,11 @@ impl Routes {
         unit: &Unit,
         is_busy: impl Fn(&Bytes) -> bool,
     ) -> Option<Bytes> {
-        let map = backend.client.map().filter(|_| backend.forwards && !unit.stays)?;
-        let expects = |reason| {
-            unit.calls()
-                .any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
-        };
-        // These depend on the state of their connection or gateway.
-        if !unit.watches.is_empty()
-            || !unit.doubted.is_empty()
-            || unit.calls().any(|call| call.only_loads)
-            || unit.steps.iter().filter_map(Step::mailbox).next().is_some()
-            || backend.audience.classes().covers_commands()
-            || expects(Decline::Publishes)
-        {
-            return None;
-        }
+        let map = backend.client.map().filter(|_| !unit.stays)?;
         let anchor = if map.partitions.len() == 1 {
             last_key().clone()
         } else {
-            let (strays, own) = (expects(Decline::Spans), unit.home_key()?);
+            let (strays, own) = (self.expects(now, unit, Decline::Spans), unit.home_key()?);
             let home = if strays { last_key() } else { own };
             let (mut anchors, mut newly_busy) = (Vec::new(), Vec::new());
             unit.for_each_key(|key, _| match self.busy.get(key).filter(|(until, _)| now < *until) {
@@ -69,7 +72,7 @@ impl Routes {
             });
             if !strays && !unit.spans_partitions(map) {
                 anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
-            } else if anchors.is_empty() && newly_busy.is_empty() {
+            } else if anchors.is_empty() && newly_busy.is_empty() && !unit.is_contested {
                 // Some reads are remote wherever the unit runs, so it moves only to share a commit.
                 return None;
             } else {

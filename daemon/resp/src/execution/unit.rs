@@ -93,7 +93,10 @@ pub(crate) struct Unit {
     pub(super) anchor: Option<Box<Bytes>>,
     /// Whether the unit must not be forwarded.
     pub(super) stays: bool,
-    pub(super) was_declined: bool,
+    /// How often an executor has returned the unit.
+    pub(super) declines: u8,
+    /// Whether the unit spans partitions, and has met other writers.
+    pub(super) is_contested: bool,
     /// For each of the unit's first 64 uses of keys, whether other units were queued for that key.
     pub(super) busy_keys: u64,
     pub(super) remote: Option<Box<Remote>>,
@@ -194,7 +197,8 @@ impl Unit {
             batch_max: BATCH_UNITS_MAX,
             anchor: None,
             stays: false,
-            was_declined: false,
+            declines: 0,
+            is_contested: false,
             busy_keys: 0,
             remote: None,
             lingers_until: None,

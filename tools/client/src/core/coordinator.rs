@@ -122,6 +122,11 @@ impl Coordinator {
         work_time(conditions.len() + then.len() + otherwise.len() + rows.sum::<usize>())
     }
 
+    /// Whether the caller would rather read again than wait for a participant's key.
+    pub(super) const fn is_optimistic(&self) -> bool {
+        self.receipts.is_some()
+    }
+
     pub(super) const fn is_new(&self) -> bool {
         matches!(self.phase, Phase::New)
     }

@@ -80,7 +80,8 @@ pub enum Request {
     },
     /// Like [`Self::Commit`], and if the verdict is `Then`, caches the replies of forwarded commands. If the home
     /// partition cannot use the numbers of some receipts, nothing changes, and the verdict is `Otherwise` with their
-    /// positions as `Number` results. Receipts need feature level 5 and all rights.
+    /// positions as `Number` results. Receipts need feature level 5 and all rights. If a key of another partition is busy,
+    /// the answer may be [`Answer::NeverApplies`].
     CommitFor(Transaction, CommitOptions, Vec<Receipt>),
 }
 

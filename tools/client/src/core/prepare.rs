@@ -100,6 +100,8 @@ impl Client {
         if options.is_immediate && matches!(outcome, Err(Error::Refused(Refusal::Malformed))) {
             self.old_leaders_until = now + OLD_LEADER_TIME;
         }
+        let is_optimistic =
+            self.ops.get_mut(parent).and_then(Op::coordinator).is_some_and(|it| it.is_optimistic());
         let Some(participants) = self.participants(parent) else { return };
         let Some(range) = participants.end_prepare(key, op.may_be_appended()) else { return };
         let outcome = match outcome {
@@ -114,6 +116,16 @@ impl Client {
             }
             Err(error @ Error::Refused(Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden)) => {
                 Err(error)
+            }
+            // Whoever holds the key will probably change it, and waiting would take a round trip per partition.
+            Err(Error::Refused(Refusal::Overloaded)) if may_fall_back && is_optimistic => {
+                let releases = self
+                    .ops
+                    .get_mut(parent)
+                    .and_then(Op::coordinator)
+                    .map(|it| it.end_turn(self.map.as_ref()));
+                self.send_releases(now, releases.unwrap_or_default());
+                Ok(Answer::NeverApplies)
             }
             Err(error) if may_fall_back => {
                 participants.locking = Locking::Interrupted;

@@ -45,10 +45,14 @@ impl Batch {
         };
         // A job has the earliest deadline of its units, which must not take much time from the others.
         let [first, own] = [deadline, unit.deadline].map(|at| at.saturating_since(now));
+        // Across partitions, a commit of its own would cost a unit more time than the earlier deadline does.
+        let is_in_time = first.abs_diff(own) <= first.max(own) / DEADLINE_SPREAD_SHARE
+            || first.max(own) <= 2 * first.min(own)
+                && backend.client.map().is_some_and(|map| unit.spans_partitions(map));
         let fits = self.units == 0
             || joint.units <= units_max
                 && joint.key_uses <= BATCH_KEYS_MAX
-                && first.abs_diff(own) <= first.max(own) / DEADLINE_SPREAD_SHARE
+                && is_in_time
                 && (anchor.is_none() || anchor == joint.anchor)
                 && !(joint.has_watches && joint.anchor.is_some());
         if fits {

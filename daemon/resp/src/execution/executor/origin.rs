@@ -10,8 +10,18 @@ use crate::execution::unit::{Done, Step, Unit};
 
 /// A unit's timeout divided by this is kept for its report's way back, and for fencing it if none comes.
 const RETURN_SHARE: u32 = 8;
+/// A unit may need two executors, and each may lack its scripts. After one more decline it runs at its origin.
+const DECLINES_MAX: u8 = 4;
 
 impl Executor {
+    /// Whether a unit that was to run here has turned out to belong to another daemon.
+    pub(super) fn belongs_elsewhere(&mut self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        let anchor = self.routes.anchor(now, backend, unit, |key| {
+            if unit.is_queued { unit.is_contested || unit.busy_keys != 0 } else { self.queues.is_busy(key) }
+        });
+        anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.leads(group))
+    }
+
     /// Sends a unit to the leader of its anchor.
     pub(super) fn forward(&mut self, now: Instant, backend: &mut Backend, unit: Unit, with_sources: bool) {
         let key = unit.anchor.as_deref().cloned().unwrap_or_default();
@@ -80,9 +90,10 @@ impl Executor {
 
     /// Continues with a unit that has had no effect, and whose number no executor holds any more.
     fn on_declined(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, reason: Decline) {
-        let was_declined = std::mem::replace(&mut unit.was_declined, true);
+        unit.declines += 1;
+        let may_leave = unit.declines < DECLINES_MAX;
         match reason {
-            Decline::NeedsSource if !was_declined && !self.cancelled.contains(&unit.owner) => {
+            Decline::NeedsSource if may_leave && !self.cancelled.contains(&unit.owner) => {
                 return self.forward(now, backend, unit, true);
             }
             Decline::Incompatible => {
@@ -91,7 +102,7 @@ impl Executor {
             Decline::Spans | Decline::Publishes => self.routes.expect(now, &unit, reason),
             Decline::NeedsSource | Decline::Other => {}
         }
-        unit.stays = was_declined || reason != Decline::Spans;
+        (unit.stays, unit.is_contested) = (!may_leave || reason != Decline::Spans, true);
         self.retry(now, backend, unit);
     }
 }

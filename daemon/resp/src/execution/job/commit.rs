@@ -180,10 +180,13 @@ impl Job {
         }
         match outcome? {
             // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
-            Answer::NeverApplies if self.has_turn() && self.evaluation.writers.len() > 1 => {
+            Answer::NeverApplies
+                if self.has_turn() && self.evaluation.writers.len() > 1 && !self.absences().is_empty() =>
+            {
                 Err(Failure::Unmergeable)
             }
-            // A guard also fails for a write that turns out to change nothing, so only the next read may abort `EXEC`.
+            // A key was busy, or a guard failed. That also happens for a write that turns out to change nothing, so only the
+            // next read may abort `EXEC`.
             Answer::NeverApplies => {
                 self.conflicts += 1;
                 Ok(self.take_turn(cx))
