@@ -192,6 +192,8 @@ pub struct Remote {
     pub last_heard: Instant,
     /// Smoothed round trip; 100 ms before the first sample.
     pub srtt: Duration,
+    /// The shortest round trip so far, which load does not inflate; zero before the first sample.
+    pub min_rtt: Duration,
     /// Variation of the round trip.
     pub rttvar: Duration,
     /// Inbound loss rate in parts per million, estimated from gaps in packet numbers. Unchanged while nothing arrives.

@@ -302,9 +302,11 @@ impl Group {
         self.replica.hint()
     }
 
-    /// Adapts timeouts to the network. `rtt` is the round trip to the nearest majority. `backlog` is the queueing delay
-    /// caused by other groups, which must not count as a stall of this leader.
-    pub fn set_delays(&mut self, rtt: Duration, backlog: Duration) {
+    /// Adapts timeouts and read rounds to the network. `rtt` and `min_rtt` are the smoothed and the shortest round trip to
+    /// the nearest majority. `backlog` is the queueing delay caused by other groups, which must not count as a stall of
+    /// this leader.
+    pub fn set_delays(&mut self, rtt: Duration, min_rtt: Duration, backlog: Duration) {
+        self.requests.set_min_rtt(min_rtt);
         self.replica.set_delays(rtt, backlog);
     }
 
@@ -422,7 +424,7 @@ impl Group {
         prefetch::accepted_lookups(&self.replica, len)
     }
 
-    /// The key lookups to prefetch when the current read round is confirmed. Empty for a long batch, which the replica
+    /// The key lookups to prefetch when the oldest read round is confirmed. Empty for a long batch, which the replica
     /// prefetches itself.
     pub(crate) fn confirmed_lookups(&self) -> impl Iterator<Item = Lookup<'_>> {
         prefetch::confirmed_lookups(&self.replica, self.requests.reads_in_round())

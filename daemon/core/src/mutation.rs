@@ -65,6 +65,8 @@ mutations! {
         ReadUnconfirmed,
         /// Reads: a read is confirmed by a heartbeat round that started before the read arrived.
         ReadNonceReused,
+        /// Reads: the confirmation of a round also serves the rounds that began after it.
+        LaterRoundsConfirmed,
         /// Reads: a voter confirms a leader check although it has promised a newer ballot.
         CheckIgnoresBallot,
         /// Reads: a new leader answers before it knows what its predecessors have decided.

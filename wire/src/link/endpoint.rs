@@ -162,6 +162,7 @@ impl Endpoint {
             addr: link.addr,
             last_heard: link.last_heard,
             srtt: rtt.smoothed(),
+            min_rtt: rtt.min().unwrap_or_default(),
             rttvar: rtt.variation(),
             loss_ppm: path.map_or(0, |path| path.received.loss_ppm()),
             established: path.is_some(),

@@ -77,7 +77,6 @@ impl Rtt {
     }
 
     /// The shortest round trip seen.
-    #[cfg(test)]
     pub(super) fn min(&self) -> Option<Duration> {
         (self.min < u64::MAX).then(|| span(self.min))
     }

@@ -255,7 +255,7 @@ impl Group {
 
     /// Whether reads still wait for confirmations of `check`. Those that arrive after a majority's can be dropped.
     pub fn awaits_confirmation(&self, check: &LeaderCheck) -> bool {
-        self.requests.read_nonce() == Some(check.nonce)
+        self.requests.has_read_round(check.nonce)
     }
 
     /// Handles a voter's confirmation of this leader's check.

@@ -3,10 +3,14 @@
 //! A read waits for a heartbeat round that started after the read arrived. If a majority replies that it has promised
 //! this leader's ballot, no newer leader can have decided anything before the round began. Many reads share a round. A
 //! leader with a lease skips the round, and serves pending reads at the end of the loop iteration.
+//!
+//! Rounds overlap if the majority is far away, so that a read need not wait for the end of the previous round.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
@@ -23,6 +27,16 @@ const READS_LIMIT: usize = 65_536;
 const READS_BYTES: usize = 8 << 20;
 /// The bytes charged for a count query, which costs about as much as a page of this size.
 const COUNT_BYTES: usize = 16 << 10;
+
+/// The shortest round trip at which rounds overlap. Below it, processors limit the rate of reads, and one round at a
+/// time makes the largest batches.
+const OVERLAP_RTT_MIN: Duration = Duration::from_micros(250);
+/// The number of rounds in flight that may begin without a pause.
+const BURST_ROUNDS: usize = 8;
+/// The number of further rounds. They are spread over a round trip, so that a burst of reads cannot use them all up.
+const PACED_ROUNDS: u32 = 8;
+/// Maximum rounds in flight per group.
+const ROUNDS_LIMIT: usize = BURST_ROUNDS + PACED_ROUNDS as usize;
 
 /// The largest capacity, in reads, of a queue that is kept for the next round.
 const REUSED_MAX: usize = 64;
@@ -102,7 +116,7 @@ pub(super) struct Read {
     pub(super) target: Target,
 }
 
-/// Reads whose round is confirmed.
+/// Reads that are confirmed together.
 #[derive(Debug)]
 pub(super) struct Asked {
     /// The decided index when the round began.
@@ -113,19 +127,25 @@ pub(super) struct Asked {
 #[derive(Debug)]
 struct Round {
     nonce: u64,
-    at: LogIndex,
+    began: Instant,
+    asked: Asked,
 }
 
 /// The reads of one group at its leader.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// Reads that arrived after the current round began, and need the next one.
+    /// Reads that arrived after the latest round began, and need the next one.
     waiting: VecDeque<Read>,
-    /// Reads that the current round will confirm.
-    asked: VecDeque<Read>,
-    /// Bytes charged for `waiting` and `asked` together.
+    /// The rounds in flight, oldest first.
+    rounds: VecDeque<Round>,
+    /// An empty queue, kept for its allocation.
+    spare: VecDeque<Read>,
+    /// The number of reads in `waiting` and `rounds` together.
+    count: usize,
+    /// Bytes charged for those reads.
     bytes: usize,
-    round: Option<Round>,
+    /// The shortest round trip to a majority.
+    min_rtt: Duration,
 }
 
 impl Reads {
@@ -136,16 +156,20 @@ impl Reads {
     /// If the queue is full.
     pub(super) fn push(&mut self, read: Read, late: bool) -> Result<(), Read> {
         let bytes = self.bytes + read.target.bytes();
-        if self.waiting.len() + self.asked.len() >= READS_LIMIT || bytes > READS_BYTES {
+        if self.count >= READS_LIMIT || bytes > READS_BYTES {
             return Err(read);
         }
         self.bytes = bytes;
-        if late && self.round.is_some() {
-            self.asked.push_back(read);
-        } else {
-            self.waiting.push_back(read);
+        self.count += 1;
+        match self.rounds.back_mut() {
+            Some(round) if late => round.asked.reads.push_back(read),
+            _ => self.waiting.push_back(read),
         }
         Ok(())
+    }
+
+    pub(super) const fn set_min_rtt(&mut self, min_rtt: Duration) {
+        self.min_rtt = min_rtt;
     }
 
     /// Whether reads wait for a round that has not begun.
@@ -153,51 +177,55 @@ impl Reads {
         !self.waiting.is_empty()
     }
 
-    /// The nonce of the round in progress.
-    pub(super) fn nonce(&self) -> Option<u64> {
-        self.round.as_ref().map(|round| round.nonce)
+    /// Whether the round with this nonce is in flight.
+    pub(super) fn has_round(&self, nonce: u64) -> bool {
+        self.rounds.iter().any(|round| round.nonce == nonce)
     }
 
-    /// The reads that the current round covers.
-    pub(super) const fn asked(&self) -> &VecDeque<Read> {
-        &self.asked
+    /// The reads that the oldest round covers.
+    pub(super) fn asked(&self) -> &VecDeque<Read> {
+        self.rounds.front().map_or(&self.spare, |round| &round.asked.reads)
     }
 
     /// Takes the waiting reads without a round, for a leader that has a lease.
     pub(super) fn take_waiting(&mut self, at: LogIndex) -> Asked {
         let reads = core::mem::take(&mut self.waiting);
-        self.taken(at, reads)
+        self.taken(Asked { at, reads })
     }
 
-    fn taken(&mut self, at: LogIndex, reads: VecDeque<Read>) -> Asked {
-        self.bytes -= reads.iter().map(|read| read.target.bytes()).sum::<usize>();
-        Asked { at, reads }
+    fn taken(&mut self, asked: Asked) -> Asked {
+        self.count -= asked.reads.len();
+        self.bytes -= asked.reads.iter().map(|read| read.target.bytes()).sum::<usize>();
+        asked
     }
 
-    /// Whether reads are waiting and no round is in progress. A round with lost replies is not repeated, because
-    /// replies to any later heartbeat confirm it too.
-    pub(super) fn wants_round(&self) -> bool {
-        self.round.is_none() && !self.waiting.is_empty()
+    /// Whether reads are waiting and another round may begin. A refusal needs no timer, because the end of a round in
+    /// flight flushes the group. A round with lost replies is not repeated, because replies to any later heartbeat
+    /// confirm it too.
+    pub(super) fn wants_round(&self, now: Instant) -> bool {
+        let may_follow = |latest: &Round| {
+            self.min_rtt >= OVERLAP_RTT_MIN
+                && self.rounds.len() < ROUNDS_LIMIT
+                && (self.rounds.len() < BURST_ROUNDS || now >= latest.began + self.min_rtt / PACED_ROUNDS)
+        };
+        self.has_waiting() && self.rounds.back().is_none_or(may_follow)
     }
 
-    /// Starts a round that covers all reads received so far.
-    pub(super) fn begin(&mut self, nonce: u64, at: LogIndex) {
-        assert!(self.asked.is_empty(), "only one read round is in progress at a time");
-        core::mem::swap(&mut self.asked, &mut self.waiting);
-        self.round = Some(Round { nonce, at });
+    /// Starts a round that covers the waiting reads.
+    pub(super) fn begin(&mut self, now: Instant, nonce: u64, at: LogIndex) {
+        let reads = core::mem::replace(&mut self.waiting, core::mem::take(&mut self.spare));
+        self.rounds.push_back(Round { nonce, began: now, asked: Asked { at, reads } });
     }
 
-    /// Takes the reads that may be served now that a majority has answered the heartbeat with this nonce.
-    pub(super) fn confirmed(&mut self, nonce: u64) -> Option<Asked> {
-        let round = self.round.take_if(|round| round.nonce == nonce)?;
-        let reads = core::mem::take(&mut self.asked);
-        Some(self.taken(round.at, reads))
+    /// Ends the oldest round, and returns its reads.
+    pub(super) fn take_oldest_round(&mut self) -> Option<Asked> {
+        self.rounds.pop_front().map(|round| self.taken(round.asked))
     }
 
     /// Keeps the allocation of a queue whose reads have been served.
     pub(super) fn reuse(&mut self, empty: VecDeque<Read>) {
         let unallocated =
-            [&mut self.waiting, &mut self.asked].into_iter().find(|queue| queue.capacity() == 0);
+            [&mut self.waiting, &mut self.spare].into_iter().find(|queue| queue.capacity() == 0);
         if let Some(queue) = unallocated.filter(|_| empty.capacity() <= REUSED_MAX) {
             *queue = empty;
         }
@@ -205,9 +233,9 @@ impl Reads {
 
     /// Removes all pending reads, when this replica stops leading.
     pub(super) fn drain(&mut self) -> impl Iterator<Item = Read> + use<> {
-        self.round = None;
-        self.bytes = 0;
-        core::mem::take(&mut self.asked).into_iter().chain(core::mem::take(&mut self.waiting))
+        (self.count, self.bytes) = (0, 0);
+        let asked = core::mem::take(&mut self.rounds).into_iter().flat_map(|round| round.asked.reads);
+        asked.chain(core::mem::take(&mut self.waiting))
     }
 }
 
@@ -216,23 +244,28 @@ mod tests {
     use super::*;
 
     fn read(id: u64, bytes: usize) -> Read {
-        let reply_to = ReplyTo { handle: [1, 0], forwarded: false, received: haystack_wire::Instant::ZERO };
+        let reply_to = ReplyTo { handle: [1, 0], forwarded: false, received: Instant::ZERO };
         Read { reply_to, id, target: Target::Get(Bytes::from(vec![b'k'; bytes])) }
     }
 
     #[test]
-    fn read_round_covers_only_earlier_reads_and_needs_its_own_nonce() {
-        let mut reads = Reads::default();
-        reads.push(read(1, 1), false).unwrap();
-        assert!(reads.wants_round());
-        reads.begin(7, LogIndex(3));
-        reads.push(read(2, 1), false).unwrap();
-        assert!(!reads.wants_round(), "one round at a time");
-        assert!(reads.confirmed(6).is_none(), "an earlier round's nonce");
-        let asked = reads.confirmed(7).unwrap();
-        assert_eq!((asked.at, asked.reads.len(), asked.reads[0].id), (LogIndex(3), 1, 1));
-        assert!(reads.wants_round(), "a later read needs its own round");
-        assert!(reads.confirmed(7).is_none(), "a round confirms once");
+    fn rounds_are_paced_after_a_burst_and_bounded() {
+        let (mut reads, pause) = (Reads::default(), Duration::from_millis(1));
+        reads.set_min_rtt(pause * PACED_ROUNDS);
+        let mut now = Instant::ZERO;
+        for (step, rounds) in
+            [(Duration::ZERO, BURST_ROUNDS), (pause / 50, BURST_ROUNDS + 2), (pause, ROUNDS_LIMIT)]
+        {
+            for id in 0..100 {
+                now += step;
+                reads.push(read(id, 1), false).unwrap();
+                if reads.wants_round(now) {
+                    reads.begin(now, id, LogIndex(0));
+                }
+            }
+            assert_eq!(reads.rounds.len(), rounds);
+        }
+        assert_eq!(reads.drain().count(), 300);
     }
 
     #[test]
@@ -241,8 +274,8 @@ mod tests {
         let long = READS_BYTES / 4;
         (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());
         assert_eq!(reads.push(read(4, 1), false).unwrap_err().id, 4);
-        reads.begin(1, LogIndex(0));
-        assert_eq!(reads.confirmed(1).unwrap().reads.len(), 4);
+        reads.begin(Instant::ZERO, 1, LogIndex(0));
+        assert_eq!(reads.take_oldest_round().unwrap().reads.len(), 4);
         reads.push(read(5, long), false).unwrap();
         assert_eq!(reads.drain().count(), 1);
         (0..4).for_each(|id| reads.push(read(id, long), false).unwrap());

@@ -135,11 +135,15 @@ impl Requests {
         self.watchers.slots()
     }
 
-    pub(super) fn read_nonce(&self) -> Option<u64> {
-        self.reads.nonce()
+    pub(super) fn has_read_round(&self, nonce: u64) -> bool {
+        self.reads.has_round(nonce)
     }
 
-    pub(super) const fn reads_in_round(&self) -> &VecDeque<Read> {
+    pub(super) const fn set_min_rtt(&mut self, min_rtt: Duration) {
+        self.reads.set_min_rtt(min_rtt);
+    }
+
+    pub(super) fn reads_in_round(&self) -> &VecDeque<Read> {
         self.reads.asked()
     }
 
@@ -534,17 +538,20 @@ impl Requests {
             self.serve(cx, asked);
             return false;
         }
-        if !self.reads.wants_round() {
+        if !self.reads.wants_round(cx.now) {
             return false;
         }
         let Some(nonce) = cx.replica.read_round(cx.now) else { return false };
-        self.reads.begin(nonce, cx.replica.broadcast.decided());
+        self.reads.begin(cx.now, nonce, cx.replica.broadcast.decided());
         true
     }
 
-    /// Serves the reads of the round with this nonce.
+    /// Serves the reads of the round with this nonce, and of earlier rounds. The reads of later rounds may have arrived
+    /// after the majority answered, and after another leader's write.
     pub(super) fn on_confirmed(&mut self, cx: &mut Context<'_>, nonce: u64) {
-        if let Some(asked) = self.reads.confirmed(nonce) {
+        while (self.has_read_round(nonce) || mutated!(cx.replica, LaterRoundsConfirmed))
+            && let Some(asked) = self.reads.take_oldest_round()
+        {
             self.serve(cx, asked);
         }
     }

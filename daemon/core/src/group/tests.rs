@@ -14,6 +14,7 @@ use super::*;
 
 mod backups;
 mod leases;
+mod read_rounds;
 mod splits;
 mod turns;
 

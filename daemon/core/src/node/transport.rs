@@ -490,19 +490,21 @@ impl Transport {
         self.link_to(node).map(|link| self.endpoint.capacity(link, Class::Bulk))
     }
 
-    /// The round-trip time and the queueing delay to the slowest voter of the fastest majority that includes this node.
-    pub(super) fn majority_delays(&self, voters: &[NodeId]) -> [Duration; 2] {
+    /// The smoothed round trip, the shortest round trip and the queueing delay to the slowest voter of the fastest
+    /// majority that includes this node.
+    pub(super) fn majority_delays(&self, voters: &[NodeId]) -> [Duration; 3] {
         let links = voters.iter().filter(|node| **node != self.me).filter_map(|node| self.link_to(*node));
-        let (mut rtts, mut backlogs): (Vec<Duration>, Vec<Duration>) = links
+        let mut delays: Vec<[Duration; 3]> = links
             .filter_map(|link| {
-                Some((self.endpoint.remote(link)?.srtt, self.endpoint.backlog(link, Class::Broadcast)))
+                let remote = self.endpoint.remote(link)?;
+                Some([remote.srtt, remote.min_rtt, self.endpoint.backlog(link, Class::Broadcast)])
             })
-            .unzip();
+            .collect();
         // A majority of n is this node and n / 2 others.
         let rank = (voters.len() / 2).saturating_sub(1);
-        [&mut rtts, &mut backlogs].map(|times| {
-            times.sort_unstable();
-            times.get(rank).or(times.last()).copied().unwrap_or_default()
+        std::array::from_fn(|kind| {
+            delays.sort_unstable_by_key(|link| link[kind]);
+            delays.get(rank).or(delays.last()).map_or(Duration::ZERO, |link| link[kind])
         })
     }
 

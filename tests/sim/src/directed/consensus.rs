@@ -204,6 +204,7 @@ pub(super) fn a_source_that_falls_silent(mutations: Mutations) -> Check {
 /// A read must not be confirmed by a heartbeat round that began before the read arrived.
 pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
+    script.overlap_read_rounds(0);
     script.write(0, 1)?;
     script.filter(|packet| {
         hold_if(

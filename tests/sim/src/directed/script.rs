@@ -101,6 +101,12 @@ impl Script {
         self.hosts[replica].group.as_ref().expect("scripts never drop a replica")
     }
 
+    /// Reports a round trip to this replica that is long enough for its read rounds to overlap.
+    pub(super) fn overlap_read_rounds(&mut self, replica: usize) {
+        let group = self.hosts[replica].group.as_mut().expect("scripts never drop a replica");
+        group.set_delays(STEP, STEP, Duration::ZERO);
+    }
+
     /// Connects these replicas to each other, and cuts all other links.
     pub(super) fn link_only(&mut self, linked: &[usize]) {
         self.network.connect(self.hosts.len(), |a, b| linked.contains(&a) && linked.contains(&b));

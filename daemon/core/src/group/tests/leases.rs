@@ -25,7 +25,7 @@ fn ask(three: &mut Three) -> Sink {
 }
 
 /// Submits a GET to the leader, flushes, and returns the outputs.
-fn read(three: &mut Three) -> Sink {
+pub(super) fn read(three: &mut Three) -> Sink {
     let mut sink = ask(three);
     three.groups[0].flush(three.now, &mut sink);
     sink
