@@ -11,11 +11,7 @@ use crate::process;
 
 /// The path of an executable in the same directory as this program.
 pub(crate) fn program(name: &str) -> Result<PathBuf, String> {
-    let path = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name);
-    if !path.is_file() {
-        return Err(format!("{} does not exist; build it first", path.display()));
-    }
-    Ok(path)
+    process::program_in(None, name)
 }
 
 /// A local cluster that is stopped on drop.

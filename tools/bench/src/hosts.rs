@@ -1,12 +1,19 @@
 //! Where the servers of a measurement run: on loopback, or on three hosts that are network namespaces.
 
+mod delay;
+
+use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use haystack_e2e::{Place, ports};
+use rustix::thread::move_into_link_name_space;
+use tun_tap::{Iface, Mode};
 
 use crate::process::Process;
 
@@ -14,6 +21,9 @@ use crate::process::Process;
 pub(crate) const HOSTS: u16 = 3;
 /// The environment variable that tells this program that it has already been re-executed in its own namespaces.
 const INSIDE: &str = "HAYSTACK_BENCH_UNSHARED";
+/// A private file system in memory, once the hosts exist. `ip netns` stores named namespaces there.
+pub(crate) const SCRATCH: &str = "/run";
+const SLOW_SYNC: &str = "/run/slow_sync.so";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosts {
@@ -21,13 +31,14 @@ pub(crate) enum Hosts {
     /// One network namespace per host. Veth pairs with an MTU of 1,500 bytes connect the hosts to a bridge in the
     /// clients' namespace.
     Namespaces,
+    /// One network namespace per host, with delayed packets between them, and delayed syncs. Clients [`enter`] a zone.
+    Zones,
 }
 
 impl Hosts {
-    /// Re-executes this program in new network and mount namespaces, and creates the hosts there. The kernel removes
-    /// all the namespaces when the program exits.
-    pub(crate) fn unshare() -> Result<Self, String> {
-        if std::env::var_os(INSIDE).is_none() {
+    /// Re-executes this program in new network and mount namespaces. The kernel removes them when the program exits.
+    fn isolate() -> Result<(), String> {
+        if !is_unshared() {
             let program = std::env::current_exe().map_err(|error| error.to_string())?;
             let error = Command::new("unshare")
                 .args((!rustix::process::geteuid().is_root()).then_some("--map-root-user"))
@@ -38,8 +49,41 @@ impl Hosts {
                 .exec();
             return Err(format!("unshare: {error}; install util-linux"));
         }
-        // Mount a private `/run`, because `ip netns` stores named namespaces as files there.
-        execute("mount", &["-t", "tmpfs", "hosts", "/run"], "")?;
+        execute("mount", &["-t", "tmpfs", "hosts", SCRATCH], "")
+    }
+
+    /// Re-executes this program, creates [`Self::Zones`], and leaves the calling thread in one of them.
+    pub(crate) fn create_zones(round_trip: Duration, sync: Duration) -> Result<(), String> {
+        Self::isolate()?;
+        let define = format!("-DSYNC_NS={}", sync.as_nanos());
+        execute(
+            "cc",
+            &["-shared", "-fPIC", &define, "-o", SLOW_SYNC, "-xc", "-"],
+            include_str!("hosts/slow_sync.c"),
+        )?;
+        let mut devices = Vec::new();
+        for zone in 0..HOSTS {
+            execute("ip", &["netns", "add", &format!("n{zone}")], "")?;
+            enter(zone)?;
+            let device = Iface::without_packet_info("zone", Mode::Tun)
+                .and_then(|device| device.set_non_blocking().map(|()| device));
+            devices.push(device.map_err(|error| format!("/dev/net/tun: {error}; run this as root"))?);
+            let (ip, mtu, queue) = (Self::Zones.addr(zone, 0).ip(), delay::MTU, delay::PACKETS_MAX);
+            let lines = format!(
+                "link set lo up\naddress add {ip}/24 dev zone\nlink set zone mtu {mtu} txqueuelen {queue} up\n"
+            );
+            execute("ip", &["-batch", "-"], &lines)?;
+        }
+        std::thread::spawn(move || {
+            let Err(error) = delay::carry(&devices, round_trip / 2);
+            eprintln!("the zones are disconnected: {error}");
+        });
+        Ok(())
+    }
+
+    /// Re-executes this program, and creates [`Self::Namespaces`].
+    pub(crate) fn unshare() -> Result<Self, String> {
+        Self::isolate()?;
         let mut switch = "link set lo up\nlink add name switch up type bridge\n".to_owned();
         switch += "address add 10.77.0.254/24 dev switch\n";
         for host in 0..HOSTS {
@@ -60,6 +104,7 @@ impl Hosts {
         match self {
             Self::Loopback => "loopback",
             Self::Namespaces => "network namespaces, MTU 1500",
+            Self::Zones => "zones",
         }
     }
 
@@ -67,7 +112,7 @@ impl Hosts {
     pub(crate) fn addr(self, server: u16, port: u16) -> SocketAddr {
         let ip = match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
-            Self::Namespaces => Ipv4Addr::new(10, 77, 0, 1 + (server % HOSTS) as u8),
+            Self::Namespaces | Self::Zones => Ipv4Addr::new(10, 77, 0, 1 + (server % HOSTS) as u8),
         };
         SocketAddr::from((ip, port))
     }
@@ -95,11 +140,24 @@ impl Hosts {
     ) -> io::Result<Process> {
         match self {
             Self::Loopback => Process::start(program, shape),
-            Self::Namespaces => Process::start(Path::new("nsenter"), |command| {
+            Self::Namespaces | Self::Zones => Process::start(Path::new("nsenter"), |command| {
+                command.envs((self == Self::Zones).then_some(("LD_PRELOAD", SLOW_SYNC)));
                 shape(command.arg(format!("--net=/run/netns/n{}", server % HOSTS)).arg(program));
             }),
         }
     }
+}
+
+/// Whether this program has been re-executed in its own namespaces.
+pub(crate) fn is_unshared() -> bool {
+    std::env::var_os(INSIDE).is_some()
+}
+
+/// Moves the calling thread to zone `zone % HOSTS`. Its existing sockets stay where they are.
+pub(crate) fn enter(zone: u16) -> Result<(), String> {
+    let path = format!("/run/netns/n{}", zone % HOSTS);
+    let entered = File::open(&path).and_then(|file| Ok(move_into_link_name_space(file.as_fd(), None)?));
+    entered.map_err(|error| format!("{path}: {error}"))
 }
 
 /// The resident memory in MB of the host whose servers use the most in total.
@@ -118,6 +176,6 @@ fn execute(program: &str, args: &[&str], input: &str) -> Result<(), String> {
     match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("cannot create the hosts: {program}: {status}")),
-        Err(error) => Err(format!("{program}: {error}; install iproute2 and mount")),
+        Err(error) => Err(format!("{program}: {error}; install gcc, iproute2 and mount")),
     }
 }

@@ -39,6 +39,7 @@ mod transfer;
 mod turns;
 mod variants;
 mod watch;
+mod zones;
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
@@ -73,6 +74,8 @@ enum Command {
     Operations(OperationsOptions),
     /// Compare the Redis port with Redis, on strings, collections and job queues; Redis and redis-benchmark must be installed
     Redis(redis_port::Options),
+    /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
+    Zones(zones::Options),
     /// Measure Redis transactions and scripts that compete for a few keys
     Contention(ContentionOptions),
     /// Measure what ten open status pages cost a loaded cluster
@@ -303,6 +306,7 @@ fn main() -> ExitCode {
             operations::run(options.dir.as_deref(), options.port, Duration::from_secs_f64(options.duration))
         }
         Command::Redis(options) => redis_port::run(&options),
+        Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
         Command::Contention(options) => {
             contention::run(&options.dir, options.port, Duration::from_secs_f64(options.duration))
         }

@@ -18,6 +18,7 @@ use crate::process::Process;
 use crate::report::Measured;
 use crate::watch::{Audience, Watched};
 pub(crate) use drive::{Operation, Shape};
+pub(crate) use redis::command;
 
 /// The start-up timeout. etcd elects a leader within two seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -69,7 +70,8 @@ impl Other {
         self.start_in(Hosts::Loopback, parent, port, true)
     }
 
-    fn start_in(
+    /// Starts the system with its files in `parent`. If `durable`, it syncs every write.
+    pub(crate) fn start_in(
         self,
         hosts: Hosts,
         parent: &Path,
@@ -121,7 +123,7 @@ pub(crate) struct Running {
     pub(crate) version: String,
     /// The addresses of the Redis primaries or of the etcd members.
     servers: Vec<SocketAddr>,
-    processes: Vec<Process>,
+    pub(crate) processes: Vec<Process>,
     _directory: TempDir,
 }
 

@@ -12,6 +12,16 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The path of an executable in `dir`, or else beside this program.
+pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Result<PathBuf, String> {
+    let beside = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name);
+    let path = dir.map_or(beside, |dir| dir.join(name));
+    if !path.is_file() {
+        return Err(format!("{} does not exist; build it first", path.display()));
+    }
+    Ok(path)
+}
+
 /// A child process that is terminated when this handle is dropped or the benchmark is killed.
 #[derive(Debug)]
 pub(crate) struct Process(pub(crate) Child);

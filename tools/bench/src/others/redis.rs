@@ -86,7 +86,7 @@ impl Dialect for Resp {
 }
 
 /// Appends a command.
-fn command(words: &[&[u8]], out: &mut Vec<u8>) {
+pub(crate) fn command(words: &[&[u8]], out: &mut Vec<u8>) {
     out.extend_from_slice(format!("*{}\r\n", words.len()).as_bytes());
     for word in words {
         out.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -166,6 +166,8 @@ impl Servers<'_> {
                 if self.durable { "yes" } else { "no" },
                 "--appendfsync",
                 "always",
+                "--auto-aof-rewrite-percentage",
+                "0",
             ]);
             command
                 .args(["--protected-mode", "no", "--repl-diskless-sync-delay", "0", "--dir"])

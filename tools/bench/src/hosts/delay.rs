@@ -1,0 +1,61 @@
+//! Carries IPv4 packets between TUN devices after a fixed delay. Unlike netem, this works on every kernel.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::io::{self, ErrorKind};
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token};
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
+};
+use tun_tap::Iface;
+
+/// Jumbo frames, as between the zones of a cloud.
+pub(super) const MTU: usize = 9000;
+/// Packets in flight. Any more are dropped.
+pub(super) const PACKETS_MAX: usize = 16_384;
+/// The offset of the destination address's last byte, which is the device's index plus one.
+const DESTINATION: usize = 19;
+
+/// Runs until a system call fails. The devices must be non-blocking.
+#[expect(clippy::disallowed_methods, reason = "the delay is in real time")]
+pub(super) fn carry(devices: &[Iface], delay: Duration) -> io::Result<Infallible> {
+    // The poller's own timeout counts whole milliseconds.
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::CLOEXEC)?;
+    let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(devices.len() + 1));
+    for (token, fd) in devices.iter().map(Iface::as_raw_fd).chain([timer.as_raw_fd()]).enumerate() {
+        poll.registry().register(&mut SourceFd(&fd), Token(token), Interest::READABLE)?;
+    }
+    let (mut packets, mut buffer) = (VecDeque::new(), [0; MTU]);
+    loop {
+        match poll.poll(&mut events, None) {
+            Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
+            _ => {}
+        }
+        for device in events.iter().filter_map(|event| devices.get(event.token().0)) {
+            while let Ok(len) = device.recv(&mut buffer) {
+                let to = devices.get(usize::from(buffer[DESTINATION].wrapping_sub(1)));
+                if let Some(to) = to.filter(|_| buffer[0] >> 4 == 4 && packets.len() < PACKETS_MAX) {
+                    packets.push_back((Instant::now() + delay, to, buffer[..len].to_vec()));
+                }
+            }
+        }
+        while let Some((due, to, packet)) = packets.front() {
+            let left = due.saturating_duration_since(Instant::now());
+            if !left.is_zero() {
+                let it_value = left.try_into().map_err(io::Error::other)?;
+                timerfd_settime(
+                    &timer,
+                    TimerfdTimerFlags::empty(),
+                    &Itimerspec { it_value, it_interval: Timespec::default() },
+                )?;
+                break;
+            }
+            to.send(packet)?;
+            packets.pop_front();
+        }
+    }
+}

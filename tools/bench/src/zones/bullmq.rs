@@ -1,0 +1,57 @@
+//! Runs one BullMQ worker per zone. The processes last for all measurements, so that their JIT compilers stay warm.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use super::Fallible;
+use super::clients::{Load, Outcome};
+use crate::hosts::{HOSTS, Hosts};
+use crate::process::Process;
+
+const SETUP: &str = ". tests/clients/setup.sh >&2";
+
+pub(super) fn install() -> Fallible<()> {
+    let is_installed = Command::new("bash").args(["-ec", SETUP]).status()?.success();
+    Ok(is_installed.then_some(()).ok_or("cannot install BullMQ; run this in the repository's root")?)
+}
+
+#[derive(Default)]
+pub(super) struct BullMq(Vec<Process>);
+
+impl BullMq {
+    /// Fills the queue up to `backlog` jobs, and measures how fast they are processed.
+    pub(super) fn run(&mut self, load: &Load<'_>, backlog: u64, outcome: &mut Outcome) -> Fallible<()> {
+        // An error drops the processes, since their answers may then be out of step.
+        let mut workers = std::mem::take(&mut self.0);
+        for zone in workers.len() as u16..HOSTS.min(load.clients) {
+            workers.push(Hosts::Zones.start(zone, Path::new("bash"), |command| {
+                command.args(["-ec", &format!("{SETUP}; exec node tests/clients/apps/bullmq_zone.js")]);
+                command.stdin(Stdio::piped()).stdout(Stdio::piped());
+            })?);
+        }
+        let (address, millis) = (load.system.address(load.workload), 2 * load.duration.as_millis());
+        ask(&mut workers, outcome, |zone| format!("fill {address} {}", if zone == 0 { backlog } else { 0 }))?;
+        ask(&mut workers, outcome, |zone| {
+            format!("work {address} {} {millis}", (load.clients - zone).div_ceil(HOSTS))
+        })?;
+        self.0 = workers;
+        Ok(())
+    }
+}
+
+/// Sends each zone its request, and adds up the answers.
+fn ask(workers: &mut [Process], outcome: &mut Outcome, request: impl Fn(u16) -> String) -> Fallible<()> {
+    for (stdin, zone) in workers.iter_mut().flat_map(|worker| &mut worker.0.stdin).zip(0..) {
+        writeln!(stdin, "{}", request(zone))?;
+    }
+    outcome.rate = 0.0;
+    for stdout in workers.iter_mut().flat_map(|worker| &mut worker.0.stdout) {
+        let mut line = String::new();
+        BufReader::new(stdout).read_line(&mut line)?;
+        let (rate, errors) = line.trim().split_once(' ').ok_or("a BullMQ process has exited")?;
+        outcome.rate += rate.parse::<f64>()?;
+        outcome.errors += errors.parse::<u64>()?;
+    }
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! The servers in the zones: daemons with the configuration that `haystackctl init` writes, or Valkey.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::str::FromStr;
+use std::time::Duration;
+
+use haystack_e2e::{json, text};
+
+use super::workloads::Workload;
+use super::{Fallible, Options};
+use crate::hosts::{self, HOSTS, Hosts, SCRATCH};
+use crate::others::{Other, Running};
+use crate::process::{self, Process};
+use crate::variants::Partitions;
+
+const FIRST_PORT: u16 = 7000;
+/// Ports per system. A daemon's metrics port is `METRICS` above its other ports.
+const PORTS: u16 = 10;
+const METRICS: u16 = 5;
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A value of `--systems`.
+pub(super) struct Layout {
+    pub(super) name: String,
+    /// `None` for Valkey.
+    partitions: Option<Partitions>,
+    founders: u16,
+    pub(super) grows: bool,
+}
+
+impl FromStr for Layout {
+    type Err = &'static str;
+
+    fn from_str(name: &str) -> Result<Self, Self::Err> {
+        let (partitions, founders, grows) = match name.split_once('x').unwrap_or((name, "3")) {
+            (partitions, "3") => (partitions, HOSTS, false),
+            (partitions, "6") => (partitions, 2 * HOSTS, false),
+            (partitions, "3+3") => (partitions, HOSTS, true),
+            _ => return Err("expected 3, 6 or 3+3 daemons after the `x`"),
+        };
+        let partitions = (name != "valkey").then(|| partitions.parse()).transpose()?;
+        Ok(Self { name: name.to_owned(), partitions, founders, grows })
+    }
+}
+
+pub(super) struct System<'a> {
+    pub(super) layout: &'a Layout,
+    port: u16,
+    /// Daemon `n` is in zone `n % HOSTS`. Clients use the first daemon of their zone.
+    daemons: Vec<Process>,
+    /// A Valkey that syncs every write, and one without persistence for BullMQ, which cannot send WAIT.
+    valkeys: Vec<Running>,
+}
+
+impl<'a> System<'a> {
+    pub(super) fn start(layout: &'a Layout, index: u16, options: &Options) -> Fallible<Self> {
+        let port = FIRST_PORT + index * PORTS;
+        let mut system = Self { layout, port, daemons: Vec::new(), valkeys: Vec::new() };
+        if system.is_valkey() {
+            for (port, durable) in [(port, true), (port + HOSTS, false)] {
+                let valkey = Other::RedisWait.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
+                system.valkeys.push(valkey.ok_or("neither valkey-server nor redis-server is on the PATH")?);
+            }
+            return Ok(system);
+        }
+        system.start_daemons(0..layout.founders, options)?;
+        system.ask("wait --ready", options)?;
+        system.ask("rolling-check --wait", options)?;
+        // A new cluster enables collections shortly after it is ready.
+        let push = |zone| -> Fallible<()> {
+            Ok(redis::cmd("LPUSH").arg("ready").arg(1).exec(&mut system.connect(zone, Workload::Set)?)?)
+        };
+        process::until(PATIENCE, || (0..HOSTS).try_for_each(push).is_ok());
+        (0..HOSTS).try_for_each(push)?;
+        Ok(system)
+    }
+
+    /// Starts a second daemon in each zone, without waiting for it to join.
+    pub(super) fn grow(&mut self, options: &Options) -> Fallible<()> {
+        std::fs::create_dir(self.dir(HOSTS))?;
+        std::fs::copy(self.dir(0) + "/cluster.key", self.dir(HOSTS) + "/cluster.key")?;
+        self.start_daemons(HOSTS..2 * HOSTS, options)
+    }
+
+    /// The directory of the daemons that were started together with daemon `first`.
+    fn dir(&self, first: u16) -> String {
+        format!("{SCRATCH}/{}-{first}", self.port)
+    }
+
+    fn listen(&self, daemon: u16) -> SocketAddr {
+        Hosts::Zones.addr(daemon, self.port + daemon / HOSTS)
+    }
+
+    fn start_daemons(&mut self, numbers: Range<u16>, options: &Options) -> Fallible<()> {
+        let dir = self.dir(numbers.start);
+        let mut init = format!("init --dir {dir}");
+        init.extend((numbers.start > 0).then_some(" --join"));
+        init.extend(options.in_memory.then_some(" --in-memory"));
+        init.extend((0..self.layout.founders).map(|founder| format!(" {}", self.listen(founder))));
+        ctl(&init, options)?;
+        for number in numbers {
+            let (listen, zone) = (self.listen(number), number % HOSTS);
+            let (resp, metrics) = (listen.port(), listen.port() + METRICS);
+            let mut flags = format!(
+                "run --config {dir}/haystackd.toml --state-dir {dir}/{number} --name n{number} --host h{number} --zone z{zone} \
+                 --listen {listen} --advertise {listen} --resp 127.0.0.1:{resp} --metrics 127.0.0.1:{metrics} --log-level error"
+            );
+            flags.extend(self.layout.partitions.map(|partitions| format!(" --partitions {partitions}")));
+            self.daemons.push(Hosts::Zones.start(zone, &program("haystackd", options)?, |command| {
+                command.args(flags.split(' '));
+            })?);
+        }
+        Ok(())
+    }
+
+    fn ask(&self, command: &str, options: &Options) -> Fallible<std::process::Output> {
+        let (address, dir, timeout) = (self.listen(0), self.dir(0), PATIENCE.as_secs());
+        ctl(&format!("--connect {address} --key-file {dir}/admin.key --timeout {timeout} {command}"), options)
+    }
+
+    /// Valkey's version, or how the cluster is divided now.
+    pub(super) fn describe(&self, options: &Options) -> Fallible<String> {
+        if let Some(valkey) = self.valkeys.first() {
+            return Ok(format!("{}, synced with WAIT 1; asynchronous for bullmq", valkey.version));
+        }
+        let status = json(&self.ask("--json status", options)?);
+        let nodes = status["nodes"].as_array().into_iter().flatten();
+        let replicas: Vec<_> = nodes.filter_map(|node| node["replicas"].as_u64()).collect();
+        Ok(format!("replicas per daemon at the end: {replicas:?}"))
+    }
+
+    pub(super) const fn is_valkey(&self) -> bool {
+        self.layout.partitions.is_none()
+    }
+
+    /// The address to which clients connect, which is the same in every zone.
+    pub(super) fn address(&self, workload: Workload) -> SocketAddr {
+        match (self.is_valkey(), workload) {
+            (true, Workload::BullMq) => Hosts::Zones.addr(0, self.port + HOSTS),
+            (true, _) => Hosts::Zones.addr(0, self.port),
+            (false, _) => (Ipv4Addr::LOCALHOST, self.port).into(),
+        }
+    }
+
+    pub(super) fn connect(&self, zone: u16, workload: Workload) -> Fallible<redis::Connection> {
+        hosts::enter(zone)?;
+        let connection =
+            redis::Client::open(format!("redis://{}", self.address(workload)))?.get_connection()?;
+        connection.set_read_timeout(Some(PATIENCE))?;
+        Ok(connection)
+    }
+
+    pub(super) fn processor_time(&self) -> Result<Duration, String> {
+        let valkey = self.valkeys.iter().take(1).flat_map(|valkey| &valkey.processes);
+        self.daemons.iter().chain(valkey).map(|server| process::processor_time(server.0.id())).sum()
+    }
+}
+
+impl Drop for System<'_> {
+    fn drop(&mut self) {
+        // After SIGTERM, a daemon would wait for as long as its groups need it for a majority.
+        self.daemons.iter_mut().for_each(|daemon| drop(daemon.0.kill()));
+    }
+}
+
+fn program(name: &str, options: &Options) -> Result<PathBuf, String> {
+    process::program_in(options.binaries.as_deref(), name)
+}
+
+fn ctl(arguments: &str, options: &Options) -> Fallible<std::process::Output> {
+    let output = Command::new(program("haystackctl", options)?).args(arguments.split(' ')).output()?;
+    if !output.status.success() {
+        return Err(
+            format!("haystackctl {arguments}: {}{}", text(&output.stdout), text(&output.stderr)).into()
+        );
+    }
+    Ok(output)
+}

@@ -1,0 +1,120 @@
+//! The commands of each workload, and the data that they need.
+
+use std::sync::LazyLock;
+
+use redis::{Connection, Script, cmd};
+
+use super::Fallible;
+use crate::daemons::VALUE;
+use crate::hosts::HOSTS;
+
+const LIMIT: &str = "local count = redis.call('INCR', KEYS[1])
+    if count == 1 then redis.call('PEXPIRE', KEYS[1], 60000) end
+    return count";
+/// Takes the next task, follows it to its owner and the owner's plan, and charges the owner.
+const CHAIN: &str = "local task = redis.call('LMOVE', KEYS[1], KEYS[1], 'RIGHT', 'LEFT')
+    local owner = 'owner:' .. redis.call('HGET', 'task:' .. task, 'owner')
+    return redis.call('HINCRBY', owner, 'spent', redis.call('GET', 'plan:' .. redis.call('HGET', owner, 'plan')))";
+static SCRIPTS: LazyLock<[Script; 2]> = LazyLock::new(|| [LIMIT, CHAIN].map(Script::new));
+const TASKS: u32 = 500;
+/// Members per command that fills a sorted set.
+const FILL: u32 = 2000;
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Workload {
+    Get,
+    Set,
+    Hset,
+    Zadd,
+    Zpopmin,
+    Xadd,
+    Multi,
+    Limit,
+    Chain,
+    Brpop,
+    Pipeline,
+    BullMq,
+}
+
+/// Every workload, with its name on the command line.
+pub(super) const WORKLOADS: [(&str, Workload); 12] = [
+    ("get", Workload::Get),
+    ("set", Workload::Set),
+    ("hset", Workload::Hset),
+    ("zadd", Workload::Zadd),
+    ("zpopmin", Workload::Zpopmin),
+    ("xadd", Workload::Xadd),
+    ("rq-multi", Workload::Multi),
+    ("rate-limit", Workload::Limit),
+    ("dependent-reads", Workload::Chain),
+    ("brpop", Workload::Brpop),
+    ("pipeline", Workload::Pipeline),
+    ("bullmq", Workload::BullMq),
+];
+
+impl Workload {
+    /// One operation, with a command on each line. A job for a blocked worker goes to `queue`, and names its client.
+    pub(super) fn commands(self, client: usize, unique: u64, queue: &str) -> String {
+        let value = "v".repeat(VALUE);
+        match self {
+            Self::Get => "GET string".to_owned(),
+            Self::Set => format!("SET string {value}"),
+            Self::Hset => format!("HSET hash {unique} {value}"),
+            Self::Zadd => format!("ZADD zset {unique} {unique}"),
+            Self::Zpopmin => "ZPOPMIN due".to_owned(),
+            Self::Xadd => format!("XADD stream * field {value}"),
+            Self::Multi => format!(
+                "MULTI\nSADD rq:queues rq:queue:default\nHSET rq:job:{unique} status queued\n\
+                 HSET rq:job:{unique} origin default data {value}\nRPUSH rq:queue:default {unique}\nEXEC"
+            ),
+            Self::Limit => format!("EVALSHA {} 1 limit", SCRIPTS[0].get_hash()),
+            Self::Chain => format!("EVALSHA {} 1 tasks", SCRIPTS[1].get_hash()),
+            Self::Brpop => format!("LPUSH {queue} @{client}@{value}"),
+            Self::Pipeline => {
+                (0..100).map(|key| format!("SET key:{key} {value}")).collect::<Vec<_>>().join("\n")
+            }
+            Self::BullMq => unreachable!("the library sends its own commands"),
+        }
+    }
+
+    /// Stores what the commands read. `connect` opens a connection in a zone.
+    pub(super) fn prepare(self, connect: impl Fn(u16) -> Fallible<Connection>, backlog: u64) -> Fallible<()> {
+        if matches!(self, Self::Limit | Self::Chain) {
+            for zone in 0..HOSTS {
+                SCRIPTS[usize::from(self == Self::Chain)].load(&mut connect(zone)?)?;
+            }
+        }
+        let connection = &mut connect(0)?;
+        match self {
+            Self::Get => cmd("SET").arg("string").arg("v".repeat(VALUE)).exec(connection)?,
+            Self::Zpopmin => {
+                while self.backlog(connection)? < Some(backlog) {
+                    let prefix = getrandom::u32()?;
+                    let members: Vec<_> =
+                        (0..FILL).map(|score| (score, format!("{prefix:x}:{score}"))).collect();
+                    cmd("ZADD").arg("due").arg(members).exec(connection)?;
+                }
+            }
+            Self::Chain if !cmd("EXISTS").arg("tasks").query::<bool>(connection)? => {
+                let mut all = redis::pipe();
+                all.atomic().mset(&[("plan:0", 1), ("plan:1", 2), ("plan:2", 3)]);
+                for task in 0..TASKS {
+                    all.lpush("tasks", task).hset(format!("task:{task}"), "owner", task);
+                    all.hset(format!("owner:{task}"), "plan", task % 3);
+                }
+                all.exec(connection)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// The number of elements that are left, if this workload consumes them.
+    pub(super) fn backlog(self, connection: &mut Connection) -> Fallible<Option<u64>> {
+        Ok(match self {
+            Self::Zpopmin => cmd("ZCARD").arg("due").query(connection)?,
+            Self::BullMq => cmd("LLEN").arg("bull:mail:wait").query(connection)?,
+            _ => None,
+        })
+    }
+}
