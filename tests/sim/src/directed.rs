@@ -45,7 +45,7 @@ impl Schedule {
         SnapshotOutsideSync => once(consensus::a_snapshot_before_its_sync),
         StalledPromiseCounts => once(consensus::a_source_that_falls_silent),
         ReadNonceReused => once(consensus::a_read_behind_an_old_answer),
-        LaterRoundsConfirmed => once(consensus::a_read_behind_an_old_answer),
+        LaterRoundsConfirmed => once(consensus::a_read_round_behind_an_old_answer),
         CheckIgnoresBallot => once(consensus::a_leader_check_after_an_election),
         LateSyncTruncates => once(consensus::a_sync_that_comes_again),
         AckWithoutBallot => once(consensus::an_acknowledgement_of_an_earlier_term),

@@ -203,8 +203,17 @@ pub(super) fn a_source_that_falls_silent(mutations: Mutations) -> Check {
 
 /// A read must not be confirmed by a heartbeat round that began before the read arrived.
 pub(super) fn a_read_behind_an_old_answer(mutations: Mutations) -> Check {
+    read_before_and_after_an_election(Script::new(3, small(), mutations)?)
+}
+
+/// The confirmation of a read round must not serve a later round that is also in flight.
+pub(super) fn a_read_round_behind_an_old_answer(mutations: Mutations) -> Check {
     let mut script = Script::new(3, small(), mutations)?;
     script.overlap_read_rounds(0);
+    read_before_and_after_an_election(script)
+}
+
+fn read_before_and_after_an_election(mut script: Script) -> Check {
     script.write(0, 1)?;
     script.filter(|packet| {
         hold_if(
