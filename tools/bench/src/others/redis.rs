@@ -185,7 +185,7 @@ fn await_replicas(
     key: u64,
     replicas: u16,
 ) -> Result<(), String> {
-    let commands = format!("SET {} 0\r\nWAIT {replicas} 100", numbered(key).escape_ascii());
+    let commands = format!("SET {} 0\r\nWAIT {replicas} 3000", numbered(key).escape_ascii());
     expect(processes, primary, &commands, &format!("+OK\r\n:{replicas}\r\n")).map(drop)
 }
 
