@@ -66,24 +66,33 @@ pub struct SplitLimits {
     pub report_period: Duration,
     /// The upper bound on the default `partition_size`, in bytes.
     pub size: u64,
-    /// Below this many bytes in the cluster, the records say too little about how later data will be distributed.
+    /// Nodes that hold fewer bytes than this on average are not worth a split to fill them more evenly.
     pub data_min: u64,
-    /// How long membership must be stable before partitions are split for new nodes.
-    pub nodes_after: Duration,
-    /// Replaces `nodes_after` for a single new node that the cluster does not need, which may be a replacement.
-    pub spare_after: Duration,
+    /// How long membership must be stable before partitions are split to fill the nodes more evenly.
+    pub stable_for: Duration,
     /// How long the balancer must have been idle before partitions are split to fill the nodes more evenly.
     pub balance_after: Duration,
-    /// The processor use from which a node counts as busy.
-    pub busy_percent: u32,
+    /// When a leader needs relief, if there are more nodes than replicas.
+    pub busy: Busy,
+    /// Replaces `busy` if every node holds every partition. A split then gains less, because all nodes apply all writes.
+    pub saturated: Busy,
     /// The processor use below which a node can take more load.
     pub idle_percent: u32,
-    /// How long a leader must be busy before its partition is split.
-    pub busy_for: Duration,
+    /// A partition with fewer operations per second is not what keeps its leader busy.
+    pub operations_min: u64,
     /// The number of single-slot watches at which a partition is split.
     pub watchers: usize,
     /// The number of partitions at which automatic splits stop.
     pub partitions_max: usize,
+}
+
+/// A level of processor use, and how long it must last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy {
+    /// The least processor use.
+    pub percent: u32,
+    /// The least duration.
+    pub lasting: Duration,
 }
 
 impl Default for SplitLimits {
@@ -91,13 +100,13 @@ impl Default for SplitLimits {
         Self {
             report_period: Duration::from_secs(5),
             size: 1 << 30,
-            data_min: 64 << 20,
-            nodes_after: Duration::from_secs(60),
-            spare_after: Duration::from_secs(600),
+            data_min: 32 << 20,
+            stable_for: Duration::from_secs(60),
             balance_after: Duration::from_secs(15),
-            busy_percent: 80,
+            busy: Busy { percent: 50, lasting: Duration::from_secs(60) },
+            saturated: Busy { percent: 80, lasting: Duration::from_secs(300) },
             idle_percent: 50,
-            busy_for: Duration::from_secs(300),
+            operations_min: 200,
             watchers: WATCHERS_MAX / 2,
             partitions_max: GROUPS_LIMIT,
         }
@@ -247,13 +256,9 @@ impl Config {
         }
     }
 
-    /// The number of partitions that a bootstrap creates. For `auto` it is the fewest that give all nodes an equal share.
+    /// The number of partitions that a bootstrap creates.
     pub const fn initial_partitions(&self) -> u32 {
-        match (self.partitions, self.founders.len() as u32) {
-            (AUTO_PARTITIONS, nodes) if nodes > self.replicas => nodes,
-            (AUTO_PARTITIONS, _) => 1,
-            (count, _) => count,
-        }
+        if self.partitions == AUTO_PARTITIONS { 1 } else { self.partitions }
     }
 
     /// The limits of a new replica. Memory is limited per node, not here.

@@ -223,6 +223,8 @@ mutations! {
         SplitsHotSlot,
         /// A partition is split for its load although many requests have keys on both sides of the cut.
         SplitIgnoresSpans,
+        /// A slot above the size limit stays in one partition with other slots, although other nodes could take those.
+        DominantSlotKeepsNeighbours,
     }
     /// Mutations of point-in-time backups.
     BACKUPS {

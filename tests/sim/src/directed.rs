@@ -88,6 +88,8 @@ impl Schedule {
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_falls_behind),
         HistoryDroppedSilently => with_seed_0(operations::a_watcher_that_oversleeps),
         SplitsHotSlot => once(splits::a_load_on_one_hash_tag),
+        DominantSlotKeepsNeighbours => once(splits::a_backlog_in_one_hash_tag),
+        SplitIgnoresSpans => once(splits::a_load_on_one_queue),
         SplitIgnoresSpans => once(splits::a_load_of_wide_requests),
         ReleasedEarly => once(backups::a_transfer_between_two_holds),
         HoldExpiryIgnored => once(backups::a_hold_that_runs_out),

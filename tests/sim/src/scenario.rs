@@ -18,7 +18,7 @@ mod storm;
 use std::time::Duration;
 
 use haystack_core::broadcast::Limits;
-use haystack_core::config::{LEASE_MIN, SplitLimits};
+use haystack_core::config::{Busy, LEASE_MIN, SplitLimits};
 use haystack_core::faults::FaultRates;
 use haystack_kit::{Bursts, Dice, Faults, Ppm};
 use haystack_wire::frame::Class;
@@ -356,19 +356,19 @@ fn limits(dice: &mut Dice) -> Limits {
 /// Draws thresholds at which the workloads cause splits throughout the fault phase.
 fn split_limits(seed: u64) -> SplitLimits {
     let mut dice = Dice::new(seed, "splits");
-    let [nodes_after, balance_after, busy_for] =
+    let [stable_for, balance_after, lasting] =
         [(); 3].map(|()| Duration::from_millis(dice.range(1_000, 8_000)));
     SplitLimits {
         report_period: Duration::from_millis(dice.range(300, 2_000)),
         size: dice.magnitude(128, 8 << 10),
-        data_min: 256,
-        nodes_after,
-        spare_after: nodes_after,
+        data_min: 128,
+        stable_for,
         balance_after,
         // Simulated daemons report no processor use, so these values make every node both busy and idle.
-        busy_percent: 0,
+        busy: Busy { percent: 0, lasting },
+        saturated: Busy { percent: 0, lasting },
         idle_percent: 1,
-        busy_for,
+        operations_min: 1,
         watchers: 2,
         partitions_max: 16,
     }

@@ -36,6 +36,10 @@ const KEYS_PER_NODE: u64 = 10_000;
 const SHORT_RUN: Duration = Duration::from_secs(1);
 /// The time that a new cluster gets to hand every partition to its preferred leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(90);
+/// The time that a cluster with `auto` gets to split under load, and then to move its partitions.
+const SPREAD_TIMEOUT: Duration = Duration::from_secs(300);
+/// How often that load pauses to count the partitions.
+const SPREAD_RUN: Duration = Duration::from_secs(10);
 const THROUGHPUT: &str = "Throughput";
 
 #[derive(StructOpt)]
@@ -43,7 +47,8 @@ pub(crate) struct Options {
     /// Cluster sizes, from 3 to 64; ratios refer to the first
     #[structopt(long, default_value = "3,6,9,12,15", use_delimiter = true)]
     nodes: Vec<u16>,
-    /// Use this many partitions per node instead of `auto`, which gives three nodes a single leader
+    /// Use this many partitions per node instead of `auto`, which gives three nodes a single leader, and needs over a
+    /// minute of load to spread over more
     #[structopt(long)]
     partitions_per_node: Option<NonZeroU8>,
     /// Workloads to measure [default: all]
@@ -110,13 +115,20 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
             let cluster = Cluster::start(nodes, options, over)?;
             let clients =
                 (usize::from(nodes) * usize::from(options.clients.get()), options.outstanding.get().into());
-            for ((&(title, mix), table), baseline) in workloads.iter().zip(&mut tables).zip(&mut baselines) {
+            let start_load = |(title, mix)| {
                 let puts = cluster.daemons.puts(
                     &format!("{nodes} nodes: {title}"),
                     clients,
                     KEYS_PER_NODE * u64::from(nodes),
                 );
-                let run = load::in_turns(Load { mix, ..puts }, over)?;
+                load::in_turns(Load { mix, ..puts }, over)
+            };
+            if options.partitions_per_node.is_none() && nodes > 3 {
+                cluster.spread(&start_load(WORKLOADS[0].1)?, share, over)?;
+            }
+            cluster.await_leaders(over)?;
+            for ((&workload, table), baseline) in workloads.iter().zip(&mut tables).zip(&mut baselines) {
+                let run = start_load(workload)?;
                 let free = cluster.measure(&run, None, SHORT_RUN)?;
                 let limited = cluster.measure(&run, Some(share), options.duration)?;
                 turns::check(over)?;
@@ -175,18 +187,43 @@ impl Cluster {
             Variant { partitions: count.map_or(Partitions::Auto, Partitions::Count), durable: false };
         let daemons = Daemons::of(variant, nodes, &std::env::temp_dir(), over)?;
         cgroups.iter().zip(daemons.pids()).try_for_each(|(cgroup, process)| cgroup.add(process))?;
+        Ok(Self { daemons, cgroups })
+    }
+
+    fn limit(&self, share: Option<f64>) -> Result<(), String> {
+        self.cgroups.iter().try_for_each(|cgroup| cgroup.limit(share))
+    }
+
+    /// Keeps the only leader busy until the cluster has split by itself, and waits for the partitions to move.
+    fn spread(&self, run: &Run<'_>, share: f64, over: &AtomicBool) -> Result<(), String> {
+        let (mut observe, nodes) = (self.daemons.observer()?, self.cgroups.len());
+        let (mut count, mut elapsed) = (1, Duration::ZERO);
+        self.limit(Some(share))?;
+        while count < nodes && elapsed < SPREAD_TIMEOUT {
+            run(SPREAD_RUN)?;
+            turns::check(over)?;
+            (count, elapsed) = (partitions(&observe()?[0]).count(), elapsed + SPREAD_RUN);
+        }
+        self.limit(None)?;
+        eprintln!("{nodes} nodes: {count} partitions after {elapsed:?} of load");
+        self.daemons
+            .ctl(&["rebalance", "--wait", "--timeout", &SPREAD_TIMEOUT.as_secs().to_string()])
+            .map(drop)
+    }
+
+    fn await_leaders(&self, over: &AtomicBool) -> Result<(), String> {
         let is_preferred = |group: &GroupStatus| {
             group.leader.map(|ballot| ballot.node) == group.replicas.first().map(|first| first.node)
         };
-        let mut connection = daemons.connect()?;
+        let mut connection = self.daemons.connect()?;
         let is_ready = || {
             turns::check(over).is_err()
                 || connection.status().is_ok_and(|status| partitions(&status).all(is_preferred))
         };
         if !process::until(LEADER_TIMEOUT, is_ready) {
-            eprintln!("{nodes} nodes: measuring although some partitions do not have their preferred leader");
+            eprintln!("measuring although some partitions do not have their preferred leader");
         }
-        Ok(Self { daemons, cgroups })
+        Ok(())
     }
 
     /// The CPU time of every thread of every daemon.
@@ -198,11 +235,10 @@ impl Cluster {
     /// Warms up and measures, with each daemon limited to `share` of a core.
     #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
     fn measure(&self, run: &Run<'_>, share: Option<f64>, duration: Duration) -> Result<Interval, String> {
-        let limit = |share| self.cgroups.iter().try_for_each(|cgroup| cgroup.limit(share));
         let generator_time = || process::processor_time(std::process::id());
         let mut observe = self.daemons.observer()?;
         let initial = observe()?;
-        limit(share)?;
+        self.limit(share)?;
         let warm_up = run(SHORT_RUN)?;
         let (before, threads, generator, begin) =
             (observe()?, self.thread_times()?, generator_time()?, Instant::now());
@@ -214,7 +250,7 @@ impl Cluster {
             time.saturating_sub(threads.get(&thread).copied().unwrap_or_default())
         };
         let used: Vec<Duration> = self.thread_times()?.into_iter().map(since_start).collect();
-        limit(None)?;
+        self.limit(None)?;
         let after = observe()?;
         let increase = |since: &[Status], name| counter(&after, name).saturating_sub(counter(since, name));
         // The CPU times include the ramp-up and the draining of the load, which `measured` leaves out. The daemons'

@@ -65,8 +65,8 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     };
     if view.nodes.iter().any(is_unused) {
         lines.push(
-            "some nodes hold no partition yet. Splits and moves for them begin after 1 to 10 minutes of stable \
-             membership, or at once with `haystackctl rebalance`".to_owned(),
+            "some nodes hold no partition. They get one when the data or the load needs more nodes"
+                .to_owned(),
         );
     }
     lines
@@ -105,6 +105,6 @@ mod tests {
             .extend(SplitSettings { auto_split: true, partition_size: Some(8 << 20) }.to_counters());
         assert_eq!(lines(&view_of([status.clone()])), ["partitions split automatically above 8.0 MiB"]);
         status.groups.iter_mut().for_each(|group| group.replicas.truncate(2));
-        assert!(lines(&view_of([status]))[1].contains("haystackctl rebalance"));
+        assert!(lines(&view_of([status]))[1].contains("hold no partition"));
     }
 }

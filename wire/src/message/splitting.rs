@@ -109,7 +109,7 @@ pub enum SplitReason {
     Manual,
     /// The partition exceeded `partition_size`.
     Size,
-    /// The cluster had more nodes than partitions.
+    /// The cluster had more nodes than partitions. Only coordinators of earlier releases give this reason.
     Nodes,
     /// The partition kept its leader busy while another node had time to spare.
     Load,

@@ -25,7 +25,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{
-    DirectoryMessage, FoundingList, NodeInfo, NodeState, PartitionMap, Standing,
+    AUTO_PARTITIONS, DirectoryMessage, FoundingList, NodeInfo, NodeState, PartitionMap, Standing,
 };
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
@@ -41,6 +41,8 @@ const QUERY_PERIOD: Duration = Duration::from_millis(500);
 /// How long a process waits for a proposal's outcome, or for its old cluster to answer, before its status message
 /// suggests `--abandon-old-data`.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// After this many refused proposals, a proposer assumes that a founder needs [`Bootstrap::legacy_partitions`].
+const REFUSALS_MAX: u32 = 3;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
@@ -95,6 +97,8 @@ pub struct Bootstrap {
     given_up: Vec<ClusterId>,
     /// A received proposal, held until this process has finished searching for an existing cluster.
     proposal: Option<FoundingList>,
+    /// How many of this process's proposals were refused.
+    refusals: u32,
     next_query: Instant,
     /// When the wait for a proposal's outcome or for a cluster member began, and whether it has exceeded [`PATIENCE`].
     waiting: (Instant, bool),
@@ -133,6 +137,7 @@ impl Bootstrap {
             discovery: Discovery::default(),
             given_up: Vec::new(),
             proposal: None,
+            refusals: 0,
             next_query: now,
             waiting: (now, false),
             rng,
@@ -254,6 +259,14 @@ impl Bootstrap {
         (self.config.partitions, self.config.replicas)
     }
 
+    /// The only partition count that releases up to feature level 4 grant. For `auto` it may be one per founder.
+    const fn legacy_partitions(&self) -> u32 {
+        match (self.config.partitions, self.config.founders.len() as u32) {
+            (AUTO_PARTITIONS, founders) if founders > self.config.replicas => founders,
+            _ => self.config.initial_partitions(),
+        }
+    }
+
     fn all_founders_ready(&self) -> bool {
         // A daemon without founders only joins.
         !self.config.founders.is_empty()
@@ -290,7 +303,11 @@ impl Bootstrap {
         let list = FoundingList {
             proposer: self.me.node,
             cluster: self.new_cluster_id(),
-            partitions: self.config.initial_partitions(),
+            partitions: if self.refusals < REFUSALS_MAX {
+                self.config.initial_partitions()
+            } else {
+                self.legacy_partitions()
+            },
             degree: self.config.replicas,
             founders,
         };
@@ -329,6 +346,7 @@ impl Bootstrap {
                     && list_id(list) == id
                     && list.founders.iter().any(|founder| founder.node == from)
                 {
+                    self.refusals = self.refusals.saturating_add(1);
                     self.give_up(list.clone());
                 }
             }
@@ -349,7 +367,8 @@ impl Bootstrap {
     fn on_propose(&mut self, now: Instant, from: NodeId, list: FoundingList) {
         let id = list_id(&list);
         let sound = list.proposer == from
-            && (list.partitions, list.degree) == (self.config.initial_partitions(), self.config.replicas)
+            && [self.config.initial_partitions(), self.legacy_partitions()].contains(&list.partitions)
+            && list.degree == self.config.replicas
             && list.founders.iter().map(|founder| founder.node).min() == Some(from)
             && list.founders.iter().any(|founder| founder.node == self.me.node)
             && founders_hash(&list.founders.iter().map(|founder| founder.addr).collect::<Vec<_>>())

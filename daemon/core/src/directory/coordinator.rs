@@ -180,9 +180,6 @@ impl Coordinator {
         health: &BTreeMap<NodeId, Health>,
         command: Option<&DirectoryCommand>,
     ) -> Result<Plans, Rejection> {
-        // Without a command this previews a rebalance, which begins with the splits for new nodes.
-        let split = self.splitter.preview(directory, health, &self.loads);
-        let command = command.or(split.as_ref());
         self.changes.foresee(directory, health, &self.rebalancer.for_preview(), command)
     }
 
@@ -199,7 +196,6 @@ impl Coordinator {
         self.rebalancer.hurry();
         self.leaders.unpin_all();
         self.changes.hurry();
-        self.splitter.hurry();
     }
 
     /// Reviews the cluster and returns the commands to propose. Call it a few times a second, once all entries of

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeState, Partition, PartitionMap};
 use haystack_wire::message::splitting::{Distribution, Oversized};
 
@@ -25,6 +25,11 @@ use triggers::{Candidate, Triggers};
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a partition is not split after an administrator has aborted its plan.
 const POSTPONED_FOR: Duration = Duration::from_secs(300);
+/// A partition's strain falls this many times as fast as it rises. A short dip therefore only delays a split, while a
+/// load that calls for one less than three quarters of the time never causes it.
+const RECOVERY_FACTOR: u32 = 3;
+/// How often the strain is updated.
+const STRAIN_PERIOD: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(super) struct Splitter {
@@ -34,12 +39,13 @@ pub(super) struct Splitter {
     distributions: BTreeMap<GroupId, Distribution>,
     /// The nodes that are up, and since when no node has come or gone.
     members: (Vec<NodeId>, Instant),
-    /// Since when each busy node has been busy, without a plan that could relieve it.
-    busy_since: BTreeMap<NodeId, Instant>,
+    /// For how long each partition has had a load that a split would relieve, and when that was last updated.
+    strain: BTreeMap<GroupId, Duration>,
+    strain_updated: Instant,
+    /// The cuts for load that are chosen but not made yet.
+    cuts: BTreeSet<Slot>,
     /// When to check next whether the partitions are too large for balancing.
     next_balance_check: Instant,
-    /// Whether an administrator has requested a rebalance whose splits are not finished.
-    is_hurried: bool,
     /// The group of the last proposed split, until its plan is open or the given time has come.
     proposed: Option<(GroupId, Instant)>,
     postponed_until: BTreeMap<GroupId, Instant>,
@@ -56,13 +62,9 @@ impl Splitter {
         self.distributions.extend(distribution.map(|distribution| (group, distribution)));
     }
 
-    /// Splits for the present nodes without waiting for stable membership.
-    pub(super) const fn hurry(&mut self) {
-        self.is_hurried = true;
-    }
-
     pub(super) fn postpone(&mut self, now: Instant, group: GroupId) {
         self.postponed_until.insert(group, now + POSTPONED_FOR);
+        self.cuts.clear();
     }
 
     pub(super) fn oversized(&self) -> &[Oversized] {
@@ -82,26 +84,24 @@ impl Splitter {
             *self = Self::new(self.limits, self.mutations);
             return None;
         };
-        self.update_timers(now, directory, map, loads);
+        self.update_timers(now, directory, map);
+        if now >= self.strain_updated + STRAIN_PERIOD {
+            let triggers = self.triggers(directory, health, loads)?;
+            let (relief, patience) = (triggers.cuts_for_load(), triggers.busy().lasting);
+            self.update_strain(now, relief, patience);
+        }
         let checks_balance = now >= self.next_balance_check;
         if checks_balance {
             self.next_balance_check = now + self.limits.balance_after;
         }
         let triggers = self.triggers(directory, health, loads)?;
-        let stable_for = now.saturating_since(self.members.1);
-        let patience =
-            if triggers.needs_new_nodes() { self.limits.nodes_after } else { self.limits.spare_after };
-        let splits_for_nodes = (self.is_hurried || stable_for >= patience) && triggers.is_complete();
-        let is_overworked =
-            |node| self.busy_since.get(&node).is_some_and(|since| *since + self.limits.busy_for <= now);
+        let is_stable = now >= self.members.1 + self.limits.stable_for;
         let split = triggers
             .by_watchers()
-            .or_else(|| splits_for_nodes.then(|| triggers.by_nodes())?)
+            .or_else(|| triggers.by_load(&self.cuts))
+            .or_else(|| triggers.by_dominant_slot())
             .or_else(|| triggers.by_size())
-            .or_else(|| triggers.by_load(is_overworked))
-            .or_else(|| {
-                (checks_balance && stable_for >= self.limits.nodes_after).then(|| triggers.by_balance())?
-            })
+            .or_else(|| (checks_balance && is_stable).then(|| triggers.by_balance())?)
             .filter(|_| self.proposed.is_none() && !awaits_backup);
         self.oversized = triggers.oversized();
         let (proposal, reason) = split?;
@@ -109,45 +109,43 @@ impl Splitter {
         Some(DirectoryCommand::AutoSplit(proposal, reason))
     }
 
-    /// The next split that a rebalance would cause.
-    pub(super) fn preview(
-        &self,
-        directory: &DirectoryMachine,
-        health: &BTreeMap<NodeId, Health>,
-        loads: &Loads,
-    ) -> Option<DirectoryCommand> {
-        let (proposal, reason) = self.triggers(directory, health, loads)?.by_nodes()?;
-        Some(DirectoryCommand::AutoSplit(proposal, reason))
+    /// Adopts the cuts in `relief` of the partitions that have needed relief for `patience`.
+    fn update_strain(&mut self, now: Instant, relief: BTreeMap<GroupId, Vec<Slot>>, patience: Duration) {
+        let elapsed = now.saturating_since(std::mem::replace(&mut self.strain_updated, now));
+        if !self.cuts.is_empty() {
+            // The reports describe a cluster that is about to change.
+            self.strain.clear();
+            return;
+        }
+        self.strain.retain(|group, strain| {
+            *strain = if relief.contains_key(group) {
+                *strain + elapsed
+            } else {
+                strain.saturating_sub(elapsed * RECOVERY_FACTOR)
+            };
+            !strain.is_zero()
+        });
+        for (group, cuts) in relief {
+            if *self.strain.entry(group).or_default() >= patience {
+                self.cuts.extend(cuts);
+            }
+        }
     }
 
-    fn update_timers(
-        &mut self,
-        now: Instant,
-        directory: &DirectoryMachine,
-        map: &PartitionMap,
-        loads: &Loads,
-    ) {
+    fn update_timers(&mut self, now: Instant, directory: &DirectoryMachine, map: &PartitionMap) {
         let in_state =
             |state| map.nodes.iter().filter(move |row| row.state == state).map(|row| row.info.node);
         let up: Vec<NodeId> = in_state(NodeState::Up).collect();
-        for node in &up {
-            if loads.node(*node).is_some_and(|load| load.processor_percent >= self.limits.busy_percent) {
-                self.busy_since.entry(*node).or_insert(now);
-            } else {
-                self.busy_since.remove(node);
-            }
-        }
-        let joining = in_state(NodeState::Joining).count();
-        self.is_hurried &= up.len() + joining > map.partitions.len().max(map.degree as usize);
         let is_draining = in_state(NodeState::Draining).any(|node| named(map).any(|holder| holder == node));
         if is_draining || up != self.members.0 {
             self.members = (up, now);
-            self.busy_since.clear();
+            self.strain.clear();
+            self.cuts.clear();
         }
-        for plan in directory.plans().values() {
+        if !directory.plans().is_empty() {
             self.next_balance_check = now + self.limits.balance_after;
-            self.busy_since.retain(|node, _| !plan.replicas.contains(node));
         }
+        self.cuts.retain(|cut| map.partitions.iter().all(|partition| partition.first != *cut));
         self.proposed.take_if(|(group, until)| *until <= now || directory.plans().contains_key(group));
         self.postponed_until.retain(|_, until| now < *until);
     }

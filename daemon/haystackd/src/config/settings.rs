@@ -80,7 +80,7 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = units::seconds))]
     #[serde(deserialize_with = "values::de_seconds")]
     leave_within: Option<Duration>,
-    /// Number of partitions at bootstrap, or `auto` to start with few and split them as the cluster grows [default: 64]
+    /// Number of partitions at bootstrap, or `auto` to start with one and split it as data and load grow [default: 64]
     #[structopt(long, value_name = "COUNT")]
     partitions: Option<Partitions>,
     /// Cluster key file, created by `haystackctl key new`

@@ -48,13 +48,26 @@ fn cluster_that_opts_in_splits_by_size_after_a_restart_and_explains_what_it_does
 }
 
 #[test]
-fn rebalance_splits_for_a_new_node_at_once() {
-    let mut cluster = Cluster::found(3, AUTO);
-    cluster.join("n4");
-    let status = cluster.poll_json(&["status"], |status| status["nodes"][3]["state"] == "up");
-    assert_eq!(partition_count(&status), 1);
+fn neither_founders_nor_new_nodes_cause_a_split() {
+    let mut cluster = Cluster::found(5, AUTO);
+    cluster.join("n6");
+    cluster.poll_json(&["status"], |status| status["nodes"][5]["state"] == "up");
     cluster.order(&["rebalance", "--wait", "--timeout", "120"]);
-    assert_eq!(partition_count(&cluster.ask(&["status"])), 4);
+    assert_eq!(partition_count(&cluster.ask(&["status"])), 1);
+}
+
+#[test]
+fn new_nodes_take_the_neighbours_of_a_hash_tag_that_fills_its_nodes() {
+    let mut cluster = Cluster::found(3, &[AUTO, &["--memory-limit", "4MiB"]].concat());
+    let value = "v".repeat(100_000);
+    let put = |cluster: &Cluster, key: &str| cluster.ctl(&["put", key, &value]).status.success();
+    let fill = |cluster: &Cluster| assert!((0..50).any(|key| !put(cluster, &format!("{{tag}}{key}"))));
+    fill(&cluster);
+    ["n4", "n5", "n6"].into_iter().for_each(|name| cluster.join(name));
+    cluster.poll_json(&["status"], |status| partition_count(status) == 3);
+    cluster.order(&["rebalance", "--wait", "--timeout", "120"]);
+    fill(&cluster);
+    assert!((0..10).all(|key| put(&cluster, &format!("key{key}"))), "{}", cluster.order(&["partitions"]));
 }
 
 #[test]

@@ -4,9 +4,11 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use haystack_core::config::SplitLimits;
+use haystack_core::config::{Busy, SplitLimits};
 use haystack_core::mutation::Mutations;
 use haystack_wire::message::data::{Action, Transaction};
+use haystack_wire::message::directory::Partition;
+use haystack_wire::slot::slot_of;
 
 use super::operations::{scenario, spawn};
 use crate::check::{Check, Violation, ensure};
@@ -19,7 +21,7 @@ use crate::scenario::operations::Workload;
 
 /// The keys of one hash tag exceed the size limit, and keep their leader busy.
 pub(crate) fn a_load_on_one_hash_tag(mutations: Mutations) -> Check {
-    let sim = &mut start(mutations)?;
+    let sim = &mut start(3, mutations)?;
     let write = |key: String| all([op(&key.into(), put(vec![b'x'; 100]))]);
     settle(sim, 1..=1, |number| write(format!("{{tag}}{}", number % 64)))?;
     settle(sim, 3..=16, |number| write(format!("key{}", number % 64)))
@@ -27,20 +29,51 @@ pub(crate) fn a_load_on_one_hash_tag(mutations: Mutations) -> Check {
 
 /// A leader is busy with requests whose keys are scattered over all slots, as those of a merged pipeline are.
 pub(crate) fn a_load_of_wide_requests(mutations: Mutations) -> Check {
-    let sim = &mut start(mutations)?;
+    let sim = &mut start(3, mutations)?;
     let read = |number: u64| op(&format!("key{number}").into(), Action::Get);
     settle(sim, 1..=1, |number| all((16 * number..16 * (number + 1)).map(read)))?;
     settle(sim, 2..=12, |number| all([read(number)]))
 }
 
-/// Starts three nodes with one partition. Every node counts as busy, and also as able to take more load.
-fn start(mutations: Mutations) -> Result<Cluster, Violation> {
+/// Six nodes serve one key, and then transactions on that key and another one, as those of a job queue are.
+pub(crate) fn a_load_on_one_queue(mutations: Mutations) -> Check {
+    let sim = &mut start(6, mutations)?;
+    let queue = || op(&"queue".into(), put(vec![b'x']));
+    let job = |number: u64| op(&format!("job{number}").into(), Action::Get);
+    let before = partitions(sim);
+    settle(sim, 1..=1, |_| all([queue()]))?;
+    settle(sim, 1..=1, |number| all([queue(), job(number)]))?;
+    ensure!(partitions(sim) == before, Settle, "the only partition has moved");
+    settle(sim, 4..=24, |number| all([job(number)]))
+}
+
+/// One hash tag outgrows the size limit on six nodes, which is enough to keep all other keys away from it.
+pub(crate) fn a_backlog_in_one_hash_tag(mutations: Mutations) -> Check {
+    let sim = &mut start(6, mutations)?;
+    let write = |number: u64| all([op(&format!("{{tag}}{number}").into(), put(vec![b'x'; 100]))]);
+    settle(sim, 1..=1, |number| write(number % 8))?;
+    settle(sim, 3..=3, |number| write(number % 64))?;
+    let slot = slot_of(b"tag");
+    let is_alone = partitions(sim).iter().any(|part| (part.first, part.last) == (slot, slot));
+    ensure!(is_alone, Settle, "the hash tag shares its partition");
+    Ok(())
+}
+
+fn partitions(sim: &Cluster) -> Vec<Partition> {
+    sim.world.record.references.map().map_or_else(Vec::new, |map| map.partitions.clone())
+}
+
+/// Starts a cluster with one partition. Every node counts as busy, and also as able to take more load.
+fn start(nodes: usize, mutations: Mutations) -> Result<Cluster, Violation> {
     let mut scenario = scenario(1, mutations);
+    scenario.shape = lab::scenario(nodes, 1).shape;
+    let busy = Busy { percent: 0, lasting: Duration::from_secs(5) };
     scenario.splits = Some(SplitLimits {
         report_period: Duration::from_secs(2),
         size: 4 << 10,
-        busy_percent: 0,
-        busy_for: Duration::from_secs(5),
+        busy,
+        saturated: busy,
+        operations_min: 1,
         ..SplitLimits::default()
     });
     lab::start(0, scenario, mutations)
@@ -55,7 +88,7 @@ fn settle(sim: &mut Cluster, expected: RangeInclusive<usize>, request: impl Fn(u
         spawn(sim, 0, |mut io| async move { io.run(Workload::Mixed, transaction).await.map(drop) });
         sim.pass(10 * MILLIS)
     })?;
-    let count = sim.world.record.references.map().map_or(0, |map| map.partitions.len());
+    let count = partitions(sim).len();
     ensure!(expected.contains(&count), Settle, "the load led to {count} partitions instead of {expected:?}");
     Ok(())
 }

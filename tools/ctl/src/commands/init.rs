@@ -148,7 +148,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     let partitions = if asked.join {
         ""
     } else {
-        "# Start with few partitions, and split them as the cluster grows.\npartitions = \"auto\"\n\n"
+        "# Start with one partition, and split it as data and load grow.\npartitions = \"auto\"\n\n"
     };
     let storage = if asked.in_memory {
         "# Data is kept in memory only. Set `durable = true` to keep it on disk.\n"

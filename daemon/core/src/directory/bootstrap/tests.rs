@@ -31,6 +31,8 @@ struct BootstrapSim {
     members: BTreeMap<NodeId, ClusterId>,
     /// The host index of every current and past process.
     lived: BTreeMap<NodeId, usize>,
+    /// Whether processes refuse a single partition, as those of feature level 4 do if they outnumber the replicas.
+    refuses_one_partition: bool,
 }
 
 impl BootstrapSim {
@@ -52,13 +54,14 @@ impl BootstrapSim {
             founded: BTreeSet::new(),
             members: BTreeMap::new(),
             lived: BTreeMap::new(),
+            refuses_one_partition: false,
         }
     }
 
     fn start(&mut self, at: usize) {
         let founders = self.hosts.iter().map(|host| host.addr).collect();
         let mut config = Config::new(&format!("n{at}"), self.hosts[at].addr, founders);
-        config.bootstrap_delay = Duration::ZERO;
+        (config.partitions, config.bootstrap_delay) = (AUTO_PARTITIONS, Duration::ZERO);
         let mut life = match &self.hosts[at].disk {
             Some(bytes) => Life::decode(bytes).unwrap(),
             None => Life::fresh(&config.name),
@@ -127,6 +130,10 @@ impl BootstrapSim {
         let Some(process) = self.hosts[at].process.as_mut().filter(|one| one.me.node == to) else { return };
         if matches!(message, DirectoryMessage::Introduce { .. }) {
             process.on_introduce(now, from, addr, &message);
+        } else if let DirectoryMessage::Propose(list @ FoundingList { partitions: 1, .. }) = &message
+            && self.refuses_one_partition
+        {
+            process.send(from, DirectoryMessage::Refuse { list: list_id(list) });
         } else {
             process.on_message(now, from, message);
         }
@@ -368,5 +375,17 @@ fn identity_file_round_trips_and_rejects_damage() {
         damaged[at] ^= 1;
         assert!(Life::decode(&damaged).is_err(), "a flipped bit at {at} passed");
         assert!(Life::decode(&bytes[..at]).is_err());
+    }
+}
+
+#[test]
+fn auto_starts_with_one_partition_unless_an_older_founder_refuses_that() {
+    for (refuses_one_partition, expected) in [(false, 1), (true, 6)] {
+        let mut sim = BootstrapSim { refuses_one_partition, ..BootstrapSim::new(1, 6) };
+        (0..6).for_each(|at| sim.start(at));
+        (0..1000).for_each(|_| sim.turn());
+        for host in &sim.hosts {
+            assert_eq!(host.process.as_ref().unwrap().founding_list().unwrap().partitions, expected);
+        }
     }
 }

@@ -92,7 +92,11 @@ pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {
         better.perturb(tolerance);
     }
     // A search that ran out of work has found only part of the gain, so its result is not held to the tolerance.
-    if is_finished && !better.beats(&present, tolerance) {
+    // Neither is one that takes a partition off the full nodes, which refuse its writes however small it is.
+    if is_finished
+        && !better.beats(&present, tolerance)
+        && better.cramped_groups() >= present.cramped_groups()
+    {
         return Goal::new();
     }
     differences(survey, &fit, free, &better.groups)

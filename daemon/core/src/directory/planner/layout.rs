@@ -13,6 +13,8 @@ const WORK_MAX: usize = 2_000_000;
 const CHECK_COST: usize = 20;
 /// A move that achieves this share of the best move's gain is chosen if it keeps more replica sets together.
 const NEARLY_BEST: f64 = 0.9;
+/// The share of the highest allowed fill from which a node is about to refuse writes.
+const NEARLY_FULL: f64 = 0.8;
 
 /// A local optimum whose gap exceeds this is perturbed. Perturbing breaks up replica sets, so smaller gaps are kept.
 const PERTURB_ABOVE: f64 = 0.12;
@@ -120,6 +122,13 @@ impl Layout<'_> {
 
     fn cost(&self) -> f64 {
         self.fills().iter().zip(&self.capacities).map(|(fill, capacity)| fill * fill * capacity).sum()
+    }
+
+    /// The number of groups with a replica on a nearly full node.
+    pub(super) fn cramped_groups(&self) -> usize {
+        let fills = self.fills();
+        let is_nearly_full = |at: &usize| fills[*at] >= NEARLY_FULL * self.fill_max;
+        self.groups.iter().filter(|replicas| replicas.iter().any(is_nearly_full)).count()
     }
 
     pub(super) fn is_even(&self, tolerance: Tolerance) -> bool {

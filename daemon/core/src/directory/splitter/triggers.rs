@@ -1,9 +1,9 @@
 //! The conditions that call for a split, as pure functions of the map and the load reports.
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use haystack_wire::ids::{NodeId, Slot};
+use haystack_wire::ids::{GroupId, NodeId, Slot};
 use haystack_wire::message::directory::{NodeInfo, Partition};
 use haystack_wire::message::plan::Purpose;
 use haystack_wire::message::splitting::{Distribution, OVERSIZED_MAX, Oversized, SplitReason};
@@ -12,13 +12,11 @@ use super::super::loads::{Loads, PartitionLoad};
 use super::super::machine::Proposal;
 use super::super::placement::Load;
 use super::cut;
-use crate::config::SplitLimits;
+use crate::config::{Busy, SplitLimits};
 use crate::mutation::{Mutations, mutated};
 
 /// Splits for load and balance stop at this many partitions per node.
 const PER_NODE_MAX: usize = 4;
-/// A split for load is refused if a larger share of the operations is in requests that would span both parts.
-const SPANNING_MAX: f64 = 0.1;
 /// The ratio of two nodes' fills that calls for a split. The balancer starts to move replicas at a lower ratio.
 const FILL_RATIO_MAX: f64 = 1.18;
 
@@ -57,64 +55,78 @@ pub(super) struct Triggers<'a> {
 }
 
 impl Triggers<'_> {
-    /// Whether every partition has a report.
-    pub(super) fn is_complete(&self) -> bool {
-        self.partitions.iter().all(|part| part.report.is_some())
-    }
-
-    /// Whether new nodes should get partitions soon. A single new node may only be there to replace another one, so it
-    /// counts only if the cluster has much data or load.
-    pub(super) fn needs_new_nodes(&self) -> bool {
-        self.nodes.len() > self.degree + 1
-            || self.partitions.len() > 1
-            || self.total_bytes() >= self.default_size() / 4
-            || self.processor_percents().any(|percent| percent >= self.limits.idle_percent)
-    }
-
     pub(super) fn by_watchers(&self) -> Option<Split> {
         self.partitions
             .iter()
             .find_map(|part| part.split(self.cut(part, &part.report?.1.watches, 0.5)?, SplitReason::Watchers))
     }
 
-    /// The next split towards one partition per node, all of about equal weight.
-    pub(super) fn by_nodes(&self) -> Option<Split> {
-        let (is_by_bytes, pieces) = (self.is_by_bytes(), self.pieces());
-        self.partitions.iter().zip(pieces).filter(|(_, pieces)| *pieces > 1).find_map(|(part, pieces)| {
-            part.split(self.cut_for_pieces(part, pieces, is_by_bytes)?, SplitReason::Nodes)
-        })
-    }
-
-    /// Splits the largest partition above the size limit. The cut anticipates the splits for new nodes.
+    /// Halves the largest partition above the size limit.
     pub(super) fn by_size(&self) -> Option<Split> {
         let limit = self.size_limit();
-        let mut large: Vec<_> =
-            self.partitions.iter().zip(self.pieces()).filter(|(part, _)| part.bytes() > limit).collect();
-        large.sort_by_key(|(part, _)| Reverse(part.bytes()));
-        large.into_iter().find_map(|(part, pieces)| {
-            part.split(self.cut_for_pieces(part, pieces.max(2), true)?, SplitReason::Size)
+        let mut large: Vec<_> = self.partitions.iter().filter(|part| part.bytes() > limit).collect();
+        large.sort_by_key(|part| Reverse(part.bytes()));
+        large
+            .into_iter()
+            .find_map(|part| part.split(self.cut(part, &part.report?.1.records, 0.5)?, SplitReason::Size))
+    }
+
+    /// Gives a large slot a partition of its own, so that its neighbours can leave the nodes that it fills. One full
+    /// replica stops a partition's writes, so this helps only if there are nodes for two separate sets of replicas.
+    pub(super) fn by_dominant_slot(&self) -> Option<Split> {
+        if self.nodes.len() < 2 * self.degree || mutated!(self, DominantSlotKeepsNeighbours) {
+            return None;
+        }
+        let limit = self.spread_size();
+        self.partitions.iter().filter(|part| part.bytes() > limit).find_map(|part| {
+            let records = &part.report?.1.records;
+            let is_large = |run: &&[Slot]| part.bytes() / records.len() as u64 * run.len() as u64 > limit;
+            let slot = *records.chunk_by(Slot::eq).find(is_large)?.first()?;
+            let cuts = [slot, Slot(slot.0 + 1)];
+            let at = cuts.into_iter().find(|at| cut::divides(part.partition.slots(), *at))?;
+            part.split(at, SplitReason::Size).filter(|_| self.may_cut_for_room(part, &cuts))
         })
     }
 
-    /// Splits a partition that causes most of an overworked leader's load. Moving such a partition would only overload
-    /// another node, whereas smaller partitions are left to the balancer.
-    pub(super) fn by_load(&self, is_overworked: impl Fn(NodeId) -> bool) -> Option<Split> {
-        if !self.has_room() || self.processor_percents().all(|percent| percent >= self.limits.idle_percent) {
-            return None;
-        }
+    /// When a leader in this cluster needs relief.
+    pub(super) const fn busy(&self) -> Busy {
+        if self.nodes.len() > self.degree { self.limits.busy } else { self.limits.saturated }
+    }
+
+    /// The cuts that would relieve busy leaders now. They divide a partition into pieces of one node's share of all
+    /// operations. Moving a larger partition would only overload another node, and smaller ones are left to the balancer.
+    pub(super) fn cuts_for_load(&self) -> BTreeMap<GroupId, Vec<Slot>> {
+        let percent = |node| self.loads.node(node).map(|load| load.processor_percent);
+        let has_idle_node = self
+            .nodes
+            .iter()
+            .filter_map(|info| percent(info.node))
+            .any(|used| used < self.limits.idle_percent);
+        let total: Option<f64> =
+            self.partitions.iter().map(|part| Some(part.report?.0.operations as f64)).sum();
+        let Some(total) = total.filter(|_| has_idle_node) else { return BTreeMap::new() };
+        let mut room = self.room();
+        let relief = self.partitions.iter().filter(|part| part.is_ready).filter_map(|part| {
+            let (load, distribution) = part.report?;
+            if percent(load.leader)? < self.busy().percent || load.operations < self.limits.operations_min {
+                return None;
+            }
+            let pieces = (load.operations as f64 / total * self.nodes.len() as f64).round() as usize;
+            let sample: Vec<Slot> = distribution.requests.iter().map(|span| span.first).collect();
+            let cuts = cut::into_pieces(load.slots, &sample, pieces.min(room + 1), |cuts| {
+                self.keeps_requests_whole(part, cuts)
+            });
+            room -= cuts.len();
+            (!cuts.is_empty()).then_some((part.partition.group, cuts))
+        });
+        relief.collect()
+    }
+
+    /// The next of the chosen `cuts`. Starting in the middle passes each record through the fewest splits.
+    pub(super) fn by_load(&self, cuts: &BTreeSet<Slot>) -> Option<Split> {
         self.partitions.iter().find_map(|part| {
-            let (load, distribution) = part.report.filter(|(load, _)| is_overworked(load.leader))?;
-            let led = self
-                .partitions
-                .iter()
-                .filter_map(|other| other.report)
-                .filter(|(other, _)| other.leader == load.leader);
-            let total = led.map(|(other, _)| other.operations).fold(0, u64::saturating_add);
-            let slots: Vec<Slot> = distribution.requests.iter().map(|span| span.first).collect();
-            let at = self.cut(part, &slots, 0.5).filter(|_| load.operations > total / 3 * 2)?;
-            let keeps_requests_whole = cut::spanning(&distribution.requests, at) <= SPANNING_MAX;
-            part.split(at, SplitReason::Load)
-                .filter(|_| keeps_requests_whole || mutated!(self, SplitIgnoresSpans))
+            let within: Vec<Slot> = cuts.range(part.partition.first..=part.partition.last).copied().collect();
+            part.split(*within.get(within.len() / 2)?, SplitReason::Load)
         })
     }
 
@@ -123,7 +135,8 @@ impl Triggers<'_> {
     pub(super) fn by_balance(&self) -> Option<Split> {
         let count = self.nodes.len();
         let per_node = (self.total_bytes() / count.max(1) as u64).saturating_mul(self.degree as u64);
-        if self.partitions.len() < count || !self.has_room() || per_node < self.data_min() / 2 {
+        let data_min = self.limits.data_min.min(self.default_size() / 2);
+        if self.total_bytes() <= self.spread_size() || self.room() == 0 || per_node < data_min {
             return None;
         }
         let capacity = |info: &&NodeInfo| Some(self.loads.node(info.node)?.memory_limit?.max(1) as f64);
@@ -156,7 +169,8 @@ impl Triggers<'_> {
             movable.sort_by(|a, b| a.1.total_cmp(&b.1));
             movable.into_iter().filter(|(_, bytes, _)| *bytes > wanted).find_map(|(part, bytes, _)| {
                 let share = (wanted / bytes).clamp(cut::SHARE_MIN, 0.5);
-                part.split(self.cut(part, &part.report?.1.records, share)?, SplitReason::Balance)
+                let at = self.cut(part, &part.report?.1.records, share)?;
+                part.split(at, SplitReason::Balance).filter(|_| self.may_cut_for_room(part, &[at]))
             })
         })
     }
@@ -172,37 +186,18 @@ impl Triggers<'_> {
         found.take(OVERSIZED_MAX).collect()
     }
 
-    /// Into how many pieces each partition must be divided to give one piece per node, with the heaviest piece as light
-    /// as possible.
-    fn pieces(&self) -> Vec<u64> {
-        let mut pieces = vec![1; self.partitions.len()];
-        if self.nodes.len() <= self.degree.max(pieces.len()) {
-            return pieces;
-        }
-        let is_by_bytes = self.is_by_bytes();
-        let weight = |at: usize| match &self.partitions[at] {
-            part if is_by_bytes => part.bytes(),
-            Candidate { partition, .. } => u64::from(partition.last.0 - partition.first.0) + 1,
-        };
-        let divisible = (0..pieces.len())
-            .filter(|at| self.cut_for_pieces(&self.partitions[*at], 2, is_by_bytes).is_some());
-        let mut heaviest: BinaryHeap<_> = divisible.map(|at| (weight(at), at)).collect();
-        for _ in pieces.len()..self.nodes.len() {
-            let Some((_, at)) = heaviest.pop() else { break };
-            pieces[at] += 1;
-            heaviest.push((weight(at) / pieces[at], at));
-        }
-        pieces
+    fn keeps_requests_whole(&self, part: &Candidate<'_>, cuts: &[Slot]) -> bool {
+        part.report.is_some_and(|(_, distribution)| cut::keeps_whole(&distribution.requests, cuts))
+            || mutated!(self, SplitIgnoresSpans)
     }
 
-    /// The first cut on the way to `pieces` equal parts. For nine pieces, it divides the weight four to five.
-    fn cut_for_pieces(&self, part: &Candidate<'_>, pieces: u64, is_by_bytes: bool) -> Option<Slot> {
-        let share = (pieces / 2) as f64 / pieces as f64;
-        if is_by_bytes {
-            self.cut(part, &part.report?.1.records, share)
-        } else {
-            cut::by_slots(part.partition.slots(), share)
-        }
+    /// Whether cuts that only serve to move data are worth it. They may slow requests down only once memory gets short.
+    fn may_cut_for_room(&self, part: &Candidate<'_>, cuts: &[Slot]) -> bool {
+        let is_half_full = |node: &NodeId| {
+            let held = self.partitions.iter().filter(|other| other.partition.replicas.contains(node));
+            held.map(Candidate::bytes).fold(0, u64::saturating_add) > self.memory_limit(*node) / 2
+        };
+        self.keeps_requests_whole(part, cuts) || part.partition.replicas.iter().any(is_half_full)
     }
 
     fn cut(&self, part: &Candidate<'_>, sample: &[Slot], share: f64) -> Option<Slot> {
@@ -212,39 +207,38 @@ impl Triggers<'_> {
         cut::by_sample(part.partition.slots(), sample, share)
     }
 
-    /// Whether partitions are weighed by their bytes. With little data, the number of slots predicts sizes better.
-    fn is_by_bytes(&self) -> bool {
-        self.is_complete() && self.total_bytes() >= self.data_min()
-    }
-
-    fn data_min(&self) -> u64 {
-        self.limits.data_min.min(self.default_size())
+    /// The bytes above which data is worth spreading over more nodes, even if `partition_size` is more than a node holds.
+    fn spread_size(&self) -> u64 {
+        self.size_limit().min(self.median_memory_limit() / 2)
     }
 
     fn size_limit(&self) -> u64 {
         self.partition_size.unwrap_or_else(|| self.default_size())
     }
 
-    /// The default `partition_size`: at most a quarter of the median memory limit. With the smallest limit instead, one
-    /// misconfigured node could fragment the cluster for good. A node that has not reported counts as large.
+    /// The default `partition_size`.
     fn default_size(&self) -> u64 {
-        let limit = |info: &&NodeInfo| {
-            self.loads.node(info.node).and_then(|load| load.memory_limit).unwrap_or(u64::MAX)
-        };
-        let mut limits: Vec<u64> = self.nodes.iter().map(limit).collect();
+        self.limits.size.min(self.median_memory_limit() / 4)
+    }
+
+    /// With the smallest limit instead of the median, one misconfigured node could fragment the cluster for good.
+    fn median_memory_limit(&self) -> u64 {
+        let mut limits: Vec<u64> = self.nodes.iter().map(|info| self.memory_limit(info.node)).collect();
         limits.sort_unstable();
-        limits.get(limits.len() / 2).map_or(self.limits.size, |median| self.limits.size.min(median / 4))
+        limits.get(limits.len() / 2).copied().unwrap_or(u64::MAX)
+    }
+
+    /// A node that has not reported counts as large.
+    fn memory_limit(&self, node: NodeId) -> u64 {
+        self.loads.node(node).and_then(|load| load.memory_limit).unwrap_or(u64::MAX)
     }
 
     fn total_bytes(&self) -> u64 {
         self.partitions.iter().map(Candidate::bytes).fold(0, u64::saturating_add)
     }
 
-    fn processor_percents(&self) -> impl Iterator<Item = u32> {
-        self.nodes.iter().filter_map(|info| self.loads.node(info.node)).map(|load| load.processor_percent)
-    }
-
-    const fn has_room(&self) -> bool {
-        self.partitions.len() < PER_NODE_MAX * self.nodes.len()
+    /// How many more splits for load and balance are allowed.
+    const fn room(&self) -> usize {
+        (PER_NODE_MAX * self.nodes.len()).saturating_sub(self.partitions.len())
     }
 }

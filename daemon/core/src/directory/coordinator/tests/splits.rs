@@ -24,6 +24,8 @@ struct Model {
     bytes: u64,
     /// The processor use of a node that leads all slots.
     demand_percent: u64,
+    /// The slots of a request, given its place in the sample and the slot of one of its keys.
+    span: fn(usize, u16) -> [u16; 2],
     has_backup: bool,
     reasons: Vec<SplitReason>,
 }
@@ -48,6 +50,7 @@ impl Model {
             weight_below: vec![0],
             bytes,
             demand_percent: 0,
+            span: |_, slot| [slot, slot],
             has_backup: false,
             reasons: Vec::new(),
         };
@@ -91,7 +94,12 @@ impl Model {
             .filter(|_| low < high)
             .map(|at| slot_at(low + (high - low) * (2 * at + 1) / (2 * len)))
             .collect();
-        let requests = records.iter().map(|slot| SlotRange { first: *slot, last: *slot }).collect();
+        let request = |(at, slot): (usize, &Slot)| {
+            let [first, last] = (self.span)(at, slot.0).map(|slot| Slot(slot).clamp(part.first, part.last));
+            SlotRange { first, last }
+        };
+        let mut requests: Vec<_> = records.iter().enumerate().map(request).collect();
+        requests.sort_by_key(|span| span.first);
         let (bytes, operations) =
             (self.share(part, self.bytes), self.share(part, 1000 * self.demand_percent));
         let distribution = Some(Distribution { record_bytes: bytes, records, requests, watches: Vec::new() });
@@ -182,33 +190,95 @@ fn growth_from_three_nodes_to_nine_ends_balanced_and_quiet() {
             model.pass(240);
             let case = format!("shape {number}, joins from step {first} every {gap}: {:?}", model.reasons);
             assert!(model.spread_percent() < 120, "{} %, {case}", model.spread_percent());
-            assert!((9..=20).contains(&model.partitions().len()), "{case}");
+            assert!((3..=20).contains(&model.partitions().len()), "{case}");
             assert_eq!(model.pass(600), 0, "{case}");
         }
     }
 }
 
 #[test]
-fn new_nodes_get_equal_partitions_after_a_minute() {
-    let mut model = Model::new(500 * MIB, |_| 1);
-    model.grow_to(9);
-    model.pass(58);
-    assert_eq!(model.reasons, []);
-    model.pass(120);
-    assert_eq!((model.spread_percent(), model.reasons), (100, vec![SplitReason::Nodes; 8]));
+fn busy_cluster_with_independent_keys_spreads_over_new_nodes_after_a_minute() {
+    for nodes in [4, 6, 9, 15] {
+        let mut model = Model::new(500 * MIB, |_| 1);
+        model.demand_percent = 100;
+        model.grow_to(nodes);
+        model.pass(58);
+        assert_eq!(model.reasons, []);
+        model.pass(150);
+        let leaders: BTreeSet<_> = model.partitions().iter().map(|part| part.replicas[0]).collect();
+        assert_eq!((model.spread_percent(), leaders.len()), (100, nodes.into()));
+        assert_eq!(model.pass(600), 0);
+        assert_eq!(model.reasons, vec![SplitReason::Load; usize::from(nodes) - 1]);
+    }
 }
 
 #[test]
-fn fourth_node_of_a_small_cluster_causes_splits_only_if_no_node_is_drained() {
-    for (drains, expected) in [(true, 1), (false, 4)] {
-        let mut model = Model::new(100 * MIB, |_| 1);
-        model.grow_to(4);
-        model.pass(500);
-        if drains {
-            model.apply(&DirectoryCommand::Drain { node: info(1).node, heir: None });
+fn new_nodes_change_nothing_unless_a_split_would_relieve_the_leader() {
+    let loads: [fn(&mut Model); 6] = [
+        |model| model.demand_percent = 40,
+        // One hot key, alone and with a few others.
+        |model| model.span = |_, _| [7000, 7000],
+        |model| model.span = |at, slot| if at % 10 == 0 { [slot, slot] } else { [7000, 7000] },
+        // Transactions on a queue and a job, alone and among independent requests.
+        |model| model.span = |_, slot| [slot.min(7000), slot.max(7000)],
+        |model| {
+            model.span = |at, slot| if at % 2 == 0 { [slot.min(7000), slot.max(9000)] } else { [slot, slot] }
+        },
+        // Merged pipelines.
+        |model| model.span = |_, slot| [slot / 50, SLOTS - 1],
+    ];
+    for (number, set_load) in loads.into_iter().enumerate() {
+        let mut model = Model::new(500 * MIB, |_| 1);
+        model.demand_percent = 100;
+        set_load(&mut model);
+        let before = model.partitions().to_vec();
+        for nodes in [3, 4, 6, 9] {
+            model.grow_to(nodes);
+            model.pass(700);
+            model.coordinator.hurry();
+            model.pass(60);
+            assert_eq!(model.partitions(), before, "load {number} on {nodes} nodes");
         }
-        model.pass(1000);
-        assert_eq!(model.partitions().len(), expected);
+    }
+}
+
+#[test]
+fn pauses_between_wide_requests_cause_no_split() {
+    let mut model = Model::new(MIB, |_| 1);
+    model.demand_percent = 100;
+    model.grow_to(6);
+    for _ in 0..20 {
+        model.span = |_, _| [0, SLOTS - 1];
+        model.pass(20);
+        model.span = |_, slot| [slot, slot];
+        model.pass(40);
+    }
+    assert_eq!(model.reasons, []);
+}
+
+#[test]
+fn dominant_slot_gets_its_own_partition_and_nodes() {
+    for (dominant, others) in [(0, 0), (77, 0), (8000, 1), (8000, 20), (SLOTS - 1, 1)] {
+        let mut model = Model::new(4 * GIB, |slot| if slot == dominant.into() { 1 << 20 } else { others });
+        model.pass(100);
+        model.grow_to(6);
+        model.pass(60);
+        let slots = SlotRange { first: Slot(dominant), last: Slot(dominant) };
+        let (own, rest): (Vec<_>, Vec<_>) = model.partitions().iter().partition(|part| part.slots() == slots);
+        assert!(rest.iter().flat_map(|part| &part.replicas).all(|node| !own[0].replicas.contains(node)));
+        assert_eq!(model.pass(600), 0);
+    }
+}
+
+#[test]
+fn dominant_slot_stays_with_the_other_keys_of_its_transactions_until_memory_gets_short() {
+    let mut model = Model::new(0, |slot| u64::from(slot == 77));
+    model.span = |_, slot| [slot, 9000];
+    model.grow_to(6);
+    for (bytes, partitions) in [(3 * GIB / 2, 1), (5 * GIB / 2, 3)] {
+        model.bytes = bytes;
+        model.pass(300);
+        assert_eq!(model.partitions().len(), partitions);
     }
 }
 
@@ -246,19 +316,19 @@ fn split_waits_for_a_backup_a_failed_replica_and_the_opt_in() {
 }
 
 #[test]
-fn only_uninterrupted_load_causes_a_split() {
+fn only_lasting_saturation_splits_a_partition_that_is_on_every_node() {
     let mut model = Model::new(MIB, |_| 1);
-    for percent in [100, 40, 100] {
+    for percent in [100, 70, 100] {
         model.demand_percent = percent;
         model.pass(280);
     }
     assert_eq!(model.reasons, []);
     model.pass(2000);
-    assert_eq!(model.reasons, [SplitReason::Load]);
+    assert_eq!(model.reasons, [SplitReason::Load; 2]);
 }
 
 #[test]
-fn partition_of_one_hash_tag_is_reported_instead_of_split() {
+fn partition_of_one_hash_tag_is_reported_instead_of_split_if_the_rest_has_nowhere_to_go() {
     let mut model = Model::new(2 * GIB, |slot| if slot == 77 { 1 << 20 } else { 1 });
     model.demand_percent = 100;
     model.grow_to(5);
@@ -269,7 +339,7 @@ fn partition_of_one_hash_tag_is_reported_instead_of_split() {
 
 #[test]
 fn imbalance_that_zones_enforce_does_not_keep_causing_splits() {
-    let mut model = Model::new(GIB / 2, |_| 1);
+    let mut model = Model::new(3 * GIB / 2, |_| 1);
     model.grow_to(6);
     for (member, zone) in model.members.values_mut().zip("abcccc".chars()) {
         member.info.zone = zone.to_string();

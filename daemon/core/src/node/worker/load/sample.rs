@@ -5,7 +5,6 @@ use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{BorrowedWrite, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Wanted};
-use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::splitting::SAMPLE_LEN;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
@@ -26,12 +25,13 @@ fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
     let of_wanted = |keys: Vec<Wanted>| keys.iter().map(|wanted| slot_of(&wanted.key)).collect();
     match Kind::of(command) {
         Kind::Command => Some(vec![slot_of(BorrowedWrite::of(command)?.change.key())]),
-        Kind::Query if TurnRequest::matches(command) => {
-            Some(decode_whole::<TurnRequest>(command, "turn").ok()?.keys().map(|key| slot_of(key)).collect())
-        }
-        Kind::Query if ForwardRequest::matches(command) => {
-            Some(vec![ForwardRequest::of(command)?.number().slot])
-        }
+        Kind::Query if TurnRequest::matches(command) => match decode_whole(command, "turn").ok()? {
+            TurnRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
+            // The commit or read that validates these keys names them all. Counted one by one, a script's reads would
+            // pass for independent requests.
+            _ => None,
+        },
+        // A forwarded unit is not a `Query`. It too counts only through its commit.
         Kind::Query => match decode_whole(command, "query").ok()? {
             Query::Read { keys } | Query::Observe { keys } => Some(of_wanted(keys)),
             _ => None,
@@ -65,6 +65,7 @@ pub(super) fn condense<T: Copy>(mut items: Vec<(T, u64)>, slot: impl Fn(T) -> Sl
 
 #[cfg(test)]
 mod tests {
+    use haystack_wire::codec::encode_whole;
     use haystack_wire::ids::{GroupId, LogIndex, SessionId};
     use haystack_wire::message::data::{Action, Transaction};
     use haystack_wire::message::turn::CommitOptions;
@@ -75,6 +76,15 @@ mod tests {
     fn items_appear_in_a_sample_in_proportion_to_their_weight() {
         let sample = condense(vec![(Slot(9), 300), (Slot(5), 0), (Slot(2), 100)], |slot| slot);
         assert_eq!(sample, [vec![Slot(2); 32], vec![Slot(9); 96]].concat());
+    }
+
+    #[test]
+    fn read_that_a_commit_will_validate_is_not_sampled() {
+        for is_peek in [false, true] {
+            let keys = vec![Wanted { key: "key".into(), needs_value: true }];
+            let fetch = TurnRequest::Fetch { is_peek, keys, selections: Vec::new() };
+            assert_eq!(slots_of(&RequestBody::Command(encode_whole(&fetch))).is_none(), is_peek);
+        }
     }
 
     #[test]
