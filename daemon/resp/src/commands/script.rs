@@ -427,7 +427,8 @@ mod tests {
             let reply = scope.call(&["incr".into(), "k".into()]);
             Some(Ok(scope.finish(&reply, protocol)))
         });
-        let replies: Vec<Bytes> = outcomes.into_iter().map(|outcome| outcome.unwrap().reply).collect();
+        let replies: Vec<Bytes> =
+            outcomes.into_iter().map(|outcome| outcome.unwrap().reply.unwrap()).collect();
         assert_eq!(replies.concat(), b":1\r\n:2\r\n:1\r\n");
     }
 }
