@@ -294,6 +294,12 @@ mutations! {
         GuessCommitted,
         /// A commit does not check the versions of the keys that its commands missed at first.
         DiscoveredKeyUnchecked,
+        /// A suspended script gets the stored state of a key that an earlier command of its job has written.
+        SupplyOmitsWrites,
+        /// A suspended script gets rows of another version than those that it has.
+        SupplyMixesVersions,
+        /// A job without writes does not validate the keys that it has read on demand.
+        SupplyUnvalidated,
         /// A repeated request for a turn joins the end of the leader's queue.
         RetryLosesPlace,
         /// A job keeps its turn while its read of a discovered key waits for a lock.

@@ -16,7 +16,6 @@ pub(crate) mod lookups;
 pub(crate) mod orphans;
 pub(crate) mod parcel;
 mod parking;
-mod predictions;
 pub(crate) mod pubsub;
 mod queues;
 mod reads;

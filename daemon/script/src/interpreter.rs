@@ -1,9 +1,10 @@
 //! The Lua interpreter, which reuses one Lua state for successive scripts.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use haystack_resp::limits::SCRIPT_BYTES_MAX;
-use haystack_resp::script::{Call, Hash, Outcome, Scope};
+use haystack_resp::script::{Call, Hash, Outcome, Scope, Supplier};
 use haystack_resp::{Limit, LimitError, Protocol, Reply};
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
@@ -32,6 +33,7 @@ struct Running {
 /// Runs scripts in this process, with a limit on their memory but none on their time.
 pub struct Interpreter {
     lua: Lua,
+    supplier: Rc<Supplier>,
     /// The function that runs a compiled script, as returned by `prelude.lua`.
     runner: Function,
     /// Compiled scripts by hash, each with whether it declares itself read-only. They are in Lua's registry, since
@@ -45,12 +47,12 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
 
 /// Runs a command for the script. Returns the reply, and whether it is an error. An error without a reply means that the
 /// script is interrupted.
-fn redis_call(lua: &Lua, arguments: &[Value]) -> Result<(Value, bool)> {
+fn redis_call(lua: &Lua, arguments: &[Value], supplier: &Supplier) -> Result<(Value, bool)> {
     let words = Budget::new().words(arguments)?;
     let mut running = running(lua)?;
     let reply = match words {
         _ if running.scope.is_interrupted() => Reply::Nil,
-        Some(words) => running.scope.call(&words),
+        Some(words) => running.scope.call_with(&words, supplier),
         None => Reply::error("ERR Lua redis lib command arguments must be strings or integers"),
     };
     if running.scope.is_interrupted() {
@@ -121,22 +123,21 @@ fn missing_name(error: &str) -> Option<&'static str> {
 }
 
 impl Interpreter {
-    /// A new Lua state.
+    /// A new Lua state, whose scripts get the data that they demand from `supplier`.
     ///
     /// # Errors
     /// If there is no memory for it.
-    pub fn new() -> std::result::Result<Self, LimitError> {
-        Self::try_new().map_err(|error| explain(&error))
+    pub fn new(supplier: Rc<Supplier>) -> std::result::Result<Self, LimitError> {
+        Self::try_new(supplier).map_err(|error| explain(&error))
     }
 
-    fn try_new() -> Result<Self> {
+    fn try_new(supplier: Rc<Supplier>) -> Result<Self> {
         let lua = Lua::new_with(StdLib::MATH | StdLib::STRING | StdLib::TABLE, LuaOptions::new())?;
         let native = lua.create_table()?;
         native.set("null", Value::NULL)?;
-        native.set(
-            "call",
-            lua.create_function(|lua, arguments: Variadic<Value>| redis_call(lua, &arguments))?,
-        )?;
+        let shared = Rc::clone(&supplier);
+        let call = move |lua: &Lua, arguments: Variadic<Value>| redis_call(lua, &arguments, &*shared);
+        native.set("call", lua.create_function(call)?)?;
         for (name, functions) in [
             ("bit", bit::FUNCTIONS),
             ("cjson", json::FUNCTIONS),
@@ -161,7 +162,7 @@ impl Interpreter {
         };
         native.set("aborts", lua.create_function(aborts)?)?;
         let runner = lua.load(include_str!("prelude.lua")).set_name("=prelude").call(native)?;
-        Ok(Self { lua, runner, compiled: BTreeMap::new() })
+        Ok(Self { lua, supplier, runner, compiled: BTreeMap::new() })
     }
 
     /// Runs a script.
@@ -183,7 +184,7 @@ impl Interpreter {
     /// As for [`Self::new`].
     pub fn tidy(&mut self) -> std::result::Result<(), LimitError> {
         if self.needs_tidying() {
-            *self = Self::new()?;
+            *self = Self::new(Rc::clone(&self.supplier))?;
         }
         Ok(())
     }

@@ -14,4 +14,4 @@ mod values;
 mod worker;
 
 pub use interpreter::Interpreter;
-pub use worker::{decode_outcomes, encode_batch, explain_exit, serve};
+pub use worker::{Report, decode_report, encode_batch, encode_supply, explain_exit, serve};

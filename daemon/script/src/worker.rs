@@ -1,22 +1,26 @@
-//! The script worker process. It reads length-prefixed batches from standard input, and writes outcomes to standard
-//! output.
+//! The script worker process. It reads length-prefixed batches and supplies from standard input, and answers each with
+//! a report on standard output.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io::{self, BufReader, Read as _, Write as _};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::ExitStatus;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use haystack_resp::limits::SCRIPT_TIME_MAX;
-use haystack_resp::script::{Batch, Outcomes};
+use haystack_resp::script::{Batch, Demand, Outcomes, Supply};
 use haystack_resp::{Limit, LimitError};
 use nix::libc;
 use nix::sys::signal::{SigEvent, SigSet, SigevNotify, Signal};
 use nix::sys::timer::{Expiration, Timer, TimerSetTimeFlags};
 use nix::time::ClockId;
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
-use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 
 use crate::Interpreter;
 
@@ -50,6 +54,43 @@ const ALLOWED_CALLS: [libc::c_long; 14] = [
     libc::SYS_write,
 ];
 
+/// A worker's answer to a batch or a supply.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Report {
+    /// A script waits for a supply.
+    Suspended(Demand),
+    /// The batch's outcomes, or why no script could run.
+    Ended(Result<Outcomes, LimitError>),
+}
+
+/// The worker's ends of its pipes.
+struct Pipes {
+    input: BufReader<io::Stdin>,
+    output: File,
+}
+
+impl Pipes {
+    /// Returns `None` once the daemon has closed the pipe.
+    fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        let mut len = [0; LENGTH_BYTES];
+        if self.input.read_exact(&mut len).is_err() {
+            return Ok(None);
+        }
+        let mut body = vec![0; u32::from_be_bytes(len) as usize];
+        self.input.read_exact(&mut body)?;
+        postcard::from_bytes(&body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into())
+    }
+
+    fn send(&mut self, report: &Report) -> io::Result<()> {
+        self.output.write_all(&frame(report))
+    }
+
+    /// If a pipe fails, the script guesses, and the worker ends when it reports the batch.
+    fn demand(&mut self, demand: Demand) -> Supply {
+        self.send(&Report::Suspended(demand)).and_then(|()| self.receive()).ok().flatten().unwrap_or_default()
+    }
+}
+
 fn frame(message: &impl Serialize) -> Vec<u8> {
     let mut frame =
         postcard::to_allocvec(&([0_u8; LENGTH_BYTES], message)).expect("a vector has room for any message");
@@ -63,11 +104,16 @@ pub fn encode_batch(batch: &Batch) -> Vec<u8> {
     frame(batch)
 }
 
-/// Decodes a worker's output, or returns `None` while it is incomplete. The inner error is why no script could run.
+/// Encodes the answer to [`Report::Suspended`] likewise.
+pub fn encode_supply(supply: &Supply) -> Vec<u8> {
+    frame(supply)
+}
+
+/// Decodes a worker's output, or returns `None` while it is incomplete.
 ///
 /// # Errors
-/// If the bytes are not outcomes. The worker must not be used again.
-pub fn decode_outcomes(bytes: &[u8]) -> io::Result<Option<Result<Outcomes, LimitError>>> {
+/// If the bytes are not a report. The worker must not be used again.
+pub fn decode_report(bytes: &[u8]) -> io::Result<Option<Report>> {
     let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*len) as usize {
         len if len > OUTCOMES_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
@@ -127,8 +173,9 @@ pub fn serve() -> io::Result<()> {
     // Block the daemon's signals: a service manager may send them to workers too, but running scripts must finish
     // before the daemon stops. Replacing the inherited mask also unblocks the timer's signal.
     SigSet::from_iter(DAEMON_SIGNALS).thread_set_mask()?;
-    let mut input = BufReader::with_capacity(READ_BYTES, io::stdin());
-    let mut output = std::fs::File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let input = BufReader::with_capacity(READ_BYTES, io::stdin());
+    let output = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let pipes = Rc::new(RefCell::new(Pipes { input, output }));
     let notify = SigevNotify::SigevSignal { signal: TIME_SIGNAL, si_value: 0 };
     let mut timer = Timer::new(ClockId::CLOCK_THREAD_CPUTIME_ID, SigEvent::new(notify))?;
     let mut set_timer = |time| {
@@ -140,18 +187,17 @@ pub fn serve() -> io::Result<()> {
     let confined = confine().map_err(|error| {
         Limit::Internal.abort(format!("the daemon cannot confine scripts with seccomp: {error}"))
     });
-    let mut interpreter = confined.and_then(|()| Interpreter::new());
-    let mut len = [0; LENGTH_BYTES];
-    while input.read_exact(&mut len).is_ok() {
-        let mut body = vec![0; u32::from_be_bytes(len) as usize];
-        input.read_exact(&mut body)?;
-        let batch: Batch = postcard::from_bytes(&body).map_err(|_| io::ErrorKind::InvalidData)?;
+    let shared = Rc::clone(&pipes);
+    let supplier = Rc::new(move |demand| shared.borrow_mut().demand(demand));
+    let mut interpreter = confined.and_then(|()| Interpreter::new(supplier));
+    let next_batch = || pipes.borrow_mut().receive();
+    while let Some(batch) = next_batch()? {
         let outcomes = match &mut interpreter {
             Ok(interpreter) => Ok(run_batch(interpreter, batch, &mut set_timer)),
             Err(reason) => Err(reason.clone()),
         };
         set_timer(Duration::ZERO)?;
-        output.write_all(&frame(&outcomes))?;
+        pipes.borrow_mut().send(&Report::Ended(outcomes))?;
         interpreter = interpreter.and_then(|mut interpreter| interpreter.tidy().map(|()| interpreter));
     }
     // Dropping the timer would make a system call that the sandbox forbids.

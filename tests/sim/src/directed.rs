@@ -11,7 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
-use crate::lab::redis::{batching, blocking, progress, pubsub, watches};
+use crate::lab::redis::{batching, blocking, progress, pubsub, scripts, watches};
 use crate::lab::{copies, durable, forwarding, large, placement, splits};
 
 /// A schedule with a name.
@@ -106,6 +106,9 @@ impl Schedule {
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         GuessCommitted => in_both_modes(progress::collections_in_a_healthy_cluster),
+        SupplyOmitsWrites => over_seeds(scripts::reads_on_demand),
+        SupplyMixesVersions => over_seeds(scripts::reads_on_demand),
+        SupplyUnvalidated => over_seeds(scripts::reads_on_demand),
         RetryLosesPlace => in_both_modes(progress::a_turn_behind_a_long_queue),
         TurnKeptWhileStalled => over_seeds(progress::a_discovered_key_that_is_locked),
         TurnReplacesValidation => with_seed_0(progress::a_gateway_that_outsleeps_its_turn),

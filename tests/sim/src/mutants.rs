@@ -26,6 +26,9 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
+        Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
+            Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
+        }
         Mutation::TurnNotTaken
         | Mutation::PartitionsNotProbed
         | Mutation::RetryLosesPlace

@@ -4,6 +4,7 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
+mod interpreters;
 mod ledger;
 mod messages;
 mod models;

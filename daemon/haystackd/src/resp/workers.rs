@@ -6,8 +6,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use haystack_resp::script::{BatchId, Outcomes};
+use haystack_resp::script::BatchId;
 use haystack_resp::{Gateway, Limit, LimitError};
+use haystack_script::Report;
 use haystack_wire::Instant;
 use mio::unix::pipe::{Receiver, Sender};
 use mio::{Interest, Registry, Token};
@@ -25,6 +26,8 @@ struct Worker {
     output: Receiver,
     /// The running batch, and the deadline at which it is aborted.
     batch: Option<(BatchId, Instant)>,
+    /// Whether the batch waits for a supply.
+    is_suspended: bool,
     request: Vec<u8>,
     sent: usize,
     response: Vec<u8>,
@@ -50,12 +53,21 @@ impl Worker {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("haystackd").arg("script-worker").env_clear().process_group(0);
         let process = command.stdin(stdin).stdout(stdout).stderr(Stdio::null()).spawn()?;
-        Ok(Self { process, input, output, batch: None, request: Vec::new(), sent: 0, response: Vec::new() })
+        Ok(Self {
+            process,
+            input,
+            output,
+            batch: None,
+            is_suspended: false,
+            request: Vec::new(),
+            sent: 0,
+            response: Vec::new(),
+        })
     }
 
-    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the outcomes once they are
+    /// Sends the request and, if `reads` is set, reads the response, without blocking. Returns the report once it is
     /// complete. After an error the worker must be discarded.
-    fn exchange(&mut self, reads: bool) -> io::Result<Option<Result<Outcomes, LimitError>>> {
+    fn exchange(&mut self, reads: bool) -> io::Result<Option<Report>> {
         while self.sent < self.request.len() {
             match self.input.write(&self.request[self.sent..]) {
                 Ok(len) => self.sent += len,
@@ -74,9 +86,9 @@ impl Worker {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
-            if let Some(outcomes) = haystack_script::decode_outcomes(&self.response)? {
+            if let Some(report) = haystack_script::decode_report(&self.response)? {
                 (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
-                return Ok(Some(outcomes));
+                return Ok(Some(report));
             }
         }
     }
@@ -114,9 +126,16 @@ impl Workers {
         let Some(worker) = &mut self.slots[at] else { return };
         let is_stalled = worker.batch.is_some_and(|(_, limit)| limit <= now);
         let (outcomes, has_ended) = match worker.exchange(reads) {
-            Ok(Some(outcomes)) => (outcomes, false),
+            Ok(Some(Report::Ended(outcomes))) if !worker.is_suspended => (outcomes, false),
+            Ok(Some(Report::Suspended(demand))) if !is_stalled => {
+                if let Some((id, _)) = worker.batch {
+                    worker.is_suspended = true;
+                    gateway.handle_demand(now, id, demand);
+                }
+                return;
+            }
             Ok(None) if !is_stalled => return,
-            Ok(None) | Err(_) => (Err(worker.end()), true),
+            Ok(_) | Err(_) => (Err(worker.end()), true),
         };
         if let Some((id, _)) = worker.batch.take() {
             gateway.handle_scripts(now, id, outcomes);
@@ -124,12 +143,18 @@ impl Workers {
         self.slots[at].take_if(|_| has_ended);
     }
 
-    /// Assigns waiting scripts to idle workers, and kills stalled workers.
+    /// Assigns waiting scripts to idle workers, resumes suspended ones, and kills stalled workers.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
         for at in 0..WORKERS_MAX {
             if self.slots[at].as_ref().and_then(|worker| worker.batch).is_some_and(|(_, limit)| limit <= now)
             {
                 self.serve(now, at, true, gateway);
+            }
+            if let Some(worker) = self.slots[at].as_mut().filter(|worker| worker.is_suspended)
+                && let Some(supply) = worker.batch.and_then(|(id, _)| gateway.poll_supply(now, id))
+            {
+                (worker.is_suspended, worker.request) = (false, haystack_script::encode_supply(&supply));
+                self.serve(now, at, false, gateway);
             }
             while self.slots[at].as_ref().is_none_or(|worker| worker.batch.is_none())
                 && let Some((id, batch)) = gateway.poll_scripts()

@@ -3,6 +3,7 @@
 //! A script runs on a partial copy of the store, and has no effect but its [`Outcome`]. It can therefore run in another
 //! process, be killed at any time, and be run again when a key has changed meanwhile.
 
+mod demands;
 mod guesses;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ use super::op::Op;
 use super::pubsub::{Publication, Topic, TopicKind};
 use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
+pub use super::view::Supply;
 use super::view::{Effects, Listing, View};
 use crate::limits::{
     SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
@@ -30,6 +32,8 @@ use crate::limits::{
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
+pub(crate) use demands::Quota;
+pub use demands::{Demand, Supplier};
 pub(crate) use guesses::Guessing;
 use guesses::{Guess, Guesser};
 
@@ -145,6 +149,7 @@ pub struct Scope {
     /// The seed of the script's random numbers. It stays the same when the script runs again with more data.
     pub seed: u64,
     pub(crate) guessing: Guessing,
+    pub(crate) quota: Quota,
     #[serde(skip)]
     guesser: Guesser,
     /// The error that has stopped the script.
@@ -255,6 +260,7 @@ impl Scope {
             context,
             seed: 0,
             guessing: Guessing::default(),
+            quota: Quota::default(),
             guesser: Guesser::default(),
             refusal: None,
             user: (user.to_owned(), prefixes.to_vec()),
@@ -281,16 +287,21 @@ impl Scope {
         self.may_write && !self.is_read_only
     }
 
-    /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
+    /// Runs a command without reading on demand.
     pub fn call(&mut self, words: &[Bytes]) -> Reply {
-        let reply = self.try_call(words).unwrap_or_else(|error| error);
+        self.call_with(words, &|_| Supply::default())
+    }
+
+    /// Runs a command for the script. As with `redis.pcall`, an error is returned as a reply.
+    pub fn call_with(&mut self, words: &[Bytes], supplier: &Supplier) -> Reply {
+        let reply = self.try_call(words, supplier).unwrap_or_else(|error| error);
         if let Reply::Refused(error) = &reply {
             self.refusal = Some(error.of_whole_unit());
         }
         reply
     }
 
-    fn try_call(&mut self, words: &[Bytes]) -> Result<Reply, Reply> {
+    fn try_call(&mut self, words: &[Bytes], supplier: &Supplier) -> Result<Reply, Reply> {
         let name = words
             .first()
             .ok_or(Reply::error("ERR Please specify at least one argument for this redis lib call"))?;
@@ -333,17 +344,12 @@ impl Scope {
                 command.name
             )));
         }
-        Ok(self.execute(&op, words))
+        Ok(self.execute(&op, words, supplier))
     }
 
-    fn execute(&mut self, op: &Op, words: &[Bytes]) -> Reply {
-        let (misses_before, mut ready) = (self.view.misses.count, Ok(()));
-        op.for_each_key(|key, needs_value| {
-            if let Err(error) = self.view.require(key, needs_value) {
-                ready = Err(error);
-            }
-        });
-        let reply = ready.err().unwrap_or_else(|| op.execute(&mut self.view));
+    fn execute(&mut self, op: &Op, words: &[Bytes], supplier: &Supplier) -> Reply {
+        let misses_before = self.view.misses.count;
+        let reply = self.quota.execute(op, &mut self.view, supplier);
         if self.view.misses.is_empty() {
             self.guesser.observe(self.guessing, words, &reply);
         }

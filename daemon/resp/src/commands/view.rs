@@ -10,6 +10,7 @@ mod pending;
 mod sample;
 mod stored;
 mod strings;
+mod supply;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -30,6 +31,7 @@ pub(crate) use needs::{Misses, Need, Needs};
 pub(crate) use outbox::Outbox;
 use pending::{Pending, RowChange};
 pub(crate) use stored::Stored;
+pub use supply::Supply;
 
 /// Bytes of all values that may be written to one view. This bounds its memory, and the time of repeated appends.
 const WRITTEN_BYTES_MAX: usize = 64 << 20;
@@ -131,6 +133,13 @@ struct Cell {
 }
 
 impl Cell {
+    fn read(key: &Bytes, entry: Option<Entry>, stored: Option<&Arc<Stored>>, has_value: bool) -> Self {
+        let draft =
+            stored.map(|stored| Draft::new(Some(key.clone()), Arc::clone(stored), stored.metadata.clone()));
+        let lacks_value = !has_value && entry.is_some() && draft.is_none();
+        Self { is_stored: entry.is_some(), entry, draft, lacks_value, ..Self::default() }
+    }
+
     fn guess() -> Self {
         Self { is_guess: true, ..Self::default() }
     }
@@ -242,13 +251,7 @@ impl View {
         stored: Option<&Arc<Stored>>,
         has_value: bool,
     ) {
-        let draft =
-            stored.map(|stored| Draft::new(Some(key.clone()), Arc::clone(stored), stored.metadata.clone()));
-        let lacks_value = !has_value && entry.is_some() && draft.is_none();
-        self.cells.insert(
-            key.clone(),
-            Cell { is_stored: entry.is_some(), entry, draft, lacks_value, ..Cell::default() },
-        );
+        self.cells.insert(key.clone(), Cell::read(key, entry, stored, has_value));
     }
 
     pub(crate) fn has(&self, key: &Bytes) -> bool {

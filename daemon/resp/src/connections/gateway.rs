@@ -27,7 +27,7 @@ use super::shared::{Config, Port, Shared};
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
-use crate::commands::script::{Batch, BatchId, Outcomes};
+use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
@@ -389,6 +389,16 @@ impl Gateway {
     /// The next scripts to run. Take them only when an interpreter is free.
     pub fn poll_scripts(&mut self) -> Option<(BatchId, Batch)> {
         self.shared.executor.poll_scripts(self.shared.now, self.shared.unix_ms)
+    }
+
+    /// Takes the demand for which a batch is suspended. [`poll_supply`](Self::poll_supply) has the answer.
+    pub fn handle_demand(&mut self, now: Instant, id: BatchId, demand: Demand) {
+        self.shared.executor.handle_demand(now, &mut self.shared.backend, id, demand);
+    }
+
+    /// The answer to a suspended batch, once it is ready. Ask after each [`run`](Self::run).
+    pub fn poll_supply(&mut self, now: Instant, id: BatchId) -> Option<Supply> {
+        self.shared.executor.poll_supply(now, &mut self.shared.backend, id)
     }
 
     /// Takes the outcomes of a batch, or the reason why its interpreter ended.

@@ -6,6 +6,7 @@
 mod batches;
 mod origin;
 mod remote;
+mod suspensions;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -25,7 +26,6 @@ use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_
 use super::lookups::Lookups;
 use super::parcel::Decline;
 use super::parking::Parking;
-use super::predictions::Predictions;
 use super::queues::Queues;
 use super::reads::{Ended, Reads};
 use super::routes::Routes;
@@ -38,6 +38,7 @@ use crate::commands::script::{Batch, BatchId, Hash, Outcomes};
 use crate::id_map::IdMap;
 use crate::limits::BUFFERED_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
+use suspensions::Suspensions;
 
 /// After a shared job has failed, its units run in batches that are this many times smaller.
 const BATCH_DIVISOR: usize = 4;
@@ -83,11 +84,11 @@ pub(crate) struct Executor {
     cancelled: BTreeSet<ConnectionId>,
     last_id: u64,
     contended: Cache<Bytes, Instant>,
-    predictions: Predictions,
     /// Jobs whose scripts no interpreter has taken.
     calls: VecDeque<u64>,
     /// For each batch that an interpreter has taken, its jobs and their numbers of scripts.
     interpreting: BTreeMap<u64, Vec<(u64, usize)>>,
+    suspensions: Suspensions,
     done: VecDeque<(ConnectionId, Result<Done, Failure>)>,
     /// The memory of all jobs' reads, writes and replies, and of pipelined reads.
     pub(crate) bytes: usize,
@@ -479,10 +480,7 @@ impl Executor {
     ) {
         let is_full = self.is_full();
         let Some(job) = self.jobs.get_mut(&id) else { return };
-        let (bytes, cx) = (
-            job.bytes(),
-            &mut Context { now, backend, contended: &mut self.contended, predictions: &mut self.predictions },
-        );
+        let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
         let is_refused = is_full && job.may_abandon();
         let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
@@ -506,12 +504,8 @@ impl Executor {
         self.bytes -= job.bytes();
         let failure = failure.map(|failure| job.explain(now, failure));
         let last_slot = if job.spans_partitions(backend) { job.last_slot() } else { None };
-        let (units, Evaluation { results, writers, view, lookups, .. }) = job.end(&mut Context {
-            now,
-            backend,
-            contended: &mut self.contended,
-            predictions: &mut self.predictions,
-        });
+        let (units, Evaluation { results, writers, view, lookups, .. }) =
+            job.end(&mut Context { now, backend, contended: &mut self.contended });
         if failure.is_none() {
             self.lookups = self.lookups.plus(lookups);
         }
@@ -581,7 +575,8 @@ impl Executor {
             if job.is_suspect && !parts.is_empty() {
                 self.calls.push_front(id);
             } else {
-                parts.push((id, job.add_scripts(&mut batch, now, unix_ms)));
+                let may_demand = self.suspensions.admits(now, parts.len());
+                parts.push((id, job.add_scripts(&mut batch, now, unix_ms, may_demand)));
             }
             if job.is_suspect {
                 break;
@@ -600,6 +595,7 @@ impl Executor {
         outcomes: Result<Outcomes, LimitError>,
     ) {
         let Some(parts) = self.interpreting.remove(&id) else { return };
+        self.end_demands(now, backend, id);
         let (outcomes, is_suspect) = match outcomes {
             Ok(outcomes) => (outcomes, false),
             Err(reason) if matches!(parts[..], [(_, 1)]) => (vec![Err(reason)], false),
@@ -632,7 +628,7 @@ impl Executor {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let sweep = (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep);
-        earliest([sweep, self.parking.poll_timeout()])
+        earliest([sweep, self.parking.poll_timeout(), self.suspensions.poll_timeout()])
     }
 
     /// Fails overdue work that has no request in flight. Requests have their own timeouts.
@@ -649,12 +645,7 @@ impl Executor {
         self.next_sweep = now + SWEEP_PERIOD;
         let may_yield = !backend.mutation.is("TurnKeptWhileStalled");
         for job in self.jobs.values_mut().filter(|_| may_yield) {
-            job.yield_if_stalled(&mut Context {
-                now,
-                backend,
-                contended: &mut self.contended,
-                predictions: &mut self.predictions,
-            });
+            job.yield_if_stalled(&mut Context { now, backend, contended: &mut self.contended });
         }
         let stalled = self.jobs.iter().filter(|(_, job)| job.has_stragglers(now, backend));
         for id in stalled.map(|(id, _)| *id).collect::<Vec<_>>() {

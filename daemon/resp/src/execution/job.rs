@@ -8,9 +8,11 @@
 mod claims;
 mod commit;
 mod compact;
+mod demands;
 mod effort;
 mod passes;
 mod postponed;
+mod read_ahead;
 mod receipts;
 #[cfg(test)]
 mod tests;
@@ -29,12 +31,11 @@ use super::backend::{Backend, ConnectionId, Deadline, Failure, Reader};
 use super::evaluation::Evaluation;
 use super::inputs::Inputs;
 use super::lister::Lister;
-use super::predictions::Predictions;
 use super::snapshot::{Mode, Round, Seen, Wants, release_turn};
 use super::span::Span;
 use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
-use crate::commands::view::Needs;
+use crate::commands::view::{Needs, Supply};
 use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::{Limit, LimitError};
 use claims::ClaimSearch;
@@ -56,7 +57,6 @@ pub(super) struct Context<'a> {
     pub(super) backend: &'a mut Backend,
     /// The keys that caused conflicts, each with the time until which it counts as contended.
     pub(super) contended: &'a mut Cache<Bytes, Instant>,
-    pub(super) predictions: &'a mut Predictions,
 }
 
 impl Context<'_> {
@@ -94,6 +94,10 @@ enum Phase {
     Locking,
     #[default]
     Evaluating,
+    /// The job reads what a suspended script has demanded.
+    Supplying(Round, Needs),
+    /// The suspended script has yet to get this data.
+    Supplied(Supply),
     /// The job reads what the last pass has missed.
     Supplementing(Round),
     /// The job reads the listings that the last pass has missed.
@@ -135,6 +139,8 @@ pub(super) struct Job {
     stalled: BTreeSet<GroupId>,
     /// The number of this attempt's passes that have missed data.
     passes: u32,
+    /// The number of demands that this attempt has met.
+    supplies: u32,
     /// The wall clock that this attempt's scripts see in every pass.
     unix_ms: Option<u64>,
     /// Whether the next script must run alone and without guesses, since either may be why a script was aborted.
@@ -345,6 +351,10 @@ None => failure,
                     .and_then(|()| self.on_supplemented(cx, round))
                     .or_else(|failure| self.retry_without_guesses(failure))
             }
+            Phase::Supplying(round, needs) => {
+                self.on_demand_read(cx, (round, needs), part, outcome);
+                Ok(Progress::Waits)
+            }
             Phase::Listing(mut lister) => {
                 self.effort.end(cx.now);
                 lister.handle_answer(outcome)?;
@@ -364,7 +374,7 @@ None => failure,
                 self.search_claims(cx)
             }
             Phase::Locking => self.on_locked_read(cx, outcome?),
-            Phase::Committing | Phase::Evaluating => self.on_committed(cx, outcome),
+            Phase::Committing | Phase::Evaluating | Phase::Supplied(_) => self.on_committed(cx, outcome),
         }
     }
 

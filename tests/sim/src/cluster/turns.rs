@@ -150,6 +150,9 @@ impl Cluster {
             world.read(at, |from, bytes| driver.gateway.client().handle_datagram(local, from, bytes));
         let level = world.record.references.directory().mode().level;
         driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
+        if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
+            driver.gateway.set_node(node);
+        }
         let has_begun = driver.turn(now, clock, !injector.calm)?;
         if has_begun && world.dice.chance(driver.settings.interrupts) {
             let when =

@@ -4,6 +4,7 @@ pub(crate) mod batching;
 pub(crate) mod blocking;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
+pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watches;

@@ -9,18 +9,17 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
-use haystack_resp::script::{Batch, BatchId};
-use haystack_resp::{ConnectionId, Gateway, Limit, Port, Reply};
-use haystack_script::Interpreter;
+use haystack_resp::{ConnectionId, Gateway, Port, Reply};
 use haystack_wire::Instant;
 
 use super::connection::{Connection, Socket, decode, may_block};
+use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
 use super::{Gateways, Ledger};
 use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
-use crate::scenario::{MICROS, MILLIS, SECONDS};
+use crate::scenario::{MICROS, MILLIS};
 
 /// The time by which a reply may exceed its deadline, because the gateway checks some deadlines only every 50 ms.
 const LATENESS: Duration = Duration::from_millis(60);
@@ -29,11 +28,6 @@ const LATENESS: Duration = Duration::from_millis(60);
 const OVERSLEEP: Duration = Duration::from_millis(3);
 /// The memory that an idle connection may keep: two buffers and a request's argument list.
 const IDLE_BYTES: u64 = 9 << 10;
-const INTERPRETERS: usize = 2;
-const SCRIPT_ABORTS: Ppm = 30_000;
-const SCRIPT_HANGS: Ppm = 3_000;
-/// The probability that an interpreter returns a batch after running only its first scripts.
-const PARTIAL_BATCHES: Ppm = 300_000;
 /// The probability that the client disconnects after a chunk of input.
 const DISCONNECTS: Ppm = 2_000;
 
@@ -61,9 +55,7 @@ pub(crate) struct Driver {
     dice: Dice,
     ledger: Rc<RefCell<Ledger>>,
     links: BTreeMap<ConnectionId, Link>,
-    interpreter: Interpreter,
-    /// Running scripts, each with its completion time.
-    scripts: Vec<(u64, BatchId, Batch)>,
+    interpreters: Interpreters,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
     /// The owner of [`Connection::gateway`].
@@ -80,19 +72,8 @@ impl std::fmt::Debug for Driver {
 
 impl Driver {
     pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
-        let interpreter = Interpreter::new().expect("there is memory");
-        let (links, scripts) = (BTreeMap::new(), Vec::new());
-        Self {
-            gateway,
-            settings,
-            dice,
-            ledger,
-            links,
-            interpreter,
-            scripts,
-            alarm: None,
-            life: Rc::default(),
-        }
+        let (links, interpreters) = (BTreeMap::new(), Interpreters::default());
+        Self { gateway, settings, dice, ledger, links, interpreters, alarm: None, life: Rc::default() }
     }
 
     /// Opens the connections of the enabled workloads.
@@ -151,32 +132,11 @@ impl Driver {
         if self.alarm.is_some_and(|alarm| alarm + OVERSLEEP < local) {
             self.links.values_mut().for_each(|link| link.turn = None);
         }
-        for (_, id, call) in self.scripts.extract_if(.., |(ends, ..)| *ends <= now) {
-            let is_aborted = self.settings.has_faults && self.dice.chance(SCRIPT_ABORTS);
-            let mut budget =
-                0..if self.dice.chance(PARTIAL_BATCHES) { self.dice.magnitude(1, 8) } else { u64::MAX };
-            let outcome = if is_aborted {
-                Err(Limit::Internal.abort("aborted"))
-            } else {
-                Ok(call.run(|call| budget.next().map(|_| self.interpreter.run(call))))
-            };
-            self.gateway.handle_scripts(local, id, outcome);
-        }
+        self.interpreters.report((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
         let has_begun = self.poll_tasks(now, is_active)?;
         self.send(now, is_active && self.settings.has_faults);
         self.gateway.run(local, now / MILLIS);
-        while self.scripts.len() < INTERPRETERS
-            && let Some((id, call)) = self.gateway.poll_scripts()
-        {
-            let most = if !self.settings.has_faults {
-                2 * MILLIS
-            } else if self.dice.chance(SCRIPT_HANGS) {
-                4 * SECONDS
-            } else {
-                20 * MILLIS
-            };
-            self.scripts.push((now + self.dice.magnitude(most / 400, most), id, call));
-        }
+        self.interpreters.run((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
         while let Some(id) = self.gateway.poll_ready() {
             self.receive(id)?;
         }
@@ -300,7 +260,7 @@ impl Driver {
                 );
             }
         }
-        let wakes = self.scripts.iter().map(|(ends, ..)| *ends).fold(wakes, u64::min).max(now);
+        let wakes = self.interpreters.due_times().fold(wakes, u64::min).max(now);
         let wakes = (wakes < u64::MAX).then_some(wakes);
         self.alarm = wakes.map(|wakes| clock.at(wakes));
         Ok(wakes)

@@ -51,8 +51,15 @@ impl Need {
         self.selects.insert(range(count), ahead);
     }
 
+    /// The same read for another key: the value and the preview, but no particular rows.
+    pub(crate) fn without_rows(&self) -> Self {
+        let preview = self.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead));
+        Self { selects: preview.into_iter().collect(), ..*self }
+    }
+
     pub(crate) fn merge(&mut self, other: Self) {
         self.value |= other.value;
+        self.is_guess |= other.is_guess;
         other.selects.into_iter().for_each(|(select, ahead)| self.select(select, ahead));
     }
 }
@@ -80,6 +87,14 @@ impl Misses {
 
     pub(crate) const fn bytes(&self) -> usize {
         self.count as usize * MISS_BYTES
+    }
+
+    pub(super) fn merge(&mut self, other: Self) {
+        other.needs.into_iter().for_each(|(key, need)| self.needs.entry(key).or_default().merge(need));
+        self.listings.extend(other.listings);
+        self.count += other.count;
+        self.searches += other.searches;
+        self.has_interrupted |= other.has_interrupted;
     }
 
     pub(super) fn list(&mut self, listing: Listing) {

@@ -1,5 +1,6 @@
 //! Evaluates a job in passes: runs its scripts, and reads what each pass has missed.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use haystack_wire::Instant;
 use haystack_wire::message::rows::Select;
 
 use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
-use crate::commands::script::{Batch, Call, Guessing, Outcome};
+use crate::commands::script::{Batch, Call, Guessing, Outcome, Quota};
 use crate::commands::view::Needs;
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
@@ -15,7 +16,7 @@ use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Step, Unit};
-use crate::limits::{KEYS_MAX, PASSES_MAX, RESULT_BYTES_MAX};
+use crate::limits::{PASSES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
@@ -26,12 +27,19 @@ const SHARED_PASSES_MAX: u32 = 6;
 const PASSES_BEFORE_IMITATION: u32 = 4;
 /// The passes that a unit gets without guesses, after it has read too much with them.
 const STRICT_PASSES_MAX: u32 = 32;
-/// Keys are predicted for this many scripts, since a job may end before later ones.
-const PREDICTED_CALLS_MAX: usize = 256;
 /// The most undeclared keys for which a unit queues.
 const HOT_KEYS_MAX: usize = 64;
-/// Each pass reads ahead four times as far as the one before, up to this many rows.
+/// Each pass or demand reads ahead four times as far as the one before, up to this many rows.
 const AHEAD_ROWS_MAX: u32 = 4096;
+
+/// Extends the reads that walk along a collection: by more in each `round`, and by at least `least` rows.
+pub(super) fn read_rows_ahead(needs: &mut Needs, round: u32, least: u32) {
+    for (select, ahead) in needs.values_mut().flat_map(|need| &mut need.selects) {
+        if *ahead > 0 && matches!(select, Select::Range { .. }) {
+            *ahead = 4_u32.saturating_pow(round).max(least).min(AHEAD_ROWS_MAX).max(*ahead);
+        }
+    }
+}
 
 impl Job {
     pub(super) fn begin_evaluation(
@@ -44,24 +52,8 @@ impl Job {
         self.inputs.may_have_claims = cx.backend.may_have_claims();
         self.inputs.outbox.classes = cx.backend.audience.classes();
         self.evaluation = Evaluation::new(&self.inputs, cx.backend.rng.u64());
-        (self.is_atomic, self.passes, self.unix_ms) = (is_atomic, 0, None);
-        let predicted = self.predicted_keys(cx);
-        if predicted.is_empty() || predicted.len() + self.inputs.needs.len() > KEYS_MAX {
-            return self.evaluate(cx);
-        }
-        let misses = &mut self.evaluation.view.misses;
-        (misses.needs, misses.has_interrupted) = (predicted, true);
-        self.read_missed(cx)
-    }
-
-    /// The undeclared keys that the job's first scripts will probably use.
-    fn predicted_keys(&self, cx: &Context<'_>) -> Needs {
-        if cx.backend.client.map().is_none() || self.units[0].guessed_failure.is_some() {
-            return Needs::new();
-        }
-        let calls = self.evaluation.scripts(&self.units).map(|(call, _)| call).take(PREDICTED_CALLS_MAX);
-        cx.predictions
-            .predict(cx.now, calls, &self.inputs, |a, b| cx.backend.partition(a) == cx.backend.partition(b))
+        (self.is_atomic, self.passes, self.supplies, self.unix_ms) = (is_atomic, 0, 0, None);
+        self.evaluate(cx)
     }
 
     pub(super) fn evaluate(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
@@ -79,6 +71,7 @@ impl Job {
         batch: &mut Batch,
         now: Instant,
         unix_ms: u64,
+        may_demand: bool,
     ) -> usize {
         self.effort.begin_scripts(now);
         // The time is taken after the first read, so that a script sees no earlier time than its keys' writers did.
@@ -88,14 +81,23 @@ impl Job {
             ..PASSES_BEFORE_IMITATION => Guessing::Absence,
             _ => Guessing::Imitation,
         };
-        let prepared = |(call, seed): (&Call, u64)| {
+        let (allowed, mut hashes) = (if may_demand { self.demands_allowed() } else { 0 }, BTreeSet::new());
+        let prepared = |(script, (call, seed)): (usize, (&Call, u64))| {
             let mut call = call.clone();
+            // Further calls of a script guess at first, so that one read serves the misses of all.
+            let demands =
+                if hashes.insert(call.hash) || guessing == Guessing::Imitation { allowed } else { 0 };
+            call.scope.quota = Quota { job: self.id, script, demands };
             (call.scope.context.unix_ms, call.scope.seed, call.scope.guessing) = (unix_ms, seed, guessing);
             call
         };
         let (view, limit) = (&self.evaluation.view, if self.is_suspect { 1 } else { usize::MAX });
         let undeclared = self.inputs.discovered.iter().chain(view.misses.needs.keys());
-        batch.add(view, undeclared, self.evaluation.scripts(&self.units).take(limit).map(prepared))
+        batch.add(
+            view,
+            undeclared,
+            self.evaluation.scripts(&self.units).take(limit).enumerate().map(prepared),
+        )
     }
 
     /// Takes the outcomes of the first of those scripts. The interpreter may have stopped before the others.
@@ -106,11 +108,6 @@ impl Job {
     ) -> Result<Progress, Failure> {
         self.effort.end(cx.now);
         let may_stop = self.evaluation_start + EVALUATION_TIME_MAX <= cx.now;
-        if let (Some(Ok(first)), Some(Step::Script(call))) = (outcomes.first(), self.units[0].steps.first())
-            && self.evaluation.position() == (0, 0)
-        {
-            cx.predictions.learn(cx.now, call, &self.inputs, first.effects.missed());
-        }
         for outcome in outcomes {
             if outcome.is_err() && !std::mem::replace(&mut self.is_suspect, true) {
                 return Ok(Progress::Calls);
@@ -197,6 +194,12 @@ impl Job {
         }
     }
 
+    pub(super) fn note_first_missed(&mut self, missed: &Needs) {
+        if self.inputs.needs.is_empty() && self.inputs.listings.is_empty() && missed.len() <= HOT_KEYS_MAX {
+            self.first_missed = missed.clone();
+        }
+    }
+
     fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.postpone_misses(cx.backend);
         let may_requeue = self.may_requeue();
@@ -218,16 +221,12 @@ impl Job {
             if !hot.is_empty() {
                 return Ok(self.requeue(hot));
             }
-            if self.inputs.needs.is_empty() && self.inputs.listings.is_empty() {
-                self.first_missed = missed.clone();
-            }
         }
         // More rows of the same versions belong to the same snapshot, whenever they are read.
         self.is_atomic &= new_keys().next().is_none();
-        for (select, ahead) in missed.values_mut().flat_map(|need| &mut need.selects) {
-            if *ahead > 0 && matches!(select, Select::Range { .. }) {
-                *ahead = 4_u32.saturating_pow(self.passes).min(AHEAD_ROWS_MAX).max(*ahead);
-            }
+        read_rows_ahead(missed, self.passes, 0);
+        if self.inputs.needs.is_empty() {
+            self.note_first_missed(&self.evaluation.view.misses.needs.clone());
         }
         let mode = if cx.backend.has_collections { Mode::Peek } else { Mode::Confirmed };
         self.supplement_start = cx.now;

@@ -21,12 +21,7 @@ fn ends_with_locking_read(output: Output, value: &'static str) -> bool {
     let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
     let backend = &mut Backend::new(client, rng, Default::default(), Default::default());
     backend.has_collections = false;
-    let cx = &mut Context {
-        now,
-        backend,
-        contended: &mut Cache::default(),
-        predictions: &mut Predictions::default(),
-    };
+    let cx = &mut Context { now, backend, contended: &mut Cache::default() };
     let op = Op::Native(Native::new("k".into(), Change::None, output));
     let unit = Unit { is_queued: true, ..Unit::new(ConnectionId(1), vec![Step::Op(op)], now + TIMEOUT) };
     let mut job = Job::new(1, now, vec![unit]);

@@ -1,0 +1,115 @@
+//! Reads local data for a suspended script (docs/internals/scripts.md#reads-on-demand).
+//!
+//! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
+
+use bytes::Bytes;
+use haystack_client::core::data::Answer;
+use haystack_wire::Instant;
+
+use super::passes::read_rows_ahead;
+use super::read_ahead::keys_ahead;
+use super::{Context, Job, Phase, is_contended};
+use crate::commands::script::{Demand, Supply};
+use crate::commands::view::{Misses, Needs};
+use crate::execution::backend::{Backend, Failure, Reader};
+use crate::execution::snapshot::{Mode, Round, Seen};
+use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
+
+/// The demands of one script in the first pass. Each pass doubles them.
+const DEMANDS_MIN: u32 = 16;
+const DOUBLINGS_MAX: u32 = 6;
+/// A larger key is left to the next pass, since a script's limits grow only with the input that it starts with.
+const KEY_BYTES_MAX: usize = 128 << 10;
+
+fn is_local(backend: &Backend, key: &[u8]) -> bool {
+    backend.partition(key).is_some_and(|group| backend.leads(group))
+}
+
+impl Job {
+    /// How many demands a script of this pass may make.
+    pub(super) fn demands_allowed(&self) -> u32 {
+        // A listing must not show a key that the script then finds deleted, so its keys are read between passes.
+        let is_allowed = !self.is_suspect
+            && self.inputs.listings.is_empty()
+            && self.units.iter().all(|unit| unit.doubted.is_empty() && unit.guessed_failure.is_none());
+        if is_allowed { DEMANDS_MIN << self.passes.min(DOUBLINGS_MAX) } else { 0 }
+    }
+
+    /// Starts the read for a demand, unless the job declines it.
+    pub(in crate::execution) fn handle_demand(&mut self, cx: &mut Context<'_>, demand: Demand) {
+        if let Some(needs) = self.plan_demand(cx, demand) {
+            self.phase = Phase::Supplying(self.round(cx, Mode::Peek, &needs), needs);
+        }
+    }
+
+    fn plan_demand(&self, cx: &Context<'_>, Demand { script, mut needs, .. }: Demand) -> Option<Needs> {
+        let view = &self.evaluation.view;
+        let mut calls = self.evaluation.scripts(&self.units).map(|(call, _)| call);
+        let call = calls.nth(script)?;
+        let is_hot = |key: &Bytes| !view.has(key) && is_contended(cx.contended, cx.now, key);
+        let is_readable = |key: &Bytes| {
+            call.may_use(key) && is_local(cx.backend, key) && !(self.may_requeue() && is_hot(key))
+        };
+        let is_sound = view.can_supply(&needs) || cx.backend.mutation.is("SupplyOmitsWrites");
+        if !is_sound || !needs.keys().all(is_readable) {
+            return None;
+        }
+        let later: Vec<_> = calls.filter(|it| it.hash == call.hash).collect();
+        let mut ahead = keys_ahead(&self.inputs, &needs, (script, call), &later);
+        ahead.retain(|key, _| !view.has(key) && !is_hot(key) && is_local(cx.backend, key));
+        read_rows_ahead(&mut needs, self.passes + self.supplies + 1, later.len() as u32);
+        ahead.append(&mut needs);
+        (self.inputs.needs.len() + ahead.len() <= KEYS_MAX).then_some(ahead)
+    }
+
+    pub(super) fn on_demand_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        (mut round, needs): (Round, Needs),
+        part: usize,
+        outcome: Result<Answer, Failure>,
+    ) {
+        if round.handle_answer(cx.now, cx.backend, part, outcome).is_err()
+            || self.read_bytes + round.bytes > RESULT_BYTES_MAX
+        {
+            return cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
+        }
+        let is_usable = |(key, new): (&Bytes, &Seen)| {
+            new.bytes() <= KEY_BYTES_MAX
+                && (self.inputs.seen.get(key).is_none_or(|old| old.version() == new.version())
+                    || cx.backend.mutation.is("SupplyMixesVersions"))
+        };
+        if !round.is_complete() {
+            self.phase = Phase::Supplying(round, needs);
+        } else if needs.keys().zip(&round.seen).all(is_usable) {
+            self.add_demanded(cx, needs, round);
+        }
+    }
+
+    /// Adds a read to the job's inputs, so that the commit or the validation covers it.
+    fn add_demanded(&mut self, cx: &Context<'_>, needs: Needs, round: Round) {
+        let mut supply = Supply::default();
+        for ((key, need), seen) in needs.iter().zip(&round.seen) {
+            supply.add(key, seen.clone().into_entry(), seen.collection.as_ref(), need.value);
+            self.read_bytes += key.len() + seen.bytes();
+        }
+        self.is_atomic &= needs.keys().all(|key| self.inputs.needs.contains_key(key))
+            || cx.backend.mutation.is("SupplyUnvalidated");
+        self.note_first_missed(&needs);
+        self.inputs.supplement(&Misses { needs, ..Misses::default() }, round.seen);
+        self.evaluation.view.take_supply(supply.clone());
+        (self.phase, self.supplies) = (Phase::Supplied(supply), self.supplies + 1);
+    }
+
+    pub(in crate::execution) const fn is_supplying(&self) -> bool {
+        matches!(self.phase, Phase::Supplying(..))
+    }
+
+    /// Ends a suspension. A read that is still in flight is given up.
+    pub(in crate::execution) fn take_supply(&mut self, now: Instant, backend: &mut Backend) -> Supply {
+        if self.is_supplying() {
+            backend.cancel_reads(now, Reader::Job(self.id));
+        }
+        if let Phase::Supplied(supply) = std::mem::take(&mut self.phase) { supply } else { Supply::default() }
+    }
+}
