@@ -1,5 +1,6 @@
 //! A private, partial copy of the store, on which commands are evaluated (docs/internals/collections.md#partial-views).
 
+mod cells;
 mod collection;
 mod fates;
 mod journal;
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
+use cells::Cells;
 pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, over_limit, row_bytes};
 pub(crate) use fates::{Fate, Fates};
 pub(crate) use journal::Effects;
@@ -203,7 +205,7 @@ impl Write {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct View {
-    cells: BTreeMap<Bytes, Cell>,
+    cells: Cells,
     pub(crate) listings: Listings,
     pub(crate) misses: Misses,
     pub(crate) outbox: Outbox,
@@ -251,19 +253,16 @@ impl View {
         stored: Option<&Arc<Stored>>,
         has_value: bool,
     ) {
-        self.cells.insert(key.clone(), Cell::read(key, entry, stored, has_value));
+        self.cells.insert(key, Cell::read(key, entry, stored, has_value));
     }
 
     pub(crate) fn has(&self, key: &Bytes) -> bool {
-        self.cells.contains_key(key)
+        self.cells.get(key).is_some()
     }
 
     /// Prepares the use of a key that may not have been read. An unknown key is guessed to be absent.
     pub(crate) fn require(&mut self, key: &Bytes, needs_value: bool) -> Result<(), Reply> {
-        let cell = match self.cells.get(key) {
-            Some(cell) => cell,
-            None => self.cells.entry(key.clone()).or_insert_with(Cell::guess),
-        };
+        let cell = self.cells.get_or_insert(key, Cell::guess);
         let is_lacking = cell.lacks_value && needs_value;
         if cell.is_guess || is_lacking {
             self.misses.guess(key).value |= needs_value;
@@ -291,7 +290,7 @@ impl View {
 
     /// Opens a key that must hold a collection of this type or nothing.
     pub(crate) fn collection(&mut self, key: Bytes, kind: Type) -> Result<Collection<'_>, Reply> {
-        let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
+        let cell = self.cells.get_or_insert(&key, Cell::guess);
         if cell.is_guess {
             self.misses.guess(&key).select(Select::Preview, 1);
         }

@@ -50,10 +50,8 @@ impl View {
             *known = fate;
         }
         // Pops and returns may share this view, so the claims that it holds must change in the order of the commands.
-        let held = self
-            .cells
-            .range(Bytes::from(CLAIMS_PREFIX)..)
-            .map_while(|(key, _)| Some((key, claimed_queue(key)?)));
+        let prefix = Bytes::from(CLAIMS_PREFIX);
+        let held = self.cells.with_prefix(&prefix).map_while(|(key, _)| Some((key, claimed_queue(key)?)));
         let held: Vec<_> = held
             .filter(|(key, its)| its == queue && self.get(key).is_some())
             .map(|(key, _)| key.clone())

@@ -48,7 +48,7 @@ impl View {
     /// Copies a key from another view, unless this view has it. Returns the bytes added.
     pub(crate) fn borrow_key(&mut self, lender: &Self, key: &Bytes) -> usize {
         let Some(cell) = lender.cells.get(key).filter(|_| !self.has(key)) else { return 0 };
-        self.cells.insert(key.clone(), cell.clone());
+        self.cells.insert(key, cell.clone());
         self.read_bytes += size_of::<Cell>() + key.len() + cell.bytes();
         cell.bytes()
     }
@@ -78,7 +78,7 @@ impl View {
         self.misses.has_interrupted |= misses.has_interrupted;
         self.misses.listings.extend(misses.listings);
         for (key, need) in misses.needs {
-            let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
+            let cell = self.cells.get_or_insert(&key, Cell::guess);
             // The script may have guessed about a key that this view has but did not lend.
             self.misses.has_interrupted |= need.is_guess && !cell.is_guess;
             self.misses.count += need.selects.len() as u64;

@@ -64,7 +64,7 @@ impl View {
     pub(crate) fn take_supply(&mut self, Supply(cells): Supply) {
         for (key, new) in cells {
             self.read_bytes += size_of::<Cell>() + key.len() + new.bytes();
-            let cell = self.cells.entry(key.clone()).or_insert_with(Cell::guess);
+            let cell = self.cells.get_or_insert(&key, Cell::guess);
             if !cell.is_extensible(&key) {
                 continue;
             }

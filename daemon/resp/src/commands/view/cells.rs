@@ -1,0 +1,94 @@
+//! The keys of a view. Each command looks its key up several times, and a queue's keys share long prefixes, which makes a
+//! search tree slow. Clients could make keys collide in a hash table, so the table here is only a shortcut past the tree.
+
+use std::collections::BTreeMap;
+use std::hash::BuildHasher as _;
+
+use bytes::Bytes;
+use rustc_hash::FxBuildHasher;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::Cell;
+
+const SHORTCUTS_PER_KEY: usize = 8;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Cells {
+    cells: Vec<(Bytes, Cell)>,
+    positions: BTreeMap<Bytes, usize>,
+    /// By hash, the position of some key. Unless it is empty, its length is a power of two.
+    shortcuts: Vec<u32>,
+}
+
+impl Cells {
+    fn slot(&self, key: &[u8]) -> usize {
+        FxBuildHasher.hash_one(key) as usize & self.shortcuts.len().saturating_sub(1)
+    }
+
+    fn shortcut(&self, key: &[u8]) -> Option<usize> {
+        let at = *self.shortcuts.get(self.slot(key))? as usize;
+        (self.cells[at].0 == key).then_some(at)
+    }
+
+    fn set_shortcut(&mut self, at: usize) {
+        let slot = self.slot(&self.cells[at].0);
+        self.shortcuts[slot] = at as u32;
+    }
+
+    fn position(&self, key: &[u8]) -> Option<usize> {
+        self.shortcut(key).or_else(|| self.positions.get(key).copied())
+    }
+
+    pub(super) fn get(&self, key: &[u8]) -> Option<&Cell> {
+        self.position(key).map(|at| &self.cells[at].1)
+    }
+
+    pub(super) fn get_mut(&mut self, key: &[u8]) -> Option<&mut Cell> {
+        self.position(key).map(|at| &mut self.cells[at].1)
+    }
+
+    pub(super) fn get_or_insert(&mut self, key: &Bytes, new: impl FnOnce() -> Cell) -> &mut Cell {
+        if let Some(at) = self.shortcut(key) {
+            return &mut self.cells[at].1;
+        }
+        let at = *self.positions.entry(key.clone()).or_insert(self.cells.len());
+        if at == self.cells.len() {
+            self.cells.push((key.clone(), new()));
+        }
+        if self.shortcuts.len() < SHORTCUTS_PER_KEY * self.cells.len() {
+            self.shortcuts = vec![0; (SHORTCUTS_PER_KEY * self.cells.capacity()).next_power_of_two()];
+            (0..at).for_each(|at| self.set_shortcut(at));
+        }
+        self.set_shortcut(at);
+        &mut self.cells[at].1
+    }
+
+    pub(super) fn insert(&mut self, key: &Bytes, cell: Cell) {
+        *self.get_or_insert(key, Cell::default) = cell;
+    }
+
+    /// The cells in the order of their keys.
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Cell)> {
+        self.positions.iter().map(|(key, at)| (key, &self.cells[*at].1))
+    }
+
+    pub(super) fn with_prefix(&self, prefix: &Bytes) -> impl Iterator<Item = (&Bytes, &Cell)> {
+        let found = self.positions.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix));
+        found.map(|(key, at)| (key, &self.cells[*at].1))
+    }
+}
+
+impl Serialize for Cells {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.cells.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Cells {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let all = Vec::<(Bytes, Cell)>::deserialize(deserializer)?;
+        let mut cells = Self { cells: Vec::with_capacity(all.len()), ..Self::default() };
+        all.into_iter().for_each(|(key, cell)| cells.insert(&key, cell));
+        Ok(cells)
+    }
+}
