@@ -44,8 +44,11 @@ pub(crate) fn must_yield(
     let Some(created) = Creation::of(own).filter(|created| !created.is_deliberate) else { return false };
     // A cluster that has outlived its initial members has changed its map many times.
     let has_longer_history = other_epoch > own_epoch;
-    // A creation in the future proves that the clocks disagree.
-    let Some(rival) = Creation::of(other).filter(|rival| rival.unix_ms <= unix_ms) else {
+    // A creation in the future proves that the clocks disagree. That casts doubt on the order only if they differ by more
+    // than this cluster's age, and this clock has not gone back since. An established cluster thus ignores skew.
+    let age = unix_ms.checked_sub(created.unix_ms);
+    let is_comparable = |rival: &Creation| age.is_none_or(|age| rival.unix_ms.saturating_sub(unix_ms) <= age);
+    let Some(rival) = Creation::of(other).filter(is_comparable) else {
         return has_longer_history && is_initial_member;
     };
     // The survivors of the original cluster all joined it later, so a wrong clock on a wiped host cannot stop them.
@@ -66,6 +69,16 @@ mod tests {
             let (first, second) = (cluster(100, false, 5), cluster(time, false, epoch));
             assert!(must_yield(second, first, true, 300) && !must_yield(first, second, true, 300));
         }
+    }
+
+    #[test]
+    fn a_wrong_clock_does_not_make_an_established_cluster_yield_to_a_new_one() {
+        // The other cluster's clock is slightly ahead, or this node's clock was reset.
+        for now in [8_999, 0] {
+            assert!(!must_yield(cluster(100, false, 5), cluster(9_000, true, 9), true, now));
+        }
+        // This cluster was just created by a clock that is far behind.
+        assert!(must_yield(cluster(100, false, 5), cluster(9_000, false, 9), true, 110));
     }
 
     #[test]

@@ -219,3 +219,19 @@ fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     cluster.order(&["restore", &file, "--prefix", "saved/"]);
     assert_eq!(cluster.order(&["list", "saved/"]), "saved/a\nsaved/b\n");
 }
+
+#[test]
+fn a_returning_node_of_a_lost_cluster_does_not_fence_the_restored_one() {
+    let (mut cluster, dir) = (cluster(), tempfile::tempdir().unwrap());
+    let (founder, file) = (cluster.address("n1"), dir.path().join("backup").display().to_string());
+    cluster.order(&["backup", &file]);
+    cluster.kill("n1");
+    cluster.kill("n3");
+    cluster.signal("n2", "STOP");
+    start_wiped(&mut cluster);
+    cluster.order(&["wait", "--ready", "--connect", &founder, "--timeout", "60"]);
+    cluster.order(&["restore", &file, "--connect", &founder]);
+    cluster.signal("n2", "CONT");
+    await_phrase(&cluster, "n1", "two clusters");
+    assert_eq!(cluster.order(&["get", "lock", "--connect", &founder]).trim(), "first");
+}

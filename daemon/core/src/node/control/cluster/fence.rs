@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::Epoch;
+use haystack_wire::ids::{Epoch, HistoryId};
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::data::Query;
@@ -68,7 +68,7 @@ impl Cluster {
             let is_initial = self.bootstrap.founding_list().is_some();
             let yields =
                 |time| must_yield((own, self.epoch()), (other, gossip.beacon.epoch), is_initial, time);
-            if !both_run || !self.bootstrap.wall_clock().is_some_and(yields) {
+            if !both_run || self.is_replacement() || !self.bootstrap.wall_clock().is_some_and(yields) {
                 return;
             }
             self.fence.must_notify = true;
@@ -78,6 +78,12 @@ impl Cluster {
             error!(self.log, "an older cluster has the same name; refusing clients"; "cluster" => own.short());
             self.bootstrap.set_fenced(true);
         }
+    }
+
+    /// Whether an operator has restored a backup into this cluster or recovered it by force, and so has chosen to keep it.
+    /// A host of the lost cluster may return at any time, and must not stop it.
+    fn is_replacement(&self) -> bool {
+        self.map().is_some_and(|map| map.partitions.iter().any(|part| part.history > HistoryId(0)))
     }
 
     /// While the older cluster is heard, tells the other members, or joins that cluster if nothing would be left behind.
