@@ -120,6 +120,11 @@ fn missing_name(error: &str) -> Option<&'static str> {
         .copied()
 }
 
+/// Whether an error reports a command of a later Redis or of a module. A script may test for one with `pcall`.
+fn is_missing_command(error: &str) -> bool {
+    error.starts_with("ERR unknown command '") && error.contains("': stormy-haystack does not support ")
+}
+
 impl Interpreter {
     /// A new Lua state.
     ///
@@ -220,6 +225,10 @@ impl Interpreter {
                 if let Some(name) = missing_name(&text) {
                     let reason = format!("stormy-haystack does not support `{name}` in Lua");
                     return Err(Error::external(Limit::Unsupported.abort(reason)));
+                }
+                if is_missing_command(&text) {
+                    let text = format!("{text:.512}. The whole transaction or script had no effect");
+                    return Err(Error::external(Limit::Unsupported.error::<LimitError>(text)));
                 }
                 Reply::error(format!("{text:.4096} script: {hash}, on @user_script:{line}."))
             }

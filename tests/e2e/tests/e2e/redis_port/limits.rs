@@ -181,6 +181,19 @@ fn a_refused_script_fails_alone_in_its_pipeline_and_errors_of_redis_keep_earlier
 }
 
 #[test]
+fn a_script_may_probe_for_a_newer_command_but_has_no_effect_if_it_needs_one() {
+    let mut trial = Trial::start(&[]);
+    for command in ["hexpire session 60 fields 1 token", "json.set k . 1"] {
+        let script = trial.script(1, &lua("call", command), CATCHERS[0]);
+        let commands = trial.multi(1, script.clone());
+        trial.assert_refused("unsupported", &[script]);
+        trial.assert_refused("unsupported", &commands);
+        let probe = eval(&format!("return {}.err and 7", lua("pcall", command)));
+        assert_eq!(pipeline(&mut trial.redis, &[probe])[0].line, ":7");
+    }
+}
+
+#[test]
 fn a_transaction_does_not_run_unguarded_after_a_refused_watch() {
     let replies =
         pipeline(&mut Trial::start(&[]).redis, &["watch k x*70000", "multi", "incr k", "exec"].map(words));
