@@ -2,7 +2,7 @@
 //! `import` all use this reader and this writer.
 
 pub(crate) mod claims;
-mod draft;
+pub(crate) mod draft;
 pub(crate) mod frozen;
 pub(crate) mod reader;
 pub(crate) mod spool;

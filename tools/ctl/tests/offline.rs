@@ -183,6 +183,7 @@ fn init_writes_config_and_keys_and_never_overwrites_them() {
     assert!(config.contains("founders = [\"n1.example\", \"n2.example\", \"n3.example\"]"), "{config}");
     assert!(config.lines().any(|line| line == "durable = true"), "{config}");
     assert!(config.lines().any(|line| line == "partitions = \"auto\""), "{config}");
+    assert!(config.lines().any(|line| line == "# resp = \"127.0.0.1:6379\""), "{config}");
     refused(&["10.0.0.1"], "haystackd.toml already exists");
     refused(&["--join", "10.0.0.1"], "haystackd.toml already exists");
     assert_eq!(fs::read_to_string(dir.path().join("haystackd.toml")).unwrap(), config);

@@ -38,6 +38,9 @@ pub(crate) struct Import {
     /// Like --overwrite, and also DELETE the keys that only the cluster has in the imported databases
     #[structopt(long)]
     pub(crate) mirror: bool,
+    /// Do not ask for confirmation of --mirror from a source without keys, which empties the imported databases
+    #[structopt(long)]
+    pub(crate) yes: bool,
     /// Copy the URL's database into database N, from 0 to 15 [default: the same number]
     #[structopt(long, value_name = "N", parse(try_from_str = database), allow_hyphen_values = true)]
     pub(crate) db: Option<Database>,

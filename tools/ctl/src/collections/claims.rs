@@ -24,6 +24,9 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// The most splits that may interrupt the listing of one slot.
 const SPLITS_MAX: u32 = SLOTS.ilog2();
 
+/// What to tell the operator after writing claims.
+pub(crate) const JOBS_RETURN: &str = "jobs that workers had claimed return to their queues within 15 s";
+
 /// The claims in a cluster whose gateways may be running.
 #[derive(Default)]
 pub(crate) struct Claims {
@@ -33,6 +36,8 @@ pub(crate) struct Claims {
     /// By queue, the claims that were written.
     written: HashMap<Vec<u8>, Vec<Record>>,
     written_bytes: usize,
+    /// Whether a key of claims was written in full.
+    pub(crate) has_written: bool,
 }
 
 impl Claims {
@@ -59,6 +64,7 @@ impl Claims {
         let mut outcomes = writer.write(connection, records, ttl_ms);
         for (record, outcome) in records.iter().zip(&mut outcomes).filter(|(_, outcome)| is_stored(outcome)) {
             if let Some(queue) = claimed_queue(&record.key) {
+                self.has_written |= holds_claims(record) && record.is_last();
                 self.written_bytes += record.memory();
                 if self.written_bytes <= KEPT_BYTES_MAX {
                     self.written.entry(queue.to_vec()).or_default().push(record.clone());
@@ -154,7 +160,10 @@ pub(crate) fn delete_claims(deleted: &Pattern, context: &Context) {
     }
 }
 
-fn delete(connection: &mut Connection, mut keys: impl Iterator<Item = Bytes>) -> Result<(), Error> {
+pub(crate) fn delete(
+    connection: &mut Connection,
+    mut keys: impl Iterator<Item = Bytes>,
+) -> Result<(), Error> {
     keys.try_for_each(|key| {
         ask(connection, Request::Transaction(Transaction::single(key, Action::Delete))).map(drop)
     })

@@ -28,7 +28,7 @@ pub(super) struct Draft {
 }
 
 /// A key in the slot of `key` that no other draft has, if `id` is unique.
-pub(super) fn temporary_key(key: &[u8], id: u64) -> Bytes {
+pub(crate) fn temporary_key(key: &[u8], id: u64) -> Bytes {
     let slot = slot_of(key);
     let mut tags = (0..u32::MAX).map(|number| format!("{DRAFT_PREFIX}{number}}}"));
     let tag = tags.find(|tag| slot_of(tag.as_bytes()) == slot).expect("every slot has a tag");

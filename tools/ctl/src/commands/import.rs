@@ -16,7 +16,7 @@ use super::status::{Levels, counter};
 use crate::cli::Import;
 use crate::collections::NEEDS_LEVEL;
 use crate::collections::writer::Mode;
-use crate::context::{Context, say};
+use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count};
 use report::Cause;
@@ -30,7 +30,15 @@ use transfer::Transfer;
 pub(crate) fn import(asked: &Import, context: &Context) -> Result<Exit, Failure> {
     let source = Source::open(asked, context.timeout)?;
     let mode = if asked.overwrite || asked.mirror { Mode::Overwrite } else { Mode::Keep };
-    let mut transfer = Transfer::new(mode, check_cluster(&source, context)?, context)?;
+    let value_limit = check_cluster(&source, context)?;
+    if asked.mirror && !asked.yes && is_empty(&source, asked.db)? {
+        confirm(&format!(
+            "{} has no keys in the selected databases, so --mirror would delete ALL of the cluster's keys in them. \
+             Check the URL's host, port and database",
+            source.name
+        ))?;
+    }
+    let mut transfer = Transfer::new(mode, value_limit, context)?;
     transfer.report.is_mirror = asked.mirror;
     let stop = run(&source, asked.db, &mut transfer).err();
     let report = transfer.finish(stop);
@@ -39,6 +47,18 @@ pub(crate) fn import(asked: &Import, context: &Context) -> Result<Exit, Failure>
         output::json(&report.to_json(&source.name))?;
     }
     Ok(report.exit())
+}
+
+/// Whether the source has no key to copy.
+fn is_empty(source: &Source, renumbered: Option<Database>) -> Result<bool, Failure> {
+    for shard in source.shards()? {
+        let is_copied = shard.exists && renumbered.or(Database::new(shard.number)).is_some();
+        // Some servers do not count their keys.
+        if is_copied && (shard.keys > 0 || databases::count_listed(&mut shard.connect()?)? > 0) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Checks the feature level and that the source is not this cluster. Returns the cluster's `value_limit`.

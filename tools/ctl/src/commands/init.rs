@@ -144,7 +144,8 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
     };
     let listen = if shows_port { format!("[::]:{port}") } else { "[::]".to_owned() };
     let metrics = METRICS_PORT + index;
-    let instance = asked.instances.map(|count| layout::instance_settings(index, count)).unwrap_or_default();
+    let instance =
+        asked.instances.map_or_else(layout::single_settings, |count| layout::instance_settings(index, count));
     let partitions = if asked.join {
         ""
     } else {

@@ -22,7 +22,7 @@ use haystack_wire::database::Database;
 
 use crate::cli::Load;
 use crate::collections::NEEDS_LEVEL;
-use crate::collections::claims::Claims;
+use crate::collections::claims::{Claims, JOBS_RETURN};
 use crate::collections::writer::{Mode, Writer};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
@@ -103,6 +103,9 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         say(&format!("warning: {name} has no records; check that its export succeeded"));
     }
     say(&report.text(stop.as_ref(), &name));
+    if pipe.claims.is_some_and(|claims| claims.has_written) {
+        say(JOBS_RETURN);
+    }
     if context.json {
         output::json(&report.to_json(stop.as_ref(), exit))?;
     }

@@ -18,6 +18,7 @@ mod clocks;
 mod feed;
 mod merge;
 mod prefix;
+mod queues;
 mod selection;
 mod splits;
 mod target;
@@ -26,6 +27,7 @@ use super::backup::source::Source;
 use super::backup::{describe, shape};
 use crate::cli::Restore;
 use crate::clock::now;
+use crate::collections::claims::{JOBS_RETURN, holds_claims};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;
@@ -49,11 +51,12 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
     if asked.prefix.is_some() {
         return prefix::restore(asked, source, &selection, start, context);
     }
-    let mut sizes = Sizes::new();
+    let (mut sizes, mut has_claims) = (Sizes::new(), false);
     let summary = source.verify(|record| {
         if selection.drops(record) {
             sizes.expiring += u64::from(record.is_last())
         } else {
+            has_claims |= holds_claims(record);
             sizes.add(record)
         }
     })?;
@@ -98,6 +101,9 @@ pub(crate) fn restore(asked: &Restore, context: &Context) -> Result<Exit, Failur
 
     let elapsed = now() - start;
     say(&format!("restored {} from {name} in {:.2} s", describe(written), elapsed.as_secs_f64()));
+    if has_claims {
+        say(JOBS_RETURN);
+    }
     let mut shape = shape(&summary, elapsed);
     selection.report(expiries, &mut shape);
     if context.json {

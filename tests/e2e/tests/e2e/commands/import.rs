@@ -160,6 +160,9 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
     let deleted = |rest| import(&cluster, &format!("{}{rest} --mirror", redis.address), 0)["deleted"].clone();
     let keys = || [0, 1, 2].map(|db| ok(&cluster, &format!("list --db {db}")).replace(&script_line, ""));
     assert_eq!(deleted("/0"), 2504);
+    for empty in ["/1", "/5 --db 0"] {
+        fails(&cluster, &format!("import redis://{}{empty} --mirror", redis.address), 2, "--yes");
+    }
     assert_eq!(keys(), ["list3\n", "queue\n", "two\n"]);
     assert_eq!(deleted("/0 --db 2"), 1);
     assert_eq!(keys(), ["list3\n", "queue\n", "list3\n"]);
@@ -177,10 +180,10 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
         json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
     run(&cluster, "load -", claims.to_string(), 0);
     assert_eq!(
-        problems(&import(&cluster, &format!("{} --mirror", redis.address), 1)),
+        problems(&import(&cluster, &format!("{} --mirror --yes", redis.address), 1)),
         json!({ "claimed": 1 })
     );
-    import(&cluster, &format!("{}/1 --mirror", redis.address), 0);
+    import(&cluster, &format!("{}/1 --mirror --yes", redis.address), 0);
     let has_claims = |line| run(&cluster, line, "", 0).0.contains("{haystack.claims.");
     assert_eq!(["dump --db 0", "dump --prefix q", "dump --db 1"].map(has_claims), [true, true, false]);
 }
@@ -298,7 +301,8 @@ fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
     // Neither a loaded script nor a count that INFO has cached passes for a hidden key.
     call::<()>(&mut redis, "SCRIPT LOAD return(7)");
     call::<()>(&mut redis, "DEL k");
-    assert_eq!(import(&other, &format!("127.0.0.1:{port} --mirror"), 0)["deleted"], 1);
+    fails(&other, &format!("import redis://127.0.0.1:{port} --mirror"), 2, "--yes");
+    assert_eq!(import(&other, &format!("127.0.0.1:{port} --mirror --yes"), 0)["deleted"], 1);
     let file = tempfile::NamedTempFile::new().unwrap();
     fails(&own, &format!("import {}", file.path().display()), 2, "start a `redis-server`");
 }

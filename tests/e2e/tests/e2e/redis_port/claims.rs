@@ -162,3 +162,31 @@ fn restored_and_loaded_claims_return_although_their_daemon_still_uses_the_queue(
         assert_eq!(jobs, "*2 $7 claimed $7 waiting", "database {database}");
     }
 }
+
+#[test]
+fn a_restore_skips_the_claims_of_kept_queues() {
+    let (dir, store) = (tempfile::tempdir().unwrap(), Store::start(UNREAD));
+    let (file, mut admin) = (format!("{}/backup", dir.path().display()), store.raw(1));
+    let announces_jobs = |args: &[&str]| {
+        let output = store.cluster.ctl(args);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("within 15 s")
+    };
+    // The backup has only the claims of `q2`, because the pop empties it.
+    ask(&mut admin, "RPUSH q1 j1 j2;RPUSH q2 j1");
+    let workers = ["BLPOP q1 0", "BLPOP q2 0"].map(|pop| hold(&store, 0, pop));
+    ctl(&store, &format!("backup {file}"));
+    let (dump, restore) = (ctl(&store, "dump"), ["restore", &file, "--prefix", "q"]);
+    settle(&store, workers);
+    assert!(!announces_jobs(&restore) && claims(&store).is_empty());
+
+    assert_eq!(ask(&mut admin, "DEL q1 q2"), ":2");
+    assert!(announces_jobs(&restore));
+    settle(&store, ());
+    assert!(!announces_jobs(&restore) && claims(&store).is_empty());
+    assert_eq!(ask(&mut admin, "LRANGE q1 0 -1"), "*2 $2 j1 $2 j2");
+    assert_eq!(ask(&mut admin, "LRANGE q2 0 -1"), "*1 $2 j1");
+
+    std::fs::write(&file, dump).unwrap();
+    assert!(announces_jobs(&["load", &file]));
+}

@@ -83,7 +83,7 @@ fn select(server: &mut Server, number: u32) -> Result<Result<(), String>, Failur
     })
 }
 
-fn count_listed(server: &mut Server) -> Result<u64, Failure> {
+pub(super) fn count_listed(server: &mut Server) -> Result<u64, Failure> {
     let mut keys = 0;
     server.scan(|_, names| {
         keys += names.len() as u64;

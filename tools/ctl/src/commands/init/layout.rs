@@ -57,6 +57,14 @@ pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Fail
     Ok(hosts.iter().filter_map(|host| host.parse().ok()).flat_map(daemons).collect())
 }
 
+/// The config lines of a daemon that is alone on its host.
+pub(super) fn single_settings() -> String {
+    format!(
+        "\n# Port for Redis clients. Without `resp_users`, it gives every user of this host access to all data.\n\
+         # resp = \"127.0.0.1:{RESP_PORT}\"\n"
+    )
+}
+
 /// The config lines that only instances have. `index` counts from 0.
 pub(super) fn instance_settings(index: u16, count: u16) -> String {
     let (number, resp, resp_cluster) = (index + 1, RESP_PORT + index, RESP_CLUSTER_PORT + index);

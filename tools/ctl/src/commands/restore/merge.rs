@@ -6,6 +6,7 @@ use bytes::Bytes;
 use haystack_client::{Connection, Error};
 
 use super::super::meter::Meter;
+use super::queues::Queues;
 use super::selection::{Expiries, Selection};
 use crate::collections::claims::Claims;
 use crate::collections::writer::{Mode, Outcome, Writer};
@@ -23,6 +24,10 @@ pub(super) struct Tally {
     pub(super) overwritten: u64,
     /// Existing keys that were left alone.
     pub(super) kept: u64,
+    /// Keys of claims that were left out, because their queues were kept.
+    pub(super) skipped: u64,
+    /// Whether claims were written.
+    pub(super) has_claims: bool,
     /// Records that may or may not have been written.
     pub(super) unknown: u64,
     pub(super) expiries: Expiries,
@@ -38,6 +43,7 @@ pub(super) struct Merge<'a> {
     selection: &'a Selection<'a>,
     writer: Writer,
     claims: Claims,
+    queues: Queues,
     meter: Meter,
     tally: Tally,
 }
@@ -50,8 +56,17 @@ impl<'a> Merge<'a> {
             selection,
             writer,
             claims: Claims::default(),
+            queues: Queues::default(),
             meter: Meter::new(),
             tally: Tally::default(),
+        }
+    }
+
+    /// Finds out which of the queues that have claims in the backup are kept. This must precede all writes.
+    pub(super) fn mark_queues(&mut self, backup: &[u8], queues: &[Bytes]) {
+        match Queues::mark(&mut self.connection, backup, queues) {
+            Ok(queues) => self.queues = queues,
+            Err(error) => (self.tally.stop, self.tally.stopped_at_collection) = (Some(error), true),
         }
     }
 
@@ -65,6 +80,9 @@ impl<'a> Merge<'a> {
             let (dropped, batch): (Vec<_>, Vec<_>) =
                 records.by_ref().take(BATCH_RECORDS).partition(|record| self.selection.drops(record));
             self.tally.expiries.expired += dropped.iter().filter(|record| record.is_last()).count() as u64;
+            let (skipped, batch): (Vec<_>, Vec<_>) =
+                batch.into_iter().partition(|record| self.queues.skips(&record.key));
+            self.tally.skipped += skipped.iter().filter(|record| record.is_last()).count() as u64;
             let outcomes = self.claims.write(&mut self.writer, &mut self.connection, &batch, &|record| {
                 self.selection.ttl_ms(record)
             });
@@ -75,7 +93,11 @@ impl<'a> Merge<'a> {
         false
     }
 
-    pub(super) fn finish(mut self) -> Tally {
+    pub(super) fn finish(mut self, has_read_all: bool) -> Tally {
+        if has_read_all && self.tally.stop.is_none() && self.tally.refused.is_none() {
+            self.tally.stop = self.queues.unmark(&mut self.connection).err();
+        }
+        self.tally.has_claims = self.claims.has_written;
         self.writer.discard_drafts(&mut self.connection);
         self.tally
     }
@@ -86,12 +108,16 @@ impl<'a> Merge<'a> {
         match outcome {
             Outcome::Written { existed } => {
                 let is_revived = !self.selection.drops_expired && self.selection.has_expired(&record);
+                self.queues.note_written(&record.key);
                 tally.restored += 1;
                 tally.overwritten += u64::from(existed);
                 tally.expiries.expiring += u64::from(record.ttl_ms.is_some());
                 tally.expiries.expired += u64::from(is_revived);
             }
-            Outcome::Kept => tally.kept += 1,
+            Outcome::Kept => {
+                self.queues.note_kept(&record.key);
+                tally.kept += 1;
+            }
             Outcome::Drafted | Outcome::Skipped | Outcome::NotSent => {}
             Outcome::Invalid(reason) => _ = tally.refused.get_or_insert((record.key, reason)),
             Outcome::Oversized(error) => _ = tally.refused.get_or_insert((record.key, error.to_string())),

@@ -1,8 +1,11 @@
 //! `restore --prefix`: brings part of a backup into a running cluster, as an ordinary client.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
+use bytes::Bytes;
 use haystack_client::{AdminTarget, ClientError, Connection, Error, Refusal};
+use haystack_wire::internal::claimed_queue;
 
 use super::super::backup::shape;
 use super::super::backup::source::Source;
@@ -14,7 +17,7 @@ use crate::archive::Summary;
 use crate::cli::Restore;
 use crate::clock::{now, unix_ms};
 use crate::collections::NEEDS_LEVEL;
-use crate::collections::claims::holds_claims;
+use crate::collections::claims::{JOBS_RETURN, holds_claims};
 use crate::context::{Context, confirm, say};
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count, quoted, quoted_key};
@@ -28,11 +31,13 @@ pub(super) fn restore(
     start: Instant,
     context: &Context,
 ) -> Result<Exit, Failure> {
-    let (mut matched, mut has_claims) = (0, false);
+    let (mut matched, mut queues) = (0, BTreeSet::new());
     let summary = source.verify(|record| {
         if selection.matches(record) {
             matched += u64::from(record.is_last());
-            has_claims |= holds_claims(record);
+            queues.extend(
+                claimed_queue(&record.key).filter(|_| holds_claims(record)).map(Bytes::copy_from_slice),
+            );
         }
     })?;
     let (name, prefix) = (source.name(), quoted(selection.prefix));
@@ -52,22 +57,27 @@ pub(super) fn restore(
         .map_err(|failure| failure.prefixed(&format!("cannot restore {name}")))?;
     let interrupted = stop_after_cleanup()?;
     let mut merge = Merge::new(connection, selection, asked.overwrite);
+    let (has_claims, mut is_stopped) = (!queues.is_empty(), false);
+    if !asked.overwrite {
+        merge.mark_queues(&summary.id.to_le_bytes(), &Vec::from_iter(queues));
+    }
     // Claims come last. An element that returned before its queue would create the key, which would then be kept.
     let read = [false].into_iter().chain(has_claims.then_some(true)).try_for_each(|takes_claims| {
         let mut chunks = Chunks::new(&source, &summary, selection)?;
         while let Some(mut records) = chunks.next()? {
             records.retain(|record| holds_claims(record) == takes_claims);
             if !merge.write(records, &interrupted) {
+                is_stopped = true;
                 break;
             }
         }
         Ok::<_, Failure>(())
     });
-    let tally = merge.finish();
+    let tally = merge.finish(read.is_ok() && !is_stopped);
 
-    let Tally { restored, overwritten, kept, unknown, expiries, .. } = tally;
+    let Tally { restored, overwritten, kept, skipped, unknown, expiries, .. } = tally;
     let dropped = if selection.drops_expired { expiries.expired } else { 0 };
-    let remaining = matched.saturating_sub(restored + kept + unknown + dropped);
+    let remaining = matched.saturating_sub(restored + kept + skipped + unknown + dropped);
     let elapsed = now() - start;
     say(&format!(
         "restored {restored} of {} with prefix {prefix} from {name} in {:.2} s",
@@ -79,6 +89,12 @@ pub(super) fn restore(
     } else if kept > 0 {
         say(&format!("kept {} unchanged; --overwrite replaces such keys", count(kept, "existing key")));
     }
+    if skipped > 0 {
+        say(&format!("skipped {} with claimed jobs of queues that were kept", count(skipped, "key")));
+    }
+    if tally.has_claims {
+        say(JOBS_RETURN);
+    }
     let mut object = shape(&summary, elapsed);
     selection.report(expiries, &mut object);
     let fields = object.as_object_mut().expect("the shape is an object");
@@ -87,13 +103,15 @@ pub(super) fn restore(
         ("matched", matched),
         ("restored", restored),
         ("overwritten", overwritten),
-        ("kept", kept),
+        ("kept", kept + skipped),
         ("unknown", unknown),
         ("remaining", remaining),
     ];
     fields.extend(counts.map(|(field, count)| (field.to_owned(), count.into())));
 
-    let failure = read.err().or_else(|| (remaining + unknown > 0).then(|| cause(&tally, context)));
+    let failure = read
+        .err()
+        .or_else(|| (remaining + unknown > 0 || tally.stop.is_some()).then(|| cause(&tally, context)));
     let failure = failure.map(|cause| unfinished(&cause, &tally, remaining));
     if let Some(failure) = &failure {
         say(&failure.message);

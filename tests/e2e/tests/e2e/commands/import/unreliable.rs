@@ -57,7 +57,7 @@ fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
         // So does the cluster's own listing, now that it has `b`.
         (&[SHORT_SCAN, NO_INFO, NO_DBSIZE, NO_RANDOMKEY], "unlisted"),
     ] {
-        let report = import(&cluster, &format!("{}/0 --mirror", lying(&redis, replies)), 1);
+        let report = import(&cluster, &format!("{}/0 --mirror --yes", lying(&redis, replies)), 1);
         assert!(problems(&report)[kind].is_u64() && report["deleted"] == 0, "{replies:?}: {report}");
     }
     import(&cluster, &format!("{} --mirror", lying(&redis, &[("SCAN", UNKNOWN)])), 3);
