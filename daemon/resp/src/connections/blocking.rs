@@ -23,7 +23,7 @@ use crate::commands::blocking::{Attempt, Blocking, Findings};
 use crate::commands::claims::Element;
 use crate::commands::family::Access;
 use crate::execution::backend::{Failure, Owner};
-use crate::execution::parcel;
+use crate::execution::report;
 use crate::execution::returns::Popped;
 use crate::execution::unit::Step;
 use crate::execution::waiters::LINGER_TIME;
@@ -178,7 +178,7 @@ impl Connection {
                 blocked.doubt = None;
                 let failure = match answer {
                     Answer::Executed { .. } => None,
-                    Answer::Forwarded(report) if let Some(findings) = parcel::findings(&report) => {
+                    Answer::Forwarded(report) if let Some(findings) = report::findings(&report) => {
                         blocked.progress.write().findings = findings;
                         None
                     }

@@ -24,7 +24,7 @@ use super::audience::Audience;
 use super::cursors::Cursors;
 use super::health::Health;
 use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
-use super::parcel::Report;
+use super::report::Report;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
 use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};

@@ -35,7 +35,8 @@ pub(super) struct Evaluation {
     /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
     reply_bytes: usize,
-    pub(super) lookups: Lookups,
+    /// The lookups of each unit, up to the last that has any.
+    pub(super) lookups: Vec<Lookups>,
     /// The view's count of writes when the current step began.
     writes_before: u64,
     /// The refusal that has ended this pass, and where its transaction or command begins.
@@ -95,7 +96,10 @@ impl Evaluation {
                 Some(Step::Op(op)) => {
                     self.view.seed = self.seed_at(self.position());
                     if !op.writes() {
-                        op.for_each_key(|key, _| self.lookups.note(self.view.get(key).is_some()));
+                        self.lookups.resize(self.results.len() + 1, Lookups::default());
+                        op.for_each_key(|key, _| {
+                            self.lookups[self.results.len()].note(self.view.get(key).is_some())
+                        });
                     }
                     let reply = op.execute(&mut self.view);
                     self.end_step(unit, reply);

@@ -24,10 +24,10 @@ use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader, Ri
 use super::evaluation::Evaluation;
 use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys};
 use super::lookups::Lookups;
-use super::parcel::Decline;
 use super::parking::Parking;
 use super::queues::Queues;
 use super::reads::{Ended, Reads};
+use super::report::Decline;
 use super::routes::Routes;
 use super::snapshot::{Mode, Round};
 use super::unit::{Done, Unit};
@@ -507,9 +507,8 @@ impl Executor {
         let (units, Evaluation { results, writers, view, lookups, .. }) =
             job.end(&mut Context { now, backend, contended: &mut self.contended });
         if failure.is_none() {
-            self.lookups = self.lookups.plus(lookups);
-        }
-        if failure.is_none() {
+            let own = lookups.into_iter().zip(&units).filter(|(_, unit)| unit.remote.is_none());
+            self.lookups = own.fold(self.lookups, |sum, (lookups, _)| sum.plus(lookups));
             self.waiters.handle_commit(
                 now,
                 units[0].deadline,

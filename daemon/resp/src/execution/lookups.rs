@@ -1,8 +1,9 @@
 //! Counts the keys that read commands find and miss.
 
 use haystack_wire::message::data::OpResult;
+use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Lookups {
     pub(crate) hits: u64,
     pub(crate) misses: u64,

@@ -1,25 +1,21 @@
-//! What gateways send each other: a forwarded unit, and the report on it (docs/internals/forwarding.md).
-//!
-//! Only gateways of one release understand each other, so these formats may change freely. A report is logged, but only
-//! the gateway that sent the unit ever reads it.
+//! Encodes a forwarded unit (docs/internals/forwarding.md). Only the same release decodes it, so the format may change.
 
 use std::borrow::Cow;
 use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::message::rows::Type;
 use serde::{Deserialize, Serialize};
 
 use super::backend::ConnectionId;
+use super::report::{Decline, Terms};
 use super::unit::{Step, Unit};
 use crate::cache::Cache;
-use crate::commands::blocking::{Attempt, Findings};
+use crate::commands::blocking::Attempt;
 use crate::commands::claims::Settle;
 use crate::commands::context::Context;
 use crate::commands::op::Op;
 use crate::commands::script::{Call, Hash};
-use crate::protocol::limit::LimitError;
 use crate::protocol::reply::Reply;
 
 /// A larger unit or report stays at its origin, where its size costs more than its round trips.
@@ -38,17 +34,6 @@ enum SentStep<'a> {
     Answered,
 }
 
-/// How the origin wants a unit to be run.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Terms {
-    /// A key of the partition that has numbered the unit, and must decide its commit.
-    pub(super) anchor: Bytes,
-    pub(super) timeout_ms: u16,
-    pub(super) redelivers: bool,
-    /// Whether the origin has blocked clients that the unit's writes may wake.
-    pub(super) wants_lengths: bool,
-}
-
 #[derive(Serialize, Deserialize)]
 struct Parcel<'a> {
     terms: Terms,
@@ -56,39 +41,6 @@ struct Parcel<'a> {
     is_pipeline: bool,
     is_solo: bool,
     linger_ms: Option<u8>,
-}
-
-/// Why a unit has returned to its origin without effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Decline {
-    /// The executor has another release or other settings.
-    Incompatible,
-    NeedsSource,
-    /// The commit has a key beyond the partition that numbered the unit.
-    Spans,
-    /// The unit publishes. Its origin must count the receivers, and order the message with its own subscriptions.
-    Publishes,
-    Other,
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Results {
-    pub(super) replies: Vec<Reply>,
-    pub(super) findings: Option<Findings>,
-    pub(super) has_written: bool,
-    /// The lengths of the queues that the commit has changed.
-    pub(super) lengths: Vec<(Bytes, Type, u64)>,
-    /// See [`Unit::busy_keys`].
-    pub(super) busy_keys: u64,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Report {
-    Done(Results),
-    Refused(LimitError),
-    Unavailable(String),
-    Unmergeable,
-    Declined(Decline),
 }
 
 /// Encodes a unit, unless it is too large or has a step that only its origin can run.
@@ -151,27 +103,4 @@ pub(super) fn unpack(
     // Only a job's commit carries receipts.
     (unit.must_read, unit.stays) = (true, true);
     if unit.writes() { Ok((unit, terms)) } else { Err(Decline::Other) }
-}
-
-impl Report {
-    /// Every release encodes [`Decline::Incompatible`] as no bytes.
-    pub(super) fn encode(&self) -> Bytes {
-        match self {
-            Self::Declined(Decline::Incompatible) => Bytes::new(),
-            _ => postcard::to_allocvec(self).expect("a vector has room for any report").into(),
-        }
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        if bytes.is_empty() {
-            Some(Self::Declined(Decline::Incompatible))
-        } else {
-            postcard::from_bytes(bytes).ok()
-        }
-    }
-}
-
-/// The findings in the logged report on a blocking command's attempt.
-pub(crate) fn findings(report: &[u8]) -> Option<Findings> {
-    if let Report::Done(results) = Report::decode(report)? { results.findings } else { None }
 }

@@ -8,7 +8,7 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::GroupId;
 
 use super::backend::Backend;
-use super::parcel::Decline;
+use super::report::Decline;
 use super::unit::Unit;
 use crate::IdMap;
 use crate::cache::Cache;

@@ -11,7 +11,7 @@ use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
 use super::backend::{ConnectionId, Failure};
-use super::parcel::{Decline, Terms};
+use super::report::{Decline, Terms};
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::blocking::Attempt;

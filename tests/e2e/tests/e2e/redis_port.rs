@@ -8,6 +8,7 @@ mod claims;
 mod contention;
 mod databases;
 mod differential;
+mod forwarding;
 mod library;
 mod limits;
 mod monitoring;

@@ -5,7 +5,8 @@ use haystack_wire::Instant;
 
 use super::Executor;
 use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
-use crate::execution::parcel::{Decline, Report, Results, Terms, pack};
+use crate::execution::parcel::pack;
+use crate::execution::report::{Decline, Report, Results, Terms};
 use crate::execution::unit::{Done, Step, Unit};
 
 /// A unit's timeout divided by this is kept for its report's way back, and for fencing it if none comes.
@@ -70,7 +71,8 @@ impl Executor {
     }
 
     fn on_results(&mut self, now: Instant, backend: &mut Backend, unit: &Unit, results: Results) {
-        let Results { mut replies, findings, has_written, lengths, busy_keys } = results;
+        let Results { mut replies, findings, has_written, lookups, lengths, busy_keys } = results;
+        self.lookups = self.lookups.plus(lookups);
         for (step, reply) in unit.steps.iter().zip(&mut replies) {
             if let Step::Reply(known) = step {
                 reply.clone_from(known);

@@ -6,7 +6,8 @@ use haystack_wire::message::forward::Forwarded;
 
 use super::Executor;
 use crate::execution::backend::{Backend, Failure};
-use crate::execution::parcel::{Decline, Report, unpack};
+use crate::execution::parcel::unpack;
+use crate::execution::report::{Decline, Report};
 use crate::execution::unit::{Remote, Unit};
 use crate::protocol::limit::Limit;
 

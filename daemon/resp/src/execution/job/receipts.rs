@@ -1,11 +1,12 @@
-//! Ties a job's commit to the numbers of its remote units (docs/internals/forwarding.md#exactly-once).
+//! Ties a job's commit to the numbers of its remote units (docs/internals/forwarding.md#receipts).
 
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::rows::Type;
 
 use super::{Context, Job, Progress};
-use crate::execution::parcel::{Decline, PARCEL_BYTES_MAX, Report, Results};
+use crate::execution::parcel::PARCEL_BYTES_MAX;
+use crate::execution::report::{Decline, Report, Results};
 use crate::execution::unit::{Done, Remote};
 
 /// The bytes of all reports in one commit.
@@ -38,6 +39,7 @@ impl Job {
                     replies: if findings.is_some() { Vec::new() } else { replies.clone() },
                     findings,
                     has_written,
+                    lookups: evaluation.lookups.get(at).copied().unwrap_or_default(),
                     lengths: if has_written && remote.terms.wants_lengths {
                         lengths.clone()
                     } else {

@@ -79,6 +79,8 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     let mut redis = Raw::connect(port);
     poll("both keys", || (redis.ask(&["MSET", healthy, "0", lost, "0"]) == "+OK").then_some(()));
     cluster.kill("n2");
+    // A commit that starts just as its partition fails may hold its keys.
+    assert!(Raw::connect(port).ask(&["GET", lost]).starts_with("-TRYAGAIN"));
 
     let replies = pipeline(&mut redis, format!("INCR {healthy}\nINCR {lost}\n").repeat(10).trim());
     assert!(replies[0] == ":1" && replies[1..].iter().all(|reply| reply.starts_with('-')), "{replies:?}");

@@ -223,11 +223,7 @@ fn listings_in_a_transaction_reflect_its_earlier_writes() {
 fn listing_is_exact_if_all_writers_change_a_declared_key() {
     on_both_layouts(&[], |store| {
         let script = "local n = redis.call('incr', KEYS[1]) redis.call('set', 'seat:' .. n, 1) return #redis.call('keys', 'seat:*') - n";
-        // A listing visits every partition during its turn, so on a busy host the scripts behind it can time out.
-        let run = |redis: &mut Raw| {
-            let mut replies = (0..10).map(|_| redis.ask(&["EVAL", script, "1", "guard"]));
-            replies.find(|reply| !reply.starts_with("-TRYAGAIN")).unwrap()
-        };
+        let run = |redis: &mut Raw| redis.ask(&["EVAL", script, "1", "guard"]);
         assert_eq!(concurrently(store, run), [":0"; 120]);
     });
 }
