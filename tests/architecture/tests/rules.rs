@@ -48,14 +48,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tools/input", &[]),
     (
         "tools/bench",
-        &[
-            "haystack-wire",
-            "haystack-client",
-            "haystack-core",
-            "haystack-socket",
-            "haystack-kit",
-            "haystack-e2e",
-        ],
+        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-e2e"],
     ),
     ("tests/kit", &[]),
 ];

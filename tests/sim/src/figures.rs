@@ -1,4 +1,4 @@
-//! The subcommands that print tables for docs/performance.md.
+//! The subcommands that print tables of traffic and latency.
 
 use std::process::ExitCode;
 

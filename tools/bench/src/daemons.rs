@@ -1,5 +1,4 @@
-//! An encrypted cluster whose daemons can be added, killed and restarted. Unless overridden, it has three daemons with
-//! the default settings.
+//! An encrypted cluster on loopback.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,23 +9,19 @@ use std::time::Duration;
 
 use haystack_client::core::Config;
 use haystack_client::{AdminTarget, Connection, GroupStatus, KeyRing, Operation, Options, Status};
-use haystack_e2e::{Cluster, text};
+use haystack_e2e::{Cluster, Place, text};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::slot::slot_of;
 
-use crate::cluster::program;
-use crate::hosts::{HOSTS, Hosts};
+use crate::hosts::HOSTS;
 use crate::keys::Choice;
 use crate::load::{self, Load};
-use crate::process::{memory, until};
-use crate::report::Measured;
+use crate::process::{memory, program_in, until};
 use crate::turns;
 use crate::variants::Variant;
 
 /// Bytes of each value.
 pub(crate) const VALUE: usize = 100;
-/// The number of connections and of operations in flight per connection, for loads where only throughput matters.
-pub(crate) const BULK: (usize, usize) = (4, 512);
 /// The longest that a start or a load may take.
 const PATIENCE: Duration = Duration::from_secs(1800);
 /// The timeout of one attempt to read every partition. Each attempt opens a new connection, so that the client's
@@ -36,19 +31,12 @@ const ATTEMPT: Duration = Duration::from_millis(100);
 pub(crate) struct Daemons {
     cluster: Cluster,
     names: Vec<String>,
-    /// The flag that names the configuration file, which all daemons share.
-    config: String,
     /// The addresses of the initial members.
     addresses: Vec<SocketAddr>,
     keys: KeyRing,
 }
 
 impl Daemons {
-    /// Bootstraps a cluster with its state directories in `parent`.
-    pub(crate) fn bootstrap(parent: &Path, durable: bool, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, HOSTS, parent, &format!("durable = {durable}"), None, over)
-    }
-
     /// Bootstraps a cluster with these lines in its configuration file, and Redis ports starting at `first`.
     pub(crate) fn with_redis_ports(
         parent: &Path,
@@ -56,67 +44,42 @@ impl Daemons {
         first: u16,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, HOSTS, parent, settings, Some(("--resp", first)), over)
+        Self::create(HOSTS, parent, settings, Some(first), over)
     }
 
     /// Bootstraps a cluster of `nodes` daemons on loopback.
     pub(crate) fn of(variant: Variant, nodes: u16, parent: &Path, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(Hosts::Loopback, nodes, parent, &variant.settings(), None, over)
+        Self::create(nodes, parent, &variant.settings(), None, over)
     }
 
-    /// Bootstraps a cluster with one daemon per host, and these lines in its configuration file.
-    pub(crate) fn on(hosts: Hosts, parent: &Path, settings: &str, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(hosts, HOSTS, parent, settings, None, over)
-    }
-
-    /// Bootstraps a cluster with these lines in its configuration file, and metrics ports starting at `first`.
-    pub(crate) fn with_metrics_ports(settings: &str, first: u16, over: &AtomicBool) -> Result<Self, String> {
-        Self::create(
-            Hosts::Loopback,
-            HOSTS,
-            &std::env::temp_dir(),
-            settings,
-            Some(("--metrics", first)),
-            over,
-        )
-    }
-
-    /// Configures and starts the cluster. `service` optionally enables a TCP listener, given as its command-line flag
-    /// and the first daemon's port. The other daemons use the following ports.
+    /// Configures and starts the cluster. `resp` is the first daemon's Redis port. The others use the following ports.
     fn create(
-        hosts: Hosts,
         nodes: u16,
         parent: &Path,
         settings: &str,
-        service: Option<(&'static str, u16)>,
+        resp: Option<u16>,
         over: &AtomicBool,
     ) -> Result<Self, String> {
-        let program = program("haystackd")?;
-        let mut daemons = Self::configure(program, hosts, nodes, parent, settings)
+        let program = program_in(None, "haystackd")?;
+        let mut daemons = Self::configure(program, nodes, parent, settings)
             .map_err(|error| format!("{}: {error}", parent.display()))?;
-        if let Some((flag, first)) = service {
+        if let Some(first) = resp {
             for (name, port) in daemons.names.iter().zip(first..) {
-                daemons.cluster.add_flags(name, &[&format!("{flag}=127.0.0.1:{port}")]);
+                daemons.cluster.add_flags(name, &[&format!("--resp=127.0.0.1:{port}")]);
             }
         }
         daemons.start(over)?;
         Ok(daemons)
     }
 
-    fn configure(
-        program: PathBuf,
-        hosts: Hosts,
-        nodes: u16,
-        parent: &Path,
-        settings: &str,
-    ) -> io::Result<Self> {
+    fn configure(program: PathBuf, nodes: u16, parent: &Path, settings: &str) -> io::Result<Self> {
         // Report an unusable directory as an error, since the launcher would panic.
         tempfile::tempfile_in(parent)?;
         let mut secret = [0; 32];
         getrandom::fill(&mut secret)?;
         let key = new_cluster_key(secret);
         let keys = KeyRing::from_file_text(&key).map_err(io::Error::other)?;
-        let places = (0..nodes).map(|host| hosts.place(host)).collect();
+        let places = (0..nodes).map(|_| Place::here()).collect();
         let mut cluster = Cluster::new(parent, program, places, &["--log-level=warning"], Some(key));
         let mut addresses = Vec::new();
         let names: Vec<String> = (1..=nodes).map(|number| format!("n{number}")).collect();
@@ -127,7 +90,7 @@ impl Daemons {
             cluster.add_flags(name, &[&config]);
             addresses.push(cluster.address(name).parse().map_err(io::Error::other)?);
         }
-        Ok(Self { cluster, names, config, addresses, keys })
+        Ok(Self { cluster, names, addresses, keys })
     }
 
     /// Starts all daemons, and returns once every partition has served a linearizable read.
@@ -141,32 +104,6 @@ impl Daemons {
         });
         turns::check(over)?;
         if serves { Ok(()) } else { Err("the cluster did not start; see its log above".to_owned()) }
-    }
-
-    /// Ends all daemons with SIGKILL.
-    pub(crate) fn kill(&mut self) {
-        self.cluster.kill_all();
-    }
-
-    /// Ends one daemon with SIGKILL.
-    pub(crate) fn kill_one(&mut self, name: &str) {
-        self.cluster.kill(name);
-    }
-
-    /// Starts a killed daemon with an empty state directory.
-    pub(crate) fn start_wiped(&mut self, name: &str) -> Result<(), String> {
-        let dir = self.cluster.state_dir(name);
-        std::fs::remove_dir_all(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
-        self.cluster.start(name);
-        Ok(())
-    }
-
-    /// Starts an additional daemon on loopback, and returns its name.
-    pub(crate) fn join(&mut self) -> String {
-        let name = format!("n{}", self.names.len() + 1);
-        self.cluster.join_with(&name, &[&self.config]);
-        self.names.push(name.clone());
-        name
     }
 
     /// Fails if a daemon has exited by itself.
@@ -190,7 +127,7 @@ impl Daemons {
     /// Runs `haystackctl` against the cluster, and returns its standard output.
     pub(crate) fn ctl(&self, args: &[&str]) -> Result<String, String> {
         // Report a missing program as an error, since the launcher would panic.
-        program("haystackctl")?;
+        program_in(None, "haystackctl")?;
         let output = self.cluster.ctl(args);
         if !output.status.success() {
             return Err(format!(
@@ -234,10 +171,6 @@ impl Daemons {
             .try_fold(0.0, |largest, name| Ok(memory(self.cluster.pid(name), "VmRSS:")?.max(largest)))
     }
 
-    pub(crate) fn state_dirs(&self) -> Vec<PathBuf> {
-        self.names.iter().map(|name| self.cluster.state_dir(name)).collect()
-    }
-
     /// Describes a load of PUTs to random keys, with no limit on the number of operations and no warm-up.
     pub(crate) fn puts(&self, name: &str, (connections, outstanding): (usize, usize), keys: u64) -> Load {
         Load {
@@ -257,15 +190,6 @@ impl Daemons {
 
     pub(crate) fn client(&self) -> Config {
         Config { keys: self.keys.clone(), ..Config::new(self.addresses.clone()) }
-    }
-
-    /// Fills the cluster with `keys` keys, in the order given by `choice`.
-    pub(crate) fn fill(&self, keys: u64, choice: Choice, over: &AtomicBool) -> Result<Measured, String> {
-        let operations = keys + (BULK.0 * BULK.1) as u64;
-        let load = Load { choice, operations, ..self.puts(&format!("{keys} records"), BULK, keys) };
-        let measured = load::run_until(&load, over)?;
-        eprintln!("{}", measured.line());
-        turns::check(over).and(Ok(measured))
     }
 
     /// Returns a function that asks every initial member for its status.

@@ -11,7 +11,6 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use haystack_e2e::{Place, ports};
 use rustix::thread::move_into_link_name_space;
 use tun_tap::{Iface, Mode};
 
@@ -28,9 +27,6 @@ const SLOW_SYNC: &str = "/run/slow_sync.so";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosts {
     Loopback,
-    /// One network namespace per host. Veth pairs with an MTU of 1,500 bytes connect the hosts to a bridge in the
-    /// clients' namespace.
-    Namespaces,
     /// One network namespace per host, with delayed packets between them, and delayed syncs. Clients [`enter`] a zone.
     Zones,
 }
@@ -81,54 +77,13 @@ impl Hosts {
         Ok(())
     }
 
-    /// Re-executes this program, and creates [`Self::Namespaces`].
-    pub(crate) fn unshare() -> Result<Self, String> {
-        Self::isolate()?;
-        let mut switch = "link set lo up\nlink add name switch up type bridge\n".to_owned();
-        switch += "address add 10.77.0.254/24 dev switch\n";
-        for host in 0..HOSTS {
-            switch += &format!("netns add n{host}\n");
-            switch += &format!("link add n{host} mtu 1500 type veth peer name eth0 mtu 1500 netns n{host}\n");
-            switch += &format!("link set n{host} master switch up\n");
-        }
-        execute("ip", &["-batch", "-"], &switch)?;
-        for host in 0..HOSTS {
-            let ip = Self::Namespaces.addr(host, 0).ip();
-            let lines = format!("link set lo up\naddress add {ip}/24 dev eth0\nlink set eth0 up\n");
-            execute("ip", &["-n", &format!("n{host}"), "-batch", "-"], &lines)?;
-        }
-        Ok(Self::Namespaces)
-    }
-
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Loopback => "loopback",
-            Self::Namespaces => "network namespaces, MTU 1500",
-            Self::Zones => "zones",
-        }
-    }
-
     /// The socket address of `port` on the host that runs server number `server`.
     pub(crate) fn addr(self, server: u16, port: u16) -> SocketAddr {
         let ip = match self {
             Self::Loopback => Ipv4Addr::LOCALHOST,
-            Self::Namespaces | Self::Zones => Ipv4Addr::new(10, 77, 0, 1 + (server % HOSTS) as u8),
+            Self::Zones => Ipv4Addr::new(10, 77, 0, 1 + (server % HOSTS) as u8),
         };
         SocketAddr::from((ip, port))
-    }
-
-    /// The addresses of `count` servers, with consecutive ports from `port` on.
-    pub(crate) fn addrs(self, count: u16, port: u16) -> Vec<SocketAddr> {
-        (0..count).map(|server| self.addr(server, port + server)).collect()
-    }
-
-    /// Reserves a port for daemon number `server`, and returns the address and network namespace in which to start it.
-    pub(crate) fn place(self, server: u16) -> Place {
-        let mut place = Place::at(self.addr(server, ports::reserve()).to_string());
-        if self == Self::Namespaces {
-            place.within = vec!["nsenter".to_owned(), format!("--net=/run/netns/n{server}")];
-        }
-        place
     }
 
     /// [`Process::start`] on the host of a server.
@@ -140,8 +95,8 @@ impl Hosts {
     ) -> io::Result<Process> {
         match self {
             Self::Loopback => Process::start(program, shape),
-            Self::Namespaces | Self::Zones => Process::start(Path::new("nsenter"), |command| {
-                command.envs((self == Self::Zones).then_some(("LD_PRELOAD", SLOW_SYNC)));
+            Self::Zones => Process::start(Path::new("nsenter"), |command| {
+                command.env("LD_PRELOAD", SLOW_SYNC);
                 shape(command.arg(format!("--net=/run/netns/n{}", server % HOSTS)).arg(program));
             }),
         }
@@ -158,14 +113,6 @@ pub(crate) fn enter(zone: u16) -> Result<(), String> {
     let path = format!("/run/netns/n{}", zone % HOSTS);
     let entered = File::open(&path).and_then(|file| Ok(move_into_link_name_space(file.as_fd(), None)?));
     entered.map_err(|error| format!("{path}: {error}"))
-}
-
-/// The resident memory in MB of the host whose servers use the most in total.
-pub(crate) fn resident(servers: &[Process]) -> Result<f64, String> {
-    (0..HOSTS.into()).try_fold(0.0, |most: f64, host| {
-        let on_host = servers.iter().skip(host).step_by(HOSTS.into());
-        Ok(most.max(on_host.map(Process::resident).sum::<Result<f64, String>>()?))
-    })
 }
 
 fn execute(program: &str, args: &[&str], input: &str) -> Result<(), String> {

@@ -21,11 +21,11 @@ use mio::net::UdpSocket;
 use mio::{Events, Interest, Poll, Token};
 
 use crate::keys::Choice;
-use crate::relay;
 use crate::report::{Measured, Stopwatch};
 use crate::turns::{Run, WARM_UP};
+use crate::udp;
 use source::Source;
-pub(crate) use source::{KEY, KEYS_MAX, numbered, partner};
+pub(crate) use source::numbered;
 
 /// The timeout of an operation.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -77,10 +77,8 @@ pub(crate) enum Mix {
     /// Puts in which each connection uses its own hash tag.
     Tagged,
     Increments,
-    /// Transactions that put a key and its [`partner`].
+    /// Transactions that put a key and its partner in another partition.
     Pairs,
-    /// Puts of new keys that all expire at this time.
-    Expiring(Wall),
 }
 
 struct Member {
@@ -118,7 +116,7 @@ impl Mail {
 
 impl Member {
     fn read(&self, buf: &mut [u8]) -> Result<Option<(usize, SocketAddr)>, String> {
-        relay::receive(&self.socket, buf).map_err(|error| format!("receiving: {error}"))
+        udp::receive(&self.socket, buf).map_err(|error| format!("receiving: {error}"))
     }
 
     /// Reads all pending datagrams, and returns the time afterwards.
@@ -181,7 +179,6 @@ impl Member {
             Mix::Tagged => self.client.submit(now, source.tagged_put(&self.tag), deadline),
             Mix::Increments => run(Transaction::single(source.key(), Action::Increment(1))),
             Mix::Pairs => run(source.pair()),
-            Mix::Expiring(at) => run(source.expiring(at)),
         };
         self.sent.push_back((op.map_err(|error| error.to_string())?, now, slot));
         Ok(())
@@ -197,25 +194,13 @@ pub(crate) fn run(load: &Load) -> Result<Measured, String> {
 }
 
 /// Runs the load until it completes or `over` is set.
-///
-/// # Errors
-/// As [`run`].
-pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, String> {
-    run_observed(load, over, |_| {})
-}
-
-/// Like [`run_until`], and passes the results so far to `observe` after each loop iteration.
 #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-pub(crate) fn run_observed(
-    load: &Load,
-    over: &AtomicBool,
-    observe: impl FnMut(&mut Measured),
-) -> Result<Measured, String> {
+pub(crate) fn run_until(load: &Load, over: &AtomicBool) -> Result<Measured, String> {
     let origin = Wall::now();
     let now = || since(origin);
     let mut fleet = Fleet::new(load, origin)?;
     fleet.connect(over, &now)?;
-    fleet.measure(load, over, &now, observe)
+    fleet.measure(load, over, &now)
 }
 
 /// Prepares a load that is measured in time slices alternating with other loads. Its connections stay open between
@@ -230,8 +215,7 @@ pub(crate) fn in_turns(load: Load, over: &AtomicBool) -> Result<Run<'_>, String>
     let fleet = RefCell::new(fleet);
     Ok(Box::new(move |duration| {
         let mut fleet = fleet.borrow_mut();
-        let mut measured =
-            fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over, &now, |_| {})?;
+        let mut measured = fleet.measure(&Load { duration, warm_up: WARM_UP, ..load.clone() }, over, &now)?;
         measured.failed += fleet.settle(over, &now)?;
         Ok(measured)
     }))
@@ -273,7 +257,7 @@ impl Fleet {
                 _ => "0.0.0.0:0",
             };
             let any: SocketAddr = any.parse().map_err(|error| format!("{any}: {error}"))?;
-            let mut socket = relay::bind(any).map_err(|error| format!("opening a socket: {error}"))?;
+            let mut socket = udp::bind(any).map_err(|error| format!("opening a socket: {error}"))?;
             poll.registry()
                 .register(&mut socket, Token(token), Interest::READABLE)
                 .map_err(|error| format!("watching a socket: {error}"))?;
@@ -379,7 +363,6 @@ impl Fleet {
         load: &Load,
         over: &AtomicBool,
         now: &dyn Fn() -> Instant,
-        mut observe: impl FnMut(&mut Measured),
     ) -> Result<Measured, String> {
         let mut measured = Measured::new(&load.name);
         let live = io::stderr().is_terminal();
@@ -395,7 +378,6 @@ impl Fleet {
             && !over.load(Ordering::Relaxed)
         {
             self.turn(now, |member, at| member.go_on(Some(&mut source), &mut measured, at))?;
-            observe(&mut measured);
             if live && shown.elapsed() >= LIVE {
                 shown = Wall::now();
                 measured.took = watch.read(&mut measured);

@@ -11,7 +11,7 @@ use crate::daemons::Daemons;
 use crate::hosts::{HOSTS, Hosts};
 use crate::keys::Choice;
 use crate::load::{self, Load, Mix};
-use crate::others::{Operation, Other, Shape};
+use crate::others::Other;
 use crate::report::machine;
 use crate::samples::{Samples, Unit};
 use crate::variants::{Variants, select};
@@ -58,19 +58,7 @@ fn records(options: &Options, over: &AtomicBool) -> Result<Samples, String> {
         let row = format!("Values of {value} B");
         let redis =
             Other::Redis.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
-        let shape = Shape {
-            connections: CLIENTS.0,
-            outstanding: CLIENTS.1,
-            operation: Operation::PutRandom,
-            reads: 0,
-            value,
-            keys,
-            choice: Choice::Permuted,
-            operations,
-            duration: Duration::MAX,
-            warm_up: Duration::ZERO,
-        };
-        eprintln!("{}", redis.load(&row, &shape, over)?.line());
+        redis.fill(keys, value).map_err(|error| format!("filling {}: {error}", redis.version))?;
         process::pause(IDLE);
         let baseline = redis.resident()?;
         table.add(&row, &redis.version, Unit::Megabytes, baseline);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// The grace period between SIGTERM and SIGKILL. etcd needs about a second.
+/// The grace period between SIGTERM and SIGKILL.
 const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);

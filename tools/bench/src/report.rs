@@ -74,12 +74,6 @@ impl Measured {
         let _ = self.latency.add(&part.latency);
     }
 
-    /// Forgets everything that was measured.
-    pub(crate) fn clear(&mut self) {
-        (self.done, self.failed, self.took) = (0, 0, Duration::ZERO);
-        self.latency.reset();
-    }
-
     /// Operations per second.
     pub(crate) fn rate(&self) -> f64 {
         self.done as f64 / self.took.as_secs_f64().max(1e-9)
@@ -114,43 +108,9 @@ pub(crate) fn machine() -> String {
     format!("{}, Linux {}", model.trim_start_matches([' ', '\t', ':']), kernel.trim())
 }
 
-/// The host's processor time so far, in clock ticks.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct CpuTime {
-    total: u64,
-    /// Steal time: ticks that the hypervisor gave to other guests.
-    stolen: u64,
-}
-
-impl CpuTime {
-    pub(crate) fn read() -> Self {
-        Self::parse(&fs::read_to_string("/proc/stat").unwrap_or_default())
-    }
-
-    /// Parses the first line of `/proc/stat`. The eighth number is steal time. The guest times after it are skipped,
-    /// because the first two numbers already include them (proc_stat(5)).
-    fn parse(stat: &str) -> Self {
-        let ticks: Vec<u64> =
-            stat.split_whitespace().skip(1).take(8).map_while(|word| word.parse().ok()).collect();
-        Self { total: ticks.iter().sum(), stolen: ticks.get(7).copied().unwrap_or(0) }
-    }
-
-    pub(crate) fn percent_stolen_since(self, earlier: Self) -> f64 {
-        100.0 * self.stolen.saturating_sub(earlier.stolen) as f64
-            / self.total.saturating_sub(earlier.total).max(1) as f64
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn steal_time_is_a_share_of_all_processor_time() {
-        let earlier = CpuTime::parse("cpu  10 0 10 70 0 0 0 10 5 0\ncpu0 1 2 3");
-        let later = CpuTime::parse("cpu  30 0 20 115 0 0 0 35 25 0\ncpu0 4 5 6");
-        assert_eq!(format!("{:.1}", later.percent_stolen_since(earlier)), "25.0");
-    }
 
     #[test]
     fn the_end_of_the_warm_up_clears_replies_and_keeps_failures() {

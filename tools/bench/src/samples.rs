@@ -11,7 +11,6 @@ pub(crate) enum Unit {
     /// The range of the samples follows their median.
     Ratio,
     Micros,
-    Seconds,
     Megabytes,
     /// A fraction, which is printed as a percentage.
     Share,
@@ -27,7 +26,6 @@ impl Unit {
             Self::Ratio => format!("{value:.2}"),
             Self::Micros if value >= 1e4 => format!("{:.0} ms", value / 1e3),
             Self::Micros => format!("{value:.0} us"),
-            Self::Seconds => format!("{value:.2} s"),
             Self::Megabytes => format!("{value:.0} MB"),
             Self::Share => format!("{:.0} %", value * 100.0),
             Self::Number | Self::Total => ((value * 10.0).round() / 10.0).to_string(),

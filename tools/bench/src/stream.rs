@@ -1,9 +1,8 @@
 //! Link goodput on a real path between two hosts. The sender saturates the link, and both ends use the daemon's I/O
 //! pattern.
 
-use std::io::{self, Read as _};
-use std::net::{Ipv4Addr, SocketAddr};
-use std::process::Stdio;
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,18 +15,12 @@ use haystack_wire::rng::Rng;
 use haystack_wire::time::Instant;
 use mio::{Events, Interest, Poll, Token};
 
-use crate::process::{self, Process};
-use crate::relay;
+use crate::udp;
 
 /// Datagrams received and sent per loop iteration, as in the daemon.
 const TURN: usize = 512;
 /// The clock is read again after this many datagrams, as in the daemon.
 const BATCH: usize = 16;
-
-/// The message size for bulk transfer: about that of a snapshot piece.
-const BULK: usize = 128 << 10;
-/// Extra time allowed for connecting and closing.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 /// One end of the link.
 pub(crate) struct Stream {
@@ -40,34 +33,6 @@ pub(crate) struct Stream {
     pub(crate) message: usize,
     /// The measured time, from when the link is up.
     pub(crate) duration: Duration,
-}
-
-/// Returns the goodput, in bytes per second, of a link between two local processes. They use `port` and the next port.
-///
-/// # Errors
-/// If the processes cannot start or connect.
-pub(crate) fn measure(port: u16, duration: Duration) -> io::Result<f64> {
-    let program = std::env::current_exe()?;
-    let addr = |offset: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port + offset)).to_string();
-    let start = |offset: u16, more: &[&str]| {
-        Process::start(&program, |command| {
-            command.args(["stream", "--listen", &addr(offset), "--message", &BULK.to_string()]);
-            command.args(["--duration", &duration.as_secs_f64().to_string()]).args(more);
-            command.stdout(Stdio::piped());
-        })
-    };
-    let mut counts = [start(0, &[])?];
-    let _sends = start(1, &["--to", &addr(0)])?;
-    process::serve(&mut counts, duration + PATIENCE, || false);
-    let [mut counts] = counts;
-    let mut told = String::new();
-    if counts.has_ended()
-        && let Some(mut out) = counts.0.stdout.take()
-    {
-        out.read_to_string(&mut told)?;
-    }
-    let megabits: f64 = told.trim().parse().map_err(|_| io::Error::other("cannot connect to the peer"))?;
-    Ok(megabits * 1e6 / 8.0)
 }
 
 /// Runs one end. The receiver prints the goodput in Mbit/s.
@@ -105,7 +70,7 @@ pub(crate) fn run(stream: &Stream) -> io::Result<()> {
         // Read the clock again, since the poll may have blocked.
         now = clock();
         for count in 1..=TURN {
-            relay::if_any(intake.fill(&socket))?;
+            udp::if_any(intake.fill(&socket))?;
             let Some((datagram, from)) = intake.take() else { break };
             endpoint.handle_datagram(now, from, datagram);
             while let Some(event) = endpoint.poll_event() {

@@ -14,7 +14,7 @@ const TURNS: u32 = 20;
 /// The longest turn. A longer measurement gets more turns, which makes the ratios steadier.
 const TURN: Duration = Duration::from_millis(100);
 /// The unmeasured time at the start of each turn. It keeps work that the previous system deferred out of the
-/// measurement: etcd, for example, delays its commits by 100 ms.
+/// measurement.
 pub(crate) const WARM_UP: Duration = Duration::from_millis(100);
 
 /// Measures one system for the given time.
@@ -59,9 +59,4 @@ pub(crate) fn alternate(
     let all: Vec<Measured> = all.into_iter().flatten().collect();
     all.iter().for_each(|measured| eprintln!("{}", measured.line()));
     Ok(all)
-}
-
-/// Converts the measurements into an array of the expected length.
-pub(crate) fn exactly<const N: usize>(measured: Vec<Measured>) -> Result<[Measured; N], String> {
-    measured.try_into().map_err(|_| "a measurement is missing".to_owned())
 }

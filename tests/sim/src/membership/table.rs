@@ -120,7 +120,7 @@ pub(super) fn traffic(outcome: &Outcome) -> String {
     )
 }
 
-/// Reference figures for other implementations (docs/performance.md#failover-and-repair).
+/// Reference figures for other implementations.
 pub(super) const REFERENCE: &str = "\
 For comparison, at N = 5: memberlist 0.5: first detection p50 5.0 s at 0 % loss, 6.0 s at 30 %; false deaths at 30 %: 14 to \
 27 per node-hour.";

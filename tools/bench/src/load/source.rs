@@ -1,7 +1,5 @@
 //! The keys, values and operations of a load.
 
-use std::time::Instant as Wall;
-
 use bytes::{Bytes, BytesMut};
 use haystack_client::core::Operation;
 use haystack_wire::message::client::Expect;
@@ -14,8 +12,6 @@ use crate::keys::randomize;
 
 /// Bytes of a key.
 pub(crate) const KEY: usize = 16;
-/// The number of distinct keys, which are numbered with eight digits.
-pub(crate) const KEYS_MAX: u64 = 100_000_000;
 /// The size of the allocations that keys and values share.
 const PIECE: usize = 4 << 10;
 
@@ -76,13 +72,6 @@ impl<'l> Source<'l> {
         let key = self.key();
         let put = |key| Op { key, action: Action::Put { value: self.usual.clone(), expiry: Expiry::Never } };
         Transaction { then: [partner(&key).into(), key].map(put).into(), ..Transaction::default() }
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "a benchmark is where time is measured")]
-    pub(super) fn expiring(&mut self, at: Wall) -> Transaction {
-        let expiry = Expiry::After(at.saturating_duration_since(Wall::now()).as_millis().max(1) as u64);
-        let key = format!("bench-e-{:08}", self.counter);
-        Transaction::single(key.into(), Action::Put { value: self.usual.clone(), expiry })
     }
 
     pub(super) fn key(&mut self) -> Bytes {

@@ -35,7 +35,7 @@ impl<'a> Comparison<'a> {
     pub(super) fn start(options: &'a Options, over: &'a AtomicBool) -> Result<Self, String> {
         // The replicas are asynchronous, because no workload sends WAIT.
         let redis =
-            Other::RedisWait.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
+            Other::Replicated.start(Hosts::Loopback, options.port)?.ok_or("redis-server is not installed")?;
         let mut clusters = Vec::new();
         for (variant, port) in
             options.variants.all().into_iter().zip((options.port + HOSTS..).step_by(HOSTS.into()))

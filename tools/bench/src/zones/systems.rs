@@ -61,7 +61,7 @@ impl<'a> System<'a> {
         let mut system = Self { layout, port, daemons: Vec::new(), valkeys: Vec::new() };
         if system.is_valkey() {
             for (port, durable) in [(port, true), (port + HOSTS, false)] {
-                let valkey = Other::RedisWait.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
+                let valkey = Other::Replicated.start_in(Hosts::Zones, Path::new(SCRATCH), port, durable)?;
                 system.valkeys.push(valkey.ok_or("neither valkey-server nor redis-server is on the PATH")?);
             }
             return Ok(system);
