@@ -224,7 +224,7 @@ impl Interpreter {
                 let (text, line) =
                     (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
                 if let Some(name) = missing_name(&text) {
-                    let reason = format!("stormy-haystack does not support `{name}` in Lua");
+                    let reason = format!("stormy-haystack does not support `{name}` in Lua ({text:.256})");
                     return Err(Error::external(Limit::Unsupported.abort(reason)));
                 }
                 if is_missing_command(&text) {

@@ -87,7 +87,7 @@ fn scope() -> Scope {
     let mut scope = None;
     batch.run(|call| {
         scope = Some(call.scope);
-        Some(Err("the scope was taken".to_owned()))
+        Some(Err(haystack_resp::Limit::Internal.abort("the scope was taken")))
     });
     let mut scope = scope.expect("the batch has a script");
     for line in ["SET b 10", "SET c text PX 5000"] {

@@ -29,7 +29,7 @@ enum SentStep<'a> {
     Op(Cow<'a, Op>),
     Attempt(Cow<'a, Attempt>),
     Settle(Cow<'a, Settle>, Context),
-    Script(Cow<'a, Call>, Option<Bytes>),
+    Script(Box<Cow<'a, Call>>, Option<Bytes>),
     /// The origin knows the reply.
     Answered,
 }
@@ -54,7 +54,7 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: Terms, with_sources: bool) 
         Step::Op(op) => SentStep::Op(Cow::Borrowed(op)),
         Step::Script(call) => {
             let is_inline = with_sources || call.source.len() <= INLINE_SOURCE_BYTES_MAX;
-            SentStep::Script(Cow::Borrowed(call), is_inline.then(|| call.source.clone()))
+            SentStep::Script(Box::new(Cow::Borrowed(call)), is_inline.then(|| call.source.clone()))
         }
         Step::Reply(_) => SentStep::Answered,
     });

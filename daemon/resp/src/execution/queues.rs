@@ -147,11 +147,11 @@ mod tests {
             assert!(queues.enter(later).is_none());
         }
         queues.leave(&first);
-        let batch = queues.next_batch(|_, _| {
+        let batch = queues.next_batch(|_| {
             checks += 1;
-            false
+            checks == 1
         });
-        assert_eq!((batch.unwrap().len(), checks), (1, 2));
+        assert_eq!((batch.unwrap().len(), checks), (1, 3));
     }
 
     #[test]
@@ -162,9 +162,9 @@ mod tests {
             assert!(queues.enter(later).is_none());
         }
         for (ended, expected) in [(a, [3, 4]), (c, [5, 6])] {
-            assert!(queues.next_batch(|_, _| true).is_none());
+            assert!(queues.next_batch(|_| true).is_none());
             queues.leave(&ended);
-            let batch = queues.next_batch(|_, _| true).unwrap();
+            let batch = queues.next_batch(|_| true).unwrap();
             assert_eq!(batch.iter().map(|unit| unit.owner.0).collect::<Vec<_>>(), expected);
             batch.iter().for_each(|unit| queues.leave(unit));
         }
