@@ -192,6 +192,11 @@ fn add_elements(replies: &[Reply], end: End, ttl_ms: Option<u64>, elements: &mut
 }
 
 impl Attempt {
+    /// Whether only the attempt's findings tell how many claims to requeue if its outcome is forgotten.
+    pub(crate) fn may_claim_several(&self) -> bool {
+        !self.claim_keys.is_empty() && matches!(self.command.request.definition.keys, Keys::Counted(_))
+    }
+
     pub(crate) fn into_op(self) -> Op {
         let Request { definition, context, ref keys, .. } = *self.command.request;
         let keys = [&keys[..], &self.claim_keys].concat();

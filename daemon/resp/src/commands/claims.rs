@@ -103,7 +103,7 @@ fn subkey(claim: u64) -> Bytes {
 pub(super) fn store_claims(view: &mut View, key: &Bytes, first: u64, elements: &[Element]) {
     let Ok(mut claims) = view.collection(key.clone(), Type::List) else { return };
     claims.set_metadata(Pushes::default().encode());
-    for (claim, element) in (first..).zip(elements) {
+    for (claim, element) in (first..=u64::MAX).zip(elements) {
         // A time to live in the row would outlast a later `PERSIST`.
         let value = Element { ttl_ms: None, ..element.clone() }.encode();
         claims.insert(Index::Order, Row { subkey: subkey(claim), value });

@@ -218,9 +218,14 @@ impl Connection {
             }
             None => self.sleep(shared, blocked, &findings),
             // The cluster has forgotten the outcome, but the claims exist exactly if the pop was applied.
-            Some(Failure::Uncertain(_)) if blocked.first_claim.is_some() => {
-                if let Some(popped) = findings.popped.map(|popped| take_popped(shared, &blocked, popped)) {
-                    shared.blocked.returns.put_back(shared.now, popped);
+            Some(Failure::Uncertain(_)) if let Some(first) = blocked.first_claim => {
+                // A forwarded attempt leaves no findings here, and may have claimed one element of any key.
+                for (at, queue) in blocked.command.keys().iter().enumerate() {
+                    let popped = findings.popped.as_ref().filter(|popped| popped.0 == at);
+                    let count = popped.map_or(1, |(_, elements)| elements.len() as u64);
+                    let key = claim_key(shared.blocked.claimant, queue);
+                    shared.blocked.returns.hold(shared.now, &key);
+                    shared.blocked.returns.put_back(shared.now, Popped::Claimed(key, first..first + count));
                 }
                 self.pause(shared, blocked, &Failure::timeout("its partition did not answer in time"));
             }

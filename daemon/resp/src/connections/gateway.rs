@@ -627,7 +627,7 @@ mod tests {
 
         let session = SessionId { group: GroupId(1), index: LogIndex(1) };
         let ticket = Ticket { cluster: ClusterId([1; 16]), session, seq: 1, key: "a".into() };
-        let failure = Failure::Uncertain(Some(Doubt { id: 7, ticket }));
+        let failure = Failure::Uncertain(Some(Doubt { id: 7, ticket, reach: None }));
         gateway.update(id, |connection, shared| connection.fail(shared, &Form::Run(4), &failure));
         let replies = str::from_utf8(gateway.output(id)).unwrap().lines();
         let has_ticket: Vec<bool> = replies.map(|reply| reply.ends_with("HAYSTACK.RESOLVE 7")).collect();

@@ -88,6 +88,10 @@ impl Connection {
             Work::Unit(unit, _) => {
                 let (home, mut is_shared) = (group(&doubt.ticket.key), false);
                 unit.for_each_place(|key| is_shared |= group(key) == home);
+                if let Some(reach) = &doubt.reach {
+                    is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
+                    unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));
+                }
                 // No message may overtake an uncertain one, whichever mailbox it uses.
                 let notifies = shared.backend.audience.classes().covers_commands();
                 is_shared |= database_of_mailbox(&doubt.ticket.key).is_some()
@@ -111,7 +115,7 @@ impl Connection {
             Work::Unit(mut unit, form) => {
                 unit.is_solo = !shared.config.batches;
                 if !self.doubts.is_empty() {
-                    unit.doubted = self.doubts.iter().map(|doubt| doubt.ticket.key.clone()).collect();
+                    unit.doubted = self.doubts.iter().flat_map(Doubt::keys).cloned().collect();
                 }
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)

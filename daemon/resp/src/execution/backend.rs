@@ -1,7 +1,8 @@
 //! The gateway's native client. Every request ends in an answer, a definite failure or an unknown outcome.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Absences, Answer, Request};
@@ -143,6 +144,22 @@ pub(crate) struct Doubt {
     /// Random, since resolving a guessed ticket would cancel another connection's write.
     pub(crate) id: u64,
     pub(crate) ticket: Ticket,
+    pub(crate) reach: Option<Arc<Reach>>,
+}
+
+/// What a forwarded unit may still use. Unlike a commit, it may not have locked its keys in other partitions yet.
+#[derive(Debug, Default)]
+pub(crate) struct Reach {
+    pub(crate) keys: BTreeSet<Bytes>,
+    /// Whether its scripts may use further keys in any partition.
+    pub(crate) may_stray: bool,
+}
+
+impl Doubt {
+    /// A key of each partition in which the write is known to have a part that no lock protects.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        self.reach.iter().flat_map(|reach| &reach.keys).chain([&self.ticket.key])
+    }
 }
 
 #[derive(Debug)]
@@ -516,7 +533,7 @@ impl Backend {
     }
 
     pub(crate) fn doubt(&self, id: u64) -> Option<Doubt> {
-        self.doubts.read().get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone() })
+        self.doubts.read().get(&id).map(|(ticket, _)| Doubt { id, ticket: ticket.clone(), reach: None })
     }
 
     /// Makes sure that a write has been applied or never will be. The answer has no results.
@@ -628,7 +645,7 @@ impl Backend {
                 let ticket = Ticket { key: Bytes::copy_from_slice(&ticket.key), ..ticket };
                 let id = self.rng.below(1 << 53);
                 self.doubts.write().insert(id, (ticket.clone(), None), ticket.key.len());
-                Err(Failure::Uncertain(Some(Doubt { id, ticket })))
+                Err(Failure::Uncertain(Some(Doubt { id, ticket, reach: None })))
             }
             // Only the first to ask needs the report: a blocked pop shows nobody its ticket.
             (Purpose::Resolve(doubt), Ok(Answer::Forwarded(report))) => Ok(match Report::decode(&report) {
@@ -650,7 +667,7 @@ impl Backend {
         queue.push_back((owner, outcome));
     }
 
-    fn remember(&mut self, Doubt { id, ticket }: Doubt, answer: Answer) -> Answer {
+    fn remember(&mut self, Doubt { id, ticket, .. }: Doubt, answer: Answer) -> Answer {
         let mut doubts = self.doubts.write();
         let answer = match (doubts.get(&id), answer) {
             (Some((_, Some(known))), _) => known.clone(),

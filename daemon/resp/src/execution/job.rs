@@ -48,6 +48,10 @@ const CONTENDED_TIME: Duration = Duration::from_secs(1);
 const NARROW_TURNS: u32 = 2;
 /// A job with more discovered keys keeps them for all its turns, since finding them again would take long.
 const FORGOTTEN_KEYS_MAX: usize = 1024;
+/// A conflict is slow if it has taken more than a unit's timeout divided by this.
+const SLOW_CONFLICT_SHARE: u32 = 6;
+/// After a slow conflict, up to this many keys all count as contended, without a read to find the one that has changed.
+const SUSPECTED_KEYS_MAX: usize = 4;
 /// A job gives up its turn if a further read takes this much longer than usual.
 const STALLED_READ_TIME: Duration = Duration::from_millis(30);
 
@@ -236,9 +240,25 @@ None => failure,
         let patience = STALLED_READ_TIME + cx.backend.client.answer_time().smoothed() * 4;
         if matches!(self.phase, Phase::Supplementing(_) | Phase::Listing(_) | Phase::Searching(_))
             && self.supplement_start + patience <= cx.now
+            && self.has_turn()
         {
-            self.release(cx);
+            self.yield_turn(cx);
         }
+    }
+
+    /// Whether reading this key would probably stall the turn. Writers lock partitions in slot order.
+    fn would_stall(&self, cx: &Context<'_>, key: &Bytes) -> bool {
+        let partition = || cx.backend.client.map()?.partition_of(slot_of(key));
+        self.has_turn()
+            && !self.inputs.needs.contains_key(key)
+            && is_contended(cx.contended, cx.now, key)
+            && partition().is_some_and(|it| Some(it.slots().last) < self.last_slot())
+    }
+
+    /// Releases the turn. The next one includes the discovered keys, since it would otherwise stall too.
+    fn yield_turn(&mut self, cx: &mut Context<'_>) {
+        self.turns = self.turns.max(NARROW_TURNS);
+        self.release(cx);
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
@@ -307,6 +327,13 @@ None => failure,
         if self.units.iter().all(|unit| unit.is_queued && !unit.stays && !unit.is_contested)
             && self.spans_partitions(cx.backend)
         {
+            // Units that stay after all must take a turn at once if they have no time to lose another commit.
+            let Unit { submitted, deadline, .. } = self.units[0];
+            if cx.now > submitted + deadline.saturating_since(submitted) / SLOW_CONFLICT_SHARE
+                && self.inputs.needs.len() <= SUSPECTED_KEYS_MAX
+            {
+                self.inputs.needs.keys().for_each(|key| cx.mark_contended(key));
+            }
             self.units.iter_mut().for_each(|unit| unit.is_contested = true);
             return self.abandon();
         }

@@ -40,6 +40,7 @@ struct Parcel<'a> {
     steps: Vec<SentStep<'a>>,
     is_pipeline: bool,
     is_solo: bool,
+    may_stray: bool,
     linger_ms: Option<u8>,
 }
 
@@ -65,6 +66,7 @@ pub(super) fn pack(now: Instant, unit: &Unit, terms: Terms, with_sources: bool) 
         steps: steps.collect(),
         is_pipeline: unit.is_pipeline,
         is_solo: unit.is_solo,
+        may_stray: unit.may_stray,
         linger_ms,
     };
     let mut bytes = Vec::with_capacity(256);
@@ -79,7 +81,8 @@ pub(super) fn unpack(
     sources: &mut Cache<Hash, Bytes>,
 ) -> Result<(Unit, Terms), Decline> {
     let parcel = payload.strip_prefix(RELEASE.as_bytes()).and_then(|bytes| postcard::from_bytes(bytes).ok());
-    let Parcel { terms, steps, is_pipeline, is_solo, linger_ms } = parcel.ok_or(Decline::Incompatible)?;
+    let Parcel { terms, steps, is_pipeline, is_solo, may_stray, linger_ms } =
+        parcel.ok_or(Decline::Incompatible)?;
     let step = |step| {
         Ok(match step {
             SentStep::Op(op) => Step::Op(op.into_owned()),
@@ -99,7 +102,7 @@ pub(super) fn unpack(
     let mut unit =
         Unit::new(owner, steps.into_iter().map(step).collect::<Result<_, _>>()?, after(terms.timeout_ms));
     (unit.is_pipeline, unit.lingers_until) = (is_pipeline, linger_ms.map(|ms| after(ms.into())));
-    unit.is_solo = is_solo;
+    (unit.is_solo, unit.may_stray) = (is_solo, may_stray);
     // Only a job's commit carries receipts.
     (unit.must_read, unit.stays) = (true, true);
     if unit.writes() { Ok((unit, terms)) } else { Err(Decline::Other) }

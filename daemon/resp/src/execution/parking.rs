@@ -54,7 +54,9 @@ impl Parking {
             }
             self.lines.entry(key.clone()).or_default().insert(place);
         }
-        self.timers.insert((*unit.lingers_until.get_or_insert(now), place));
+        if !backend.mutation.is("ParkedPopKept") {
+            self.timers.insert((*unit.lingers_until.get_or_insert(now), place));
+        }
         self.units.insert(place, unit);
     }
 

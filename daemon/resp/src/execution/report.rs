@@ -28,7 +28,7 @@ pub(super) enum Decline {
     /// The executor has another release or other settings.
     Incompatible,
     NeedsSource,
-    /// The commit has a key beyond the partition that numbered the unit.
+    /// The commit has a key beyond the partition that numbered the unit, or a script has strayed unexpectedly.
     Spans,
     /// The unit publishes. Its origin must count the receivers, and order the message with its own subscriptions.
     Publishes,

@@ -12,6 +12,7 @@ use super::report::Decline;
 use super::unit::Unit;
 use crate::IdMap;
 use crate::cache::Cache;
+use crate::commands::blocking::Attempt;
 use crate::commands::pubsub::mailbox;
 use crate::commands::script::Hash;
 
@@ -34,7 +35,7 @@ fn last_key() -> &'static Bytes {
 }
 
 impl Routes {
-    fn expects(&self, now: Instant, unit: &Unit, reason: Decline) -> bool {
+    pub(super) fn expects(&self, now: Instant, unit: &Unit, reason: Decline) -> bool {
         unit.calls().any(|call| self.scripts.get(&call.hash).is_some_and(|it| now < it.0 && it.1 == reason))
     }
 
@@ -43,7 +44,9 @@ impl Routes {
         !backend.forwards
             || !unit.writes()
             || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
-            || !unit.watches.is_empty()
+            || backend.mutation.is("UnitNotForwarded")
+            || !unit.watches.is_empty() && !backend.mutation.is("WatchForwarded")
+            || unit.attempt().is_some_and(Attempt::may_claim_several)
             || !unit.doubted.is_empty()
             || unit.calls().any(|call| call.only_loads)
             || unit.steps.iter().any(|step| step.mailbox().is_some())
@@ -80,7 +83,10 @@ impl Routes {
                 let agree = anchors.iter().all(|(_, it)| backend.partition(it) == backend.partition(home));
                 let anchor = if agree { home } else { last_key() };
                 let moved = anchors.iter().filter(|(_, old)| !agree && old != anchor).map(|(key, _)| *key);
-                moved.chain(newly_busy).for_each(|key| self.mark(now, key, anchor));
+                // Units on healthy partitions must not follow these keys to an anchor that may be down.
+                if backend.silent_partition(now, anchor).is_none() {
+                    moved.chain(newly_busy).for_each(|key| self.mark(now, key, anchor));
+                }
                 anchor.clone()
             }
         };

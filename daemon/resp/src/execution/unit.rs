@@ -93,6 +93,8 @@ pub(crate) struct Unit {
     pub(super) anchor: Option<Box<Bytes>>,
     /// Whether the unit must not be forwarded.
     pub(super) stays: bool,
+    /// Whether an executor may let the unit's scripts use undeclared keys outside the anchor's partition.
+    pub(super) may_stray: bool,
     /// How often an executor has returned the unit.
     pub(super) declines: u8,
     /// Whether the unit spans partitions, and has met other writers.
@@ -197,6 +199,7 @@ impl Unit {
             batch_max: BATCH_UNITS_MAX,
             anchor: None,
             stays: false,
+            may_stray: false,
             declines: 0,
             is_contested: false,
             busy_keys: 0,

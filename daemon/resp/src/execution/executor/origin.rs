@@ -1,10 +1,11 @@
 //! Sends this gateway's units to the daemons that lead their partitions (docs/internals/forwarding.md).
 
+use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
 
 use super::Executor;
-use crate::execution::backend::{Backend, ConnectionId, Deadline, Failure, Owner};
+use crate::execution::backend::{Backend, ConnectionId, Deadline, Doubt, Failure, Owner, Reach};
 use crate::execution::parcel::pack;
 use crate::execution::report::{Decline, Report, Results, Terms};
 use crate::execution::unit::{Done, Step, Unit};
@@ -24,8 +25,20 @@ impl Executor {
     }
 
     /// Sends a unit to the leader of its anchor.
-    pub(super) fn forward(&mut self, now: Instant, backend: &mut Backend, unit: Unit, with_sources: bool) {
+    pub(super) fn forward(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        mut unit: Unit,
+        with_sources: bool,
+    ) {
         let key = unit.anchor.as_deref().cloned().unwrap_or_default();
+        if unit.calls().next().is_some() {
+            let (group, mut spans) =
+                (backend.partition(&key), self.routes.expects(now, &unit, Decline::Spans));
+            unit.for_each_place(|key| spans = spans || backend.partition(key) != group);
+            unit.may_stray = spans;
+        }
         let timeout = unit.deadline.saturating_since(now);
         let terms = Terms {
             anchor: key.clone(),
@@ -57,6 +70,11 @@ impl Executor {
                 Ok(Report::Declined(Decline::Incompatible))
             }
             Ok(_) => Err(Failure::Uncertain(None)),
+            Err(Failure::Uncertain(Some(doubt))) if !backend.mutation.is("ForwardOvertaken") => {
+                let mut reach = Reach { may_stray: unit.may_stray, ..Reach::default() };
+                unit.for_each_place(|key| reach.keys.extend([Bytes::copy_from_slice(key)]));
+                Err(Failure::Uncertain(Some(Doubt { reach: Some(reach.into()), ..doubt })))
+            }
             Err(failure) => Err(failure),
         };
         match report {

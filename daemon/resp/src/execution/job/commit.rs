@@ -193,7 +193,11 @@ impl Job {
             }
             Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
             Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
-                Ok(self.on_fenced(&fenced))
+                Ok(if cx.backend.mutation.is("FencedCommitReported") {
+                    Progress::Done
+                } else {
+                    self.on_fenced(&fenced)
+                })
             }
             Answer::Executed { verdict, .. } => {
                 // The commit has ended the turn in every partition.

@@ -48,7 +48,10 @@ impl Job {
         let call = calls.nth(script)?;
         let is_hot = |key: &Bytes| !view.has(key) && is_contended(cx.contended, cx.now, key);
         let is_readable = |key: &Bytes| {
-            call.may_use(key) && is_local(cx.backend, key) && !(self.may_requeue() && is_hot(key))
+            call.may_use(key)
+                && is_local(cx.backend, key)
+                && !(self.may_requeue() && is_hot(key))
+                && !self.would_stall(cx, key)
         };
         let is_sound = view.can_supply(&needs) || cx.backend.mutation.is("SupplyOmitsWrites");
         if !is_sound || !needs.keys().all(is_readable) {

@@ -202,6 +202,11 @@ impl Job {
 
     fn read_missed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.postpone_misses(cx.backend);
+        if self.evaluation.view.misses.needs.keys().any(|key| self.would_stall(cx, key))
+            && !cx.backend.mutation.is("TurnKeptWhileStalled")
+        {
+            self.yield_turn(cx);
+        }
         let may_requeue = self.may_requeue();
         let missed = &mut self.evaluation.view.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));

@@ -1,5 +1,7 @@
 //! Ties a job's commit to the numbers of its remote units (docs/internals/forwarding.md#receipts).
 
+use std::collections::BTreeSet;
+
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction};
 use haystack_wire::message::forward::Receipt;
 use haystack_wire::message::rows::Type;
@@ -27,6 +29,8 @@ impl Job {
             .filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
         let lengths: Vec<_> =
             queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect();
+        let found = self.inputs.discovered.iter().filter(|_| spans);
+        let visited: BTreeSet<_> = found.map(|key| cx.backend.partition(key)).collect();
         for (at, unit) in self.units.iter_mut().enumerate() {
             let Some(mut remote) = unit.remote.take() else { continue };
             remote.report = None;
@@ -51,6 +55,12 @@ impl Job {
                 bytes += report.len();
                 if evaluation.publishers.contains(&at) {
                     remote.decline = Some(Decline::Publishes);
+                } else if !unit.may_stray
+                    && unit.calls().next().is_some()
+                    && visited.iter().any(|group| *group != cx.backend.partition(&remote.terms.anchor))
+                {
+                    // If the origin has given up, it lets the connection's next commands run in those partitions.
+                    remote.decline = Some(Decline::Spans);
                 } else if report.len() > PARCEL_BYTES_MAX || bytes > REPORTS_BYTES_MAX {
                     remote.decline = Some(Decline::Other);
                 }
