@@ -304,6 +304,20 @@ mutations! {
         RetryLosesPlace,
         /// A job keeps its turn while its read of a discovered key waits for a lock.
         TurnKeptWhileStalled,
+        /// An executor commits forwarded units without their receipts.
+        ReceiptOmitted,
+        /// An executor returns a unit to its origin although its commit may still apply.
+        UncertainUnitDeclined,
+        /// An executor reports the replies of a commit that a fenced receipt has failed.
+        FencedCommitReported,
+        /// A transaction is forwarded, and leaves its watched keys behind.
+        WatchForwarded,
+        /// A connection's commands wait for its uncertain forwarded unit only in the partition that numbered it.
+        ForwardOvertaken,
+        /// A pop stays parked beyond its time.
+        ParkedPopKept,
+        /// Every unit runs at its origin.
+        UnitNotForwarded,
     }
 }
 

@@ -11,7 +11,7 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups};
-use crate::lab::redis::{batching, blocking, progress, pubsub, scripts, watches};
+use crate::lab::redis::{batching, blocking, executors, progress, pubsub, scripts, watches, zones};
 use crate::lab::{copies, durable, forwarding, large, placement, splits};
 
 /// A schedule with a name.
@@ -116,6 +116,16 @@ impl Schedule {
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
+        ReceiptOmitted => in_both_modes(executors::an_executor_that_never_reports),
+        UncertainUnitDeclined => in_both_modes(executors::an_executor_that_misses_its_verdict),
+        FencedCommitReported => in_both_modes(executors::a_fenced_unit_in_a_shared_commit),
+        ForwardOvertaken => over_seeds(executors::a_write_behind_an_uncertain_unit),
+        PopRepeated => in_both_modes(executors::a_forwarded_pop_that_is_forgotten),
+        WatchForwarded => with_seed_0(executors::a_watch_far_from_the_leader),
+        ParkedPopKept => with_seed_0(executors::a_parked_pop_without_a_push),
+        UnitNotForwarded => once(zones::round_trips_in_three_zones),
+        UnitNotForwarded => once(zones::handoffs_in_three_zones),
+        UnitNotForwarded => once(zones::a_crowded_queue_in_three_zones),
     };
 
     /// Looks up a schedule by name.

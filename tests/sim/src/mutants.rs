@@ -29,6 +29,7 @@ const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
         Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
             Some("no workload has undeclared reads in EVAL_RO, or after a write in MULTI")
         }
+        Mutation::ParkedPopKept | Mutation::UnitNotForwarded => Some("random faults may delay any command"),
         Mutation::TurnNotTaken
         | Mutation::PartitionsNotProbed
         | Mutation::RetryLosesPlace
@@ -124,6 +125,14 @@ fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
             run(&name, &args)
                 .map(|found| Report { subject: format!("{workload} {}", found.subject), ..found })
         }),
+        // Few seeds delay an executor at the right moment.
+        None if matches!(
+            mutation,
+            Mutation::UncertainUnitDeclined | Mutation::FencedCommitReported | Mutation::ForwardOvertaken
+        ) =>
+        {
+            None
+        }
         None if Mutation::PLACEMENT.contains(&mutation) => None,
         None if Mutation::GATEWAY.contains(&mutation) || Mutation::ROWS.contains(&mutation) => {
             let workload = redis_workload_for(mutation);

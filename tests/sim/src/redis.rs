@@ -4,6 +4,7 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
+pub(crate) mod executors;
 mod interpreters;
 mod ledger;
 mod messages;

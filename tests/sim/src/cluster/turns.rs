@@ -8,7 +8,7 @@ use crate::actor::Actor;
 use crate::admin::Administrator;
 use crate::check::{Check, Violation};
 use crate::monitor::check_view_start;
-use crate::redis::Driver;
+use crate::redis::{Driver, executors};
 use crate::scenario::MILLIS;
 use crate::scenario::faults::Fault;
 use crate::world::daemon::Daemon;
@@ -75,6 +75,7 @@ impl Cluster {
                 world.coverage.add("fault", "early_wakeups", 1);
             }
         }
+        executors::exchange(world, at, local, daemon);
         let who = Rc::clone(&world.hosts[at].name);
         while let Some(record) = daemon.node.poll_persist(local) {
             let lsn = daemon.write(record);
@@ -153,7 +154,9 @@ impl Cluster {
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.gateway.set_node(node);
         }
+        executors::start_units(driver, local);
         let has_begun = driver.turn(now, clock, !injector.calm)?;
+        executors::send_reports(world, at, driver)?;
         if has_begun && world.dice.chance(driver.settings.interrupts) {
             let when =
                 now + world.dice.range(1, 8 * world.scenario.network.link_delay.1.as_nanos() as u64 + MILLIS);

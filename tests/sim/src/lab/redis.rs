@@ -2,12 +2,14 @@
 
 pub(crate) mod batching;
 pub(crate) mod blocking;
+pub(crate) mod executors;
 pub(crate) mod progress;
 pub(crate) mod pubsub;
 pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watches;
+pub(crate) mod zones;
 
 use std::time::Duration;
 
@@ -32,6 +34,7 @@ fn scenario(seed: u64, partitions: u32, mutations: Mutations) -> Scenario {
         timeout: Duration::from_millis(1_500),
         think: MILLIS,
         batches: true,
+        executors: GATEWAYS,
         ..Gateways::default()
     });
     scenario

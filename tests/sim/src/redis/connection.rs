@@ -106,7 +106,7 @@ impl Connection {
     }
 
     /// Sleeps, and returns whether the workload should continue.
-    pub(super) async fn sleep(&self, nanos: u64) -> bool {
+    pub(crate) async fn sleep(&self, nanos: u64) -> bool {
         let until = self.now() + nanos;
         poll_fn(|_| {
             let mut socket = self.socket.borrow_mut();

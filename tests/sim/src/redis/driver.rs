@@ -13,6 +13,7 @@ use haystack_resp::{ConnectionId, Gateway, Port, Reply};
 use haystack_wire::Instant;
 
 use super::connection::{Connection, Socket, decode, may_block};
+use super::executors::Inbox;
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
 use super::{Gateways, Ledger};
@@ -52,6 +53,7 @@ impl Drop for Link {
 pub(crate) struct Driver {
     pub(crate) gateway: Gateway,
     pub(crate) settings: Gateways,
+    pub(super) inbox: Inbox,
     dice: Dice,
     ledger: Rc<RefCell<Ledger>>,
     links: BTreeMap<ConnectionId, Link>,
@@ -73,7 +75,17 @@ impl std::fmt::Debug for Driver {
 impl Driver {
     pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
         let (links, interpreters) = (BTreeMap::new(), Interpreters::default());
-        Self { gateway, settings, dice, ledger, links, interpreters, alarm: None, life: Rc::default() }
+        Self {
+            gateway,
+            settings,
+            inbox: Inbox::default(),
+            dice,
+            ledger,
+            links,
+            interpreters,
+            alarm: None,
+            life: Rc::default(),
+        }
     }
 
     /// Opens the connections of the enabled workloads.
@@ -285,7 +297,7 @@ impl Driver {
     }
 
     pub(crate) fn report(&self, coverage: &mut Coverage) {
-        let reachable = ["commands", "unavailable", "uncertain", "conflicts", "scripts_aborted"];
+        let reachable = ["commands", "unavailable", "uncertain", "conflicts", "forwarded", "scripts_aborted"];
         coverage.add_all("redis", self.gateway.stats().counters().filter(|it| reachable.contains(&it.name)));
     }
 }

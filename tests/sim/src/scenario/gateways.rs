@@ -59,6 +59,8 @@ pub(crate) struct Gateways {
     pub(crate) pipeline_max: u64,
     /// Whether independent commands may share a request.
     pub(crate) batches: bool,
+    /// How many of the first daemons have a gateway as their executor.
+    pub(crate) executors: usize,
     /// Whether blocking pops store claims.
     pub(crate) redelivers: bool,
     /// Whether sessions expire so soon that the outcome of a write can become unknowable.
@@ -104,6 +106,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         // A pipeline must end within seconds even if its commands run one by one.
         pipeline_max: 10 * SECONDS / (20 * MILLIS + 8 * scenario.network.link_delay.1.as_nanos() as u64),
         batches: true,
+        executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
         ..Gateways::default()
     });
     scenario.operations = Some(Mix {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use haystack_core::directory::life::{Grant, Life};
 use haystack_core::node::{Lsn, Node, Record};
 use haystack_core::storage::{Completion, Job};
@@ -22,6 +23,8 @@ pub(crate) struct Daemon {
     pub(crate) jobs: [Option<Job>; 2],
     /// Finished disk jobs that have yet to be delivered to the node.
     pub(crate) completions: Vec<Completion>,
+    /// The executor's answers that have yet to be delivered to the node.
+    pub(crate) reports: Vec<(u64, Option<Bytes>)>,
     /// The bootstrap proposals that this process has granted. It becomes a voter if one of them is decided.
     pub(crate) granted: Vec<FoundingList>,
     /// Whether the daemon simulates a newer release.
@@ -42,6 +45,7 @@ impl Daemon {
             writing: VecDeque::new(),
             jobs: [None, None],
             completions: Vec::new(),
+            reports: Vec::new(),
             granted: Vec::new(),
             stopping: false,
             stopped: false,

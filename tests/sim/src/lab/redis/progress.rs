@@ -29,7 +29,7 @@ use crate::scenario::{MILLIS, SECONDS};
 const NATIVE_AMOUNT: i64 = 7;
 
 /// Sends a pipeline in which no command may fail, and returns its last reply.
-async fn succeed(io: &mut Connection, commands: Vec<Command>) -> Result<Reply, Violation> {
+pub(super) async fn succeed(io: &mut Connection, commands: Vec<Command>) -> Result<Reply, Violation> {
     let mut replies = io.pipeline(commands.clone()).await?;
     let error = replies.iter().find(|reply| matches!(reply, Reply::Error(_)));
     ensure!(error.is_none(), Progress, "{commands:?} failed on healthy partitions: {error:?}");
@@ -44,6 +44,13 @@ async fn add_natively(io: &mut Io, amounts: &[(&str, i64)]) -> Check {
     Ok(())
 }
 
+/// In the first four of eight seeds no daemon has an executor, so that the gateways must take turns.
+fn start_contended(seed: u64, partitions: u32, mutations: Mutations) -> Result<Cluster, Violation> {
+    let mut scenario = scenario(seed, partitions, mutations);
+    scenario.redis.iter_mut().filter(|_| seed & 4 == 0).for_each(|gateways| gateways.executors = 0);
+    lab::start(seed, scenario, mutations)
+}
+
 /// Runs the clients for longer than a command's timeout, and waits until they have stopped.
 fn run_clients(sim: &mut Cluster) -> Check {
     sim.pass(2 * SECONDS)?;
@@ -55,7 +62,7 @@ fn run_clients(sim: &mut Cluster) -> Check {
 
 /// Forty connections transfer between four accounts, by transactions and scripts, while native clients do the same.
 pub(crate) fn a_contended_bank(seed: u64, mutations: Mutations) -> Check {
-    let mut sim = lab::start(seed, scenario(seed, 16, mutations), mutations)?;
+    let mut sim = start_contended(seed, 16, mutations)?;
     (0..40).for_each(|at| connect(&mut sim, at, use_bank));
     for _ in 0..2 {
         spawn(&mut sim, 0, |mut io| async move {
@@ -138,7 +145,7 @@ pub(crate) fn a_discovered_key_that_is_locked(seed: u64, mutations: Mutations) -
 
 /// Native tasks and a Redis command transfer between two partitions. Nothing may fail, and no turn may time out.
 fn share_two_keys(seed: u64, mutations: Mutations, native_tasks: usize, transfer: &Command) -> Check {
-    let mut sim = lab::start(seed, scenario(seed, 2, mutations), mutations)?;
+    let mut sim = start_contended(seed, 2, mutations)?;
     for (at, transfer) in vec![transfer.clone(); 2 * GATEWAYS].into_iter().enumerate() {
         connect(&mut sim, at, |mut io| async move {
             while io.think().await {
@@ -177,7 +184,7 @@ pub(crate) fn a_gateway_that_outsleeps_its_turn(seed: u64, mutations: Mutations)
 }
 
 fn increment_one_key(seed: u64, mutations: Mutations, disturb: fn(&mut Cluster) -> Check) -> Check {
-    let mut sim = lab::start(seed, scenario(seed, 1, mutations), mutations)?;
+    let mut sim = start_contended(seed, 1, mutations)?;
     let total = Rc::new(Cell::new(0));
     for at in 0..48 {
         let increment =
