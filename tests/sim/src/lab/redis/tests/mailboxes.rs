@@ -129,7 +129,10 @@ fn waiting_subscribers_get_exactly_the_messages_that_follow_their_commands() {
 #[test]
 fn a_shared_job_keeps_the_messages_of_a_database_in_order() {
     const ROUNDS: usize = 40;
-    let sim = &mut lab::start(0, scenario(0, 2, Mutations::none()), Mutations::none()).unwrap();
+    let mut scenario = scenario(0, 2, Mutations::none());
+    // The subscriber's gateway stalls, so no publisher may depend on it.
+    scenario.redis.iter_mut().for_each(|gateways| gateways.executors = 0);
+    let sim = &mut lab::start(0, scenario, Mutations::none()).unwrap();
     let subscriber = subscribe(sim, 1, 0);
     let count = vec![script("EVAL", "redis.call('publish', 'c', redis.call('incr', KEYS[1]))", "1 count")];
     let divert = commands("MULTI; GET count; SELECT 0; APPEND other x; SELECT 2; EXEC");
