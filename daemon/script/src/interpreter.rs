@@ -10,7 +10,7 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, LuaString, RegistryKey, Result, StdLib, Value, Variadic};
 
 use crate::values::{self, Budget};
-use crate::{bit, json, library, msgpack, structs};
+use crate::{bit, json, library, memory, msgpack, structs};
 
 /// Memory that earlier scripts may leave behind, as compiled code and as garbage.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
@@ -58,7 +58,12 @@ fn redis_call(lua: &Lua, arguments: &[Value], supplier: &Supplier) -> Result<(Va
     if running.scope.is_interrupted() {
         return Ok((Value::Nil, true));
     }
-    Ok((values::from_reply(lua, &reply, running.protocol)?, matches!(reply, Reply::Error(_))))
+    let convert = || values::from_reply(lua, &reply, running.protocol);
+    let value = match reply {
+        Reply::Integer(_) | Reply::Nil => convert()?,
+        _ => memory::convert(lua, reply.size(), convert)??,
+    };
+    Ok((value, matches!(reply, Reply::Error(_))))
 }
 
 /// Strips an optional first line such as `#!lua flags=no-writes`. Returns the remaining code, and whether `no-writes`
@@ -219,7 +224,9 @@ impl Interpreter {
         }
         let reply = match result? {
             _ if running.scope.is_interrupted() => Reply::Nil,
-            (true, value) => Budget::new().reply(&value, running.protocol, 0)?,
+            (true, value) => {
+                memory::convert(&self.lua, 0, || Budget::new().reply(&value, running.protocol, 0))??
+            }
             (false, Value::Table(error)) => {
                 let (text, line) =
                     (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);

@@ -8,6 +8,7 @@ mod bit;
 mod interpreter;
 mod json;
 mod library;
+mod memory;
 mod msgpack;
 mod structs;
 mod values;

@@ -8,6 +8,7 @@ use rmp::encode::{self, ValueWriteError};
 use crate::library::{
     Arguments, DEPTH_MAX, Error, Functions, RESULTS_MAX, Results, check_length, over_limit, too_deep,
 };
+use crate::memory;
 
 pub(crate) static FUNCTIONS: Functions = &[
     ("pack", pack),
@@ -111,7 +112,7 @@ fn unpack(call: &Arguments<'_>, limit: i64, offset: i64) -> Results {
                 "too many return values at once; use unpack_one or unpack_limit instead.",
             ));
         }
-        values.push_back(read(call.lua, &mut rest, 0)?);
+        values.push_back(memory::convert(call.lua, rest.len(), || read(call.lua, &mut rest, 0))??);
     }
     if !is_whole {
         values.push_front(Value::Integer(if rest.is_empty() {

@@ -5,6 +5,8 @@ use haystack_resp::limits::RESULT_BYTES_MAX;
 use haystack_resp::{Limit, Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
+use crate::memory;
+
 /// The maximum nesting depth of a reply.
 const DEPTH_MAX: usize = 128;
 /// Enough for the words of most commands.
@@ -17,9 +19,12 @@ fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> Result<Value> {
 /// Converts words to a Lua array. Returns `None` for no words, since Lua code creates an empty table more cheaply.
 pub(crate) fn strings(
     lua: &Lua,
-    words: impl ExactSizeIterator<Item = impl AsRef<[u8]>>,
+    words: impl Iterator<Item = impl AsRef<[u8]>> + Clone,
 ) -> Result<Option<Table>> {
-    (words.len() > 0).then(|| lua.create_sequence_from(words.map(LuaString::wrap))).transpose()
+    let bytes = words.clone().map(|word| 1 + word.as_ref().len()).sum();
+    (bytes > 0)
+        .then(|| memory::convert(lua, bytes, || lua.create_sequence_from(words.map(LuaString::wrap)))?)
+        .transpose()
 }
 
 fn array(lua: &Lua, values: impl Iterator<Item = Result<Value>>) -> Result<Value> {

@@ -27,7 +27,7 @@ use crate::Interpreter;
 const LENGTH_BYTES: usize = 4;
 /// The default capacity of a pipe (pipe(7)), so that one read empties it.
 const READ_BYTES: usize = 64 << 10;
-/// A batch starts no further script after this time, so that slow scripts do not hold back the finished ones.
+/// A batch starts no further script after this CPU time, so that slow scripts do not hold back the finished ones.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(5);
 /// The maximum size of a batch's outcomes. It leaves room for the largest reply plus all of a script's writes.
 const OUTCOMES_BYTES_MAX: usize = 128 << 20;
@@ -147,10 +147,15 @@ fn run_batch(
     batch: Batch,
     mut set_timer: impl FnMut(Duration) -> nix::Result<()>,
 ) -> Outcomes {
-    let (started, mut armed_limit) = (Instant::now(), None);
+    let cpu_time = || ClockId::CLOCK_THREAD_CPUTIME_ID.now().ok().map(Duration::from);
+    let (started, cpu_before, mut armed_limit) = (Instant::now(), cpu_time(), None);
+    // The elapsed time needs no system call, but it includes suspensions and waits for a processor.
+    let is_late = || {
+        started.elapsed() > BATCH_TIME_MAX
+            && cpu_before.zip(cpu_time()).is_none_or(|(before, now)| before + BATCH_TIME_MAX < now)
+    };
     batch.run(|call| {
-        // The elapsed time is an upper bound on the CPU time, and reading it needs no system call.
-        if armed_limit.is_some() && (started.elapsed() > BATCH_TIME_MAX || interpreter.needs_tidying()) {
+        if armed_limit.is_some() && (is_late() || interpreter.needs_tidying()) {
             return None;
         }
         // Scripts with the same limit share one timer, which also covers the time before the last of them starts.

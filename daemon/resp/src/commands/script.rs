@@ -96,7 +96,7 @@ pub struct Call {
 
 impl Call {
     /// The script's `KEYS` table.
-    pub fn key_names(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+    pub fn key_names(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.keys.iter().map(|key| self.scope.context.split(key).1)
     }
 

@@ -133,7 +133,7 @@ impl Reply {
     }
 
     /// An upper bound of the encoded length.
-    pub(crate) fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         FRAMING_BYTES
             + match self {
                 Self::Status(text) | Self::Error(text) => text.len(),

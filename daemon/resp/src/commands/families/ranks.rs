@@ -187,8 +187,14 @@ impl Walk {
         is_complete: bool,
     ) -> Result<Self, Reply> {
         let limit = limit.min(collection.len());
-        let window =
-            if is_complete { limit } else { collection.elements_in(SMALL_READ_BYTES).min(FIRST_WINDOW_ROWS) };
+        let window = if is_complete {
+            limit
+        } else if collection.is_fully_read() {
+            // A small window cannot cause another read, and a queue usually removes its oldest element.
+            1
+        } else {
+            collection.elements_in(SMALL_READ_BYTES).min(FIRST_WINDOW_ROWS)
+        };
         check_read_rows(window).map(|()| Self { from, visited: 0, skipped: 0, limit, window })
     }
 

@@ -78,6 +78,13 @@ impl Collection<'_> {
         self.draft().map_or(0, |draft| draft.rows(index))
     }
 
+    /// Whether all stored elements have been read.
+    pub(crate) fn is_fully_read(&self) -> bool {
+        self.draft()
+            .map(|draft| draft.stored.index(self.kind.main_index()))
+            .is_none_or(|index| index.known_rows() as u64 == index.len)
+    }
+
     /// The bytes of the rows, without the changes in this view.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.draft().map_or(0, |draft| draft.stored.total_bytes)

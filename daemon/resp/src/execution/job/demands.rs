@@ -113,6 +113,10 @@ impl Job {
         if self.is_supplying() {
             backend.cancel_reads(now, Reader::Job(self.id));
         }
+        // The first scripts read for the later ones. If that used up the job's time, the next job would repeat the reads.
+        if self.evaluation.position() == (0, 0) {
+            self.evaluation_start = now;
+        }
         if let Phase::Supplied(supply) = std::mem::take(&mut self.phase) { supply } else { Supply::default() }
     }
 }
