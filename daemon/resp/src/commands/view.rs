@@ -264,8 +264,10 @@ impl View {
     pub(crate) fn require(&mut self, key: &Bytes, needs_value: bool) -> Result<(), Reply> {
         let cell = self.cells.get_or_insert(key, Cell::guess);
         let is_lacking = cell.lacks_value && needs_value;
-        if cell.is_guess || is_lacking {
+        if cell.is_guess {
             self.misses.guess(key).value |= needs_value;
+        } else if is_lacking {
+            self.misses.of(key).value = true;
         }
         if is_lacking { Err(self.interrupt()) } else { Ok(()) }
     }
