@@ -22,3 +22,16 @@ fn a_script_waits_for_the_slow_key_that_limits_its_loop() {
     set_paused(sim, leader, false);
     await_gateways(sim, "the script").unwrap();
 }
+
+/// The chain has more links than a script may have passes.
+#[test]
+fn a_script_follows_a_long_chain_of_local_keys() {
+    let mut scenario = scenario(0, 1, Mutations::none());
+    scenario.redis.as_mut().unwrap().timeout = Duration::from_secs(10);
+    let sim = &mut lab::start(0, scenario, Mutations::none()).unwrap();
+    let leader = sim.world.leader_of(sim.world.record.references.group_of(b"1").unwrap());
+    let mut eval = |source| summary(&ask(sim, leader, vec![script("EVAL", source, "0")]));
+    eval("for i = 1, 1100 do redis.call('SET', i, i + 1) end");
+    let walk = "local at = 1 while redis.call('EXISTS', at) == 1 do at = redis.call('GET', at) end return at";
+    assert_eq!(eval(walk), "'1101'");
+}
