@@ -75,8 +75,8 @@ pub(crate) struct Executor {
     parking: Parking,
     /// The pushes that wait for this gateway's blocked clients to be parked.
     pushes: Vec<Unit>,
-    /// For each decided job that still has locks, the keys that it keeps busy and their holder.
-    unlocking: IdMap<u64, (ConnectionId, Vec<Bytes>)>,
+    /// For each decided job that still has locks, the keys that it holds in the queues.
+    unlocking: IdMap<u64, Vec<Bytes>>,
     reads: Reads,
     pub(crate) waiters: Waiters,
     jobs: BTreeMap<u64, Box<Job>>,
@@ -450,18 +450,18 @@ impl Executor {
         id: u64,
         outcome: Result<Answer, Failure>,
     ) {
-        let (holder, mut keys) = (self.next_owner(), Vec::new());
+        let mut keys = Vec::new();
         if let Some(unit) = self.jobs.get(&id).map(|job| job.first_unit()).filter(|unit| unit.is_queued) {
             unit.for_each_key(|key, _| keys.push(key.clone()));
         }
-        keys.iter().for_each(|key| self.queues.hold(key, holder));
-        self.unlocking.insert(id, (holder, keys));
+        keys.iter().for_each(|key| self.queues.hold(key));
+        self.unlocking.insert(id, keys);
         self.handle_job(now, backend, (id, 0), outcome);
     }
 
     pub(crate) fn handle_unlocked(&mut self, now: Instant, backend: &mut Backend, id: u64) {
-        if let Some((holder, keys)) = self.unlocking.swap_remove(&id) {
-            keys.iter().for_each(|key| self.queues.remove(key, holder));
+        if let Some(keys) = self.unlocking.swap_remove(&id) {
+            keys.iter().for_each(|key| self.queues.release(key));
         }
         self.resume(now, backend);
     }

@@ -11,6 +11,9 @@ use haystack_wire::Instant;
 use super::backend::ConnectionId;
 use super::unit::Unit;
 
+/// Stands in a queue for a commit that is being unlocked. It is no rival: the next unit may be of the same client.
+const HOLDER: ConnectionId = ConnectionId(0);
+
 #[derive(Debug, Default)]
 pub(super) struct Queues {
     /// Per key, the owners of the running units and then those of the waiting ones. A connection has at most one unit.
@@ -31,7 +34,7 @@ impl Queues {
                 queue.push_back(unit.owner);
             }
             is_first &= queue.len() == 1;
-            busy_keys |= if queue.len() > 1 { bit } else { 0 };
+            busy_keys |= if queue.iter().nth_back(1).is_some_and(|it| *it != HOLDER) { bit } else { 0 };
             bit <<= 1;
         });
         (unit.is_queued, unit.busy_keys) = (true, busy_keys);
@@ -56,7 +59,7 @@ impl Queues {
         unit.for_each_key(|key, _| self.remove(key, unit.owner));
     }
 
-    pub(super) fn remove(&mut self, key: &Bytes, leaver: ConnectionId) {
+    fn remove(&mut self, key: &Bytes, leaver: ConnectionId) {
         let Some(queue) = self.keys.get_mut(key) else { return };
         let Some(at) = queue.iter().position(|owner| *owner == leaver) else { return };
         queue.remove(at);
@@ -66,15 +69,19 @@ impl Queues {
         }
     }
 
-    /// Keeps a running unit's key busy after that unit has left, until `holder` is [removed](Self::remove).
-    pub(super) fn hold(&mut self, key: &Bytes, holder: ConnectionId) {
+    /// Keeps a running unit's key from the next unit until it is [released](Self::release).
+    pub(super) fn hold(&mut self, key: &Bytes) {
         if let Some(queue) = self.keys.get_mut(key) {
-            queue.push_front(holder);
+            queue.push_front(HOLDER);
         }
     }
 
+    pub(super) fn release(&mut self, key: &Bytes) {
+        self.remove(key, HOLDER);
+    }
+
     pub(super) fn is_busy(&self, key: &Bytes) -> bool {
-        self.keys.contains_key(key)
+        self.keys.get(key).is_some_and(|queue| queue.back() != Some(&HOLDER))
     }
 
     /// Takes the next waiting unit that may run, and those directly behind it that `accepts` adds to its batch. It
