@@ -367,8 +367,8 @@ impl Connection {
         }
         let has_left = self.has_left(&blocked);
         let is_interrupted = has_left || blocked.interruption.is_some();
-        if is_interrupted {
-            blocked.progress.write().is_cancelled = true;
+        if is_interrupted && !std::mem::replace(&mut blocked.progress.write().is_cancelled, true) {
+            shared.executor.recall(shared.now, &mut shared.backend, self.id);
         }
         let is_undecided =
             blocked.phase == Phase::Running || blocked.doubt.is_some() && !shared.has_stopped();

@@ -328,15 +328,14 @@ impl Executor {
 
     /// Keeps an owner's unit from taking effect, if that is still possible. A commit that it shares runs on.
     pub(crate) fn cancel(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
+        self.recall(now, backend, owner);
+        let push = self.pushes.extract_if(.., |unit| unit.owner == owner).next();
         let probing = self.probing.extract_if(.., |_, (unit, ..)| unit.owner == owner).next();
-        if let Some(unit) = probing.map(|(_, (unit, ..))| unit).or_else(|| self.queues.take(owner)) {
+        if let Some(unit) = probing.map(|(_, (unit, ..))| unit).or(push).or_else(|| self.queues.take(owner)) {
             self.finish(&unit, Err(Failure::cancelled()));
         } else if self.direct.contains_key(&owner) {
             self.cancelled.insert(owner);
             backend.give_up(now, Owner::Direct(owner));
-        } else if self.sent.contains_key(&owner) {
-            self.cancelled.insert(owner);
-            backend.give_up(now, Owner::Forward(owner));
         } else if let Some((&id, job)) = self.jobs.iter().find(|(_, job)| job.owners().any(|it| it == owner))
         {
             self.cancelled.insert(owner);

@@ -12,7 +12,6 @@ use super::report::Decline;
 use super::unit::Unit;
 use crate::IdMap;
 use crate::cache::Cache;
-use crate::commands::blocking::Attempt;
 use crate::commands::pubsub::mailbox;
 use crate::commands::script::Hash;
 
@@ -46,7 +45,7 @@ impl Routes {
             || unit.key_uses() == 0 && backend.client.map().is_none_or(|map| map.partitions.len() > 1)
             || backend.mutation.is("UnitNotForwarded")
             || !unit.watches.is_empty() && !backend.mutation.is("WatchForwarded")
-            || unit.attempt().is_some_and(Attempt::may_claim_several)
+            || unit.attempt().is_some_and(|it| it.may_claim_several() || it.progress.read().is_cancelled)
             || !unit.doubted.is_empty()
             || unit.calls().any(|call| call.only_loads)
             || unit.steps.iter().any(|step| step.mailbox().is_some())

@@ -24,6 +24,14 @@ impl Executor {
         anchor.and_then(|key| backend.partition(&key)).is_some_and(|group| !backend.leads(group))
     }
 
+    /// Fences an owner's unit if it was forwarded, which is the only way to stop it.
+    pub(crate) fn recall(&mut self, now: Instant, backend: &mut Backend, owner: ConnectionId) {
+        if self.sent.contains_key(&owner) {
+            self.cancelled.insert(owner);
+            backend.give_up(now, Owner::Forward(owner));
+        }
+    }
+
     /// Sends a unit to the leader of its anchor.
     pub(super) fn forward(
         &mut self,

@@ -29,8 +29,13 @@ impl Job {
             .filter(|(_, kind, _)| !matches!(kind, Type::Hash | Type::Set));
         let lengths: Vec<_> =
             queues.take(LENGTHS_MAX).map(|(key, kind, len)| (key.clone(), kind, len)).collect();
-        let found = self.inputs.discovered.iter().filter(|_| spans);
-        let visited: BTreeSet<_> = found.map(|key| cx.backend.partition(key)).collect();
+        // A script can use the keys that the job's other scripts have declared, without missing them.
+        let declared = self.units.iter().flat_map(|unit| unit.calls()).flat_map(|call| &call.keys);
+        let anchor =
+            self.units.iter().find_map(|unit| cx.backend.partition(&unit.remote.as_ref()?.terms.anchor));
+        let reachable = self.inputs.discovered.iter().chain(declared).take_while(|_| spans);
+        let outside: BTreeSet<_> =
+            reachable.filter(|key| cx.backend.partition(key) != anchor).cloned().collect();
         for (at, unit) in self.units.iter_mut().enumerate() {
             let Some(mut remote) = unit.remote.take() else { continue };
             remote.report = None;
@@ -57,7 +62,8 @@ impl Job {
                     remote.decline = Some(Decline::Publishes);
                 } else if !unit.may_stray
                     && unit.calls().next().is_some()
-                    && visited.iter().any(|group| *group != cx.backend.partition(&remote.terms.anchor))
+                    && !outside.is_empty()
+                    && !outside.is_subset(&unit.calls().flat_map(|call| call.keys.iter().cloned()).collect())
                 {
                     // If the origin has given up, it lets the connection's next commands run in those partitions.
                     remote.decline = Some(Decline::Spans);
