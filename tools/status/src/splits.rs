@@ -65,7 +65,8 @@ pub(crate) fn lines(view: &View) -> Vec<String> {
     };
     if view.nodes.iter().any(is_unused) {
         lines.push(
-            "some nodes hold no partition. They get one when the data or the load needs more nodes"
+            "some nodes hold no partition. They get one when the data grows, or independent keys keep a leader half busy \
+             for a minute. To use them now, run `haystackctl split`, then `rebalance`"
                 .to_owned(),
         );
     }
