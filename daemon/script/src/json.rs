@@ -80,7 +80,7 @@ mod tests {
         let value =
             lua.load("local t = ('x'):rep(1e4) for i = 1, 99 do t = {t, t} end return t").eval().unwrap();
         assert!(
-            matches!(encode::document(&lua, &value), Err(Error::Invalid(text)) if text.contains("longer than"))
+            matches!(encode::document(&lua, &value), Err(Error::Lua(error)) if error.to_string().contains("longer than"))
         );
     }
 }

@@ -118,7 +118,9 @@ fn console_blocks_name_existing_programs_and_flags() {
             [] => continue,
         };
         let mut help = String::new();
-        let is_name = |word: &&&str| word.chars().all(|letter| letter.is_ascii_lowercase());
+        let is_name = |word: &&&str| {
+            !word.starts_with('-') && word.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-')
+        };
         let subcommand = rest.iter().find(is_name).copied();
         for args in [None, subcommand] {
             let output = Command::new(&program).args(args).arg("--help").output().unwrap();

@@ -79,11 +79,11 @@ fn held_commands_are_bounded_in_count_bytes_and_time() {
 }
 
 #[test]
-fn forwards_count_in_the_load() {
+fn forwards_count_in_the_load_only_through_their_commits() {
     let (mut worker, now) = start();
     (1..=1000).for_each(|seq| drop(send(&mut worker, now, Rights::ALL, &forward(seq, 1))));
     worker.end_load_period(now + Duration::from_secs(1));
-    assert!((500..2000).contains(&operations(&worker)));
+    assert_eq!(operations(&worker), 0);
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(in crate::node::worker) fn leader() -> (Worker, Instant) {
 }
 
 pub(in crate::node::worker) fn operations(worker: &Worker) -> u64 {
-    worker.load.led[&GROUP].operations
+    worker.load.led.get(&GROUP).map_or(0, |load| load.operations)
 }
 
 #[test]
