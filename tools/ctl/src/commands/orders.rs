@@ -190,6 +190,9 @@ impl<'a> Admin<'a> {
             }
             Ok(Accepted::Would(plans)) => {
                 output::line(&plans::text(&self.view, &plans, true))?;
+                if !plans.plans.is_empty() {
+                    say("these are the next moves; more may follow once they have finished");
+                }
                 return Ok(Exit::Done);
             }
             Err(denial) if how.plan => return Err(denial.failure(context)),

@@ -56,7 +56,7 @@ mod tests {
                 let (mut effort, mut now) = (Effort::default(), Instant::ZERO);
                 for _ in 0..steps {
                     begin(&mut effort, now);
-                    now = now + TIMEOUT / steps;
+                    now += TIMEOUT / steps;
                     effort.end(now);
                 }
                 assert_eq!(effort.fills(now, TIMEOUT), fills);

@@ -80,7 +80,11 @@ impl Zones {
     fn expect(&self, what: &str, most: f64) -> Check {
         let latencies = self.latencies.take();
         let mean = latencies.iter().sum::<u64>() as f64 / latencies.len() as f64 / self.round_trip as f64;
-        ensure!(mean <= most, Progress, "{what} takes {mean:.2} round trips, and the limit is {most}");
+        ensure!(
+            mean.total_cmp(&most).is_le(),
+            Progress,
+            "{what} takes {mean:.2} round trips, and the limit is {most}"
+        );
         Ok(())
     }
 
@@ -159,7 +163,7 @@ pub(crate) fn handoffs_in_three_zones(mutations: Mutations) -> Check {
         let entries = (zones.log_entries() - before) as f64 / f64::from(ELEMENTS);
         zones.expect(name, round_trips)?;
         ensure!(
-            entries <= entries_max,
+            entries.total_cmp(&entries_max).is_le(),
             Progress,
             "{name} takes {entries} log entries, and the limit is {entries_max}"
         );
