@@ -6,6 +6,7 @@ pub(crate) mod census;
 pub(crate) mod cursors;
 mod evaluation;
 pub(crate) mod executor;
+mod gathering;
 pub(crate) mod health;
 mod inputs;
 mod job;

@@ -22,6 +22,7 @@ use haystack_wire::time::earliest;
 
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader, Rider};
 use super::evaluation::Evaluation;
+use super::gathering::Gathering;
 use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys};
 use super::lookups::Lookups;
 use super::parking::Parking;
@@ -30,7 +31,7 @@ use super::reads::{Ended, Reads};
 use super::report::Decline;
 use super::routes::Routes;
 use super::snapshot::{Mode, Round};
-use super::unit::{Done, Unit};
+use super::unit::{BATCH_UNITS_MAX, Done, Unit};
 use super::waiters::Waiters;
 use crate::cache::Cache;
 use crate::commands::pubsub::add_post;
@@ -73,6 +74,7 @@ pub(crate) struct Executor {
     sources: Cache<Hash, Bytes>,
     reports: VecDeque<(u64, Option<Bytes>)>,
     parking: Parking,
+    gathering: Gathering,
     /// The pushes that wait for this gateway's blocked clients to be parked.
     pushes: Vec<Unit>,
     /// For each decided job that still has locks, the keys that it holds in the queues.
@@ -280,6 +282,7 @@ impl Executor {
 
     /// Starts the waiting units whose keys have become free.
     fn resume(&mut self, now: Instant, backend: &mut Backend) {
+        self.gathering.release(now, &mut self.queues);
         while let Some(units) = self.next_batch(now, backend) {
             match <[Unit; 1]>::try_from(units) {
                 Ok([unit]) => self.start(now, backend, unit),
@@ -502,6 +505,7 @@ impl Executor {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
         let failure = failure.map(|failure| job.explain(now, failure));
+        let job_time = now.saturating_since(job.started);
         let last_slot = if job.spans_partitions(backend) { job.last_slot() } else { None };
         let (units, Evaluation { results, writers, view, lookups, .. }) =
             job.end(&mut Context { now, backend, contended: &mut self.contended });
@@ -518,6 +522,19 @@ impl Executor {
                     .filter(|unit| unit.remote.is_none())
                     .map(|unit| unit.owner),
             );
+        }
+        if failure.is_none()
+            && last_slot.is_none()
+            && results.len() == units.len()
+            && units.len() < BATCH_UNITS_MAX.into()
+            && units.iter().all(|unit| unit.is_queued && unit.lingers_until.is_none())
+            && units.iter().any(|unit| unit.remote.is_some())
+        {
+            let mut busiest = None;
+            units[0].for_each_key(|key, _| busiest = busiest.max(Some((self.queues.len(key), key))));
+            if let Some((_, key)) = busiest {
+                self.gathering.start(now, &mut self.queues, key, units.len(), job_time);
+            }
         }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());
         // Running each unit alone would deepen an overload. It is needed only to isolate those that cannot succeed.
@@ -626,7 +643,12 @@ impl Executor {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let sweep = (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep);
-        earliest([sweep, self.parking.poll_timeout(), self.suspensions.poll_timeout()])
+        earliest([
+            sweep,
+            self.parking.poll_timeout(),
+            self.gathering.poll_timeout(),
+            self.suspensions.poll_timeout(),
+        ])
     }
 
     /// Fails overdue work that has no request in flight. Requests have their own timeouts.

@@ -118,6 +118,7 @@ enum Phase {
 #[derive(Debug, Default)]
 pub(super) struct Job {
     id: u64,
+    pub(super) started: Instant,
     units: Vec<Unit>,
     inputs: Inputs,
     deadline: Deadline,
@@ -162,7 +163,7 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>) -> Self {
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self { id, inputs: Inputs::new(&units), units, ..Self::default() };
+        let job = Self { id, started: now, inputs: Inputs::new(&units), units, ..Self::default() };
         Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 

@@ -11,7 +11,7 @@ use haystack_wire::Instant;
 use super::backend::ConnectionId;
 use super::unit::Unit;
 
-/// Stands in a queue for a commit that is being unlocked. It is no rival: the next unit may be of the same client.
+/// Stands in a queue for a job that has just ended. It is no rival: the next unit may be of the same client.
 const HOLDER: ConnectionId = ConnectionId(0);
 
 #[derive(Debug, Default)]
@@ -78,6 +78,10 @@ impl Queues {
 
     pub(super) fn release(&mut self, key: &Bytes) {
         self.remove(key, HOLDER);
+    }
+
+    pub(super) fn len(&self, key: &[u8]) -> usize {
+        self.keys.get(key).map_or(0, VecDeque::len)
     }
 
     pub(super) fn is_busy(&self, key: &Bytes) -> bool {
