@@ -4,7 +4,6 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
-pub(crate) mod executors;
 mod interpreters;
 mod ledger;
 mod messages;

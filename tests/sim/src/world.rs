@@ -3,6 +3,7 @@
 pub(crate) mod counters;
 pub(crate) mod daemon;
 pub(crate) mod describe;
+pub(crate) mod executors;
 pub(crate) mod host;
 mod network;
 pub(crate) mod packets;

@@ -8,12 +8,12 @@ use crate::actor::Actor;
 use crate::admin::Administrator;
 use crate::check::{Check, Violation};
 use crate::monitor::check_view_start;
-use crate::redis::{Driver, executors};
+use crate::redis::Driver;
 use crate::scenario::MILLIS;
 use crate::scenario::faults::Fault;
 use crate::world::daemon::Daemon;
 use crate::world::host::Process;
-use crate::world::{Event, TURN_DATAGRAMS, World};
+use crate::world::{Event, TURN_DATAGRAMS, World, executors};
 
 /// The number of datagrams that a daemon handles per clock reading.
 const BATCH: u64 = 16;

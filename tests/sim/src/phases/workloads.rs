@@ -133,7 +133,7 @@ pub(crate) fn settle_gateways(sim: &mut Cluster) -> Check {
     for watch in &sim.world.record.observed.borrow().watches {
         redis::events::check(&mut sim.world.record.redis.borrow_mut(), watch)?;
     }
-    sim.require(SLACK, "all forwarded units are answered", redis::executors::have_answered)?;
+    sim.require(SLACK, "all forwarded units are answered", crate::world::executors::have_answered)?;
     sim.world.coverage.add("redis", "settled", 1);
     for_each_gateway(sim, Driver::close)
 }

@@ -2,7 +2,7 @@
 //! meet their deadlines.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -11,9 +11,9 @@ use std::time::Duration;
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::{ConnectionId, Gateway, Port, Reply};
 use haystack_wire::Instant;
+use haystack_wire::message::forward::Forwarded;
 
 use super::connection::{Connection, Socket, decode, may_block};
-use super::executors::Inbox;
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
 use super::{Gateways, Ledger};
@@ -31,6 +31,13 @@ const OVERSLEEP: Duration = Duration::from_millis(3);
 const IDLE_BYTES: u64 = 9 << 10;
 /// The probability that the client disconnects after a chunk of input.
 const DISCONNECTS: Ppm = 2_000;
+
+/// The forwarded units that a gateway has received.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    pub(crate) unread: Vec<Forwarded>,
+    pub(crate) unanswered: BTreeSet<u64>,
+}
 
 struct Link {
     task: Option<Task>,
@@ -53,7 +60,7 @@ impl Drop for Link {
 pub(crate) struct Driver {
     pub(crate) gateway: Gateway,
     pub(crate) settings: Gateways,
-    pub(super) inbox: Inbox,
+    pub(crate) inbox: Inbox,
     dice: Dice,
     ledger: Rc<RefCell<Ledger>>,
     links: BTreeMap<ConnectionId, Link>,

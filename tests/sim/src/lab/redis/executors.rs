@@ -16,10 +16,10 @@ use crate::lab::operations::step_until;
 use crate::lab::{self, set_paused};
 use crate::phases::workloads::{await_gateways, for_each_gateway};
 use crate::redis::connection::{command, script, transaction};
-use crate::redis::executors::have_answered;
 use crate::redis::replies::number;
 use crate::scenario::{MILLIS, SECONDS};
 use crate::world::World;
+use crate::world::executors::have_answered;
 
 /// The gateways, counted from that of the leader.
 const EXECUTOR: usize = 0;

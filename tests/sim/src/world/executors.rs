@@ -1,22 +1,13 @@
 //! Pairs gateways with daemons, whose forwarded units they run. The two fail separately, unlike the threads of a daemon.
 
-use std::collections::BTreeSet;
-
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
-use super::Driver;
+use super::World;
+use super::daemon::Daemon;
+use super::host::Process;
 use crate::check::{Check, ensure};
-use crate::world::World;
-use crate::world::daemon::Daemon;
-use crate::world::host::Process;
-
-/// The forwarded units that a gateway has received.
-#[derive(Debug, Default)]
-pub(crate) struct Inbox {
-    unread: Vec<Forwarded>,
-    unanswered: BTreeSet<u64>,
-}
+use crate::redis::Driver;
 
 /// The hosts of each daemon that has an executor, and of that executor.
 fn pairs(world: &World) -> impl Iterator<Item = (usize, usize)> + use<> {
