@@ -11,6 +11,7 @@ pub mod directory;
 pub mod election;
 pub(crate) mod format;
 pub mod forward;
+pub mod large;
 pub mod maintenance;
 pub mod membership;
 pub mod memory;

@@ -200,6 +200,7 @@ impl Request {
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
             Self::Backup(_) => 0,
+            Self::Large(commit) => commit.transaction.encoded_len(),
         }
     }
 }
@@ -258,7 +259,7 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             count if count > KEYS_MAX => Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }),
             _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
         },
-        Request::Backup(_) => Ok(()),
+        Request::Backup(_) | Request::Large(_) => Ok(()),
     }
 }
 
@@ -350,6 +351,7 @@ impl Client {
                 is_inquiring: false,
                 is_resent: self.resends_payloads,
             })),
+            Request::Large(_) => return Err(Error::Refused(Refusal::Malformed)),
             Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),

@@ -27,6 +27,7 @@ use haystack_wire::message::data::{
     Transaction, Verdict,
 };
 use haystack_wire::message::forward::Receipt;
+use haystack_wire::message::large::Cut;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
@@ -83,6 +84,27 @@ pub enum Request {
     /// positions as `Number` results. Receipts need feature level 5 and all rights. If a key of another partition is busy,
     /// the answer may be [`Answer::NeverApplies`].
     CommitFor(Transaction, CommitOptions, Vec<Receipt>),
+    /// Commits any amount of data at most once, in one partition or across several. It needs feature level 5. Answered by
+    /// [`Answer::Executed`] without results: `Then`, or `Otherwise` if a condition has failed. Its position is the version
+    /// of the last write to the commit's highest slot.
+    ///
+    /// The time until the deadline limits each stall, not the whole commit. It fails with [`Usage::NoPartition`] if it
+    /// moves a collection between partitions.
+    Large(Box<LargeCommit>),
+}
+
+/// A transaction that need not fit one log entry (docs/internals/large-commits.md).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LargeCommit {
+    /// Has only conditions on versions and absence, no `otherwise`, no reads or increments, and at most one operation per
+    /// key. An edit may move a collection between the slots of one partition.
+    pub transaction: Transaction,
+    /// The rows to remove from edited collections, after their base is chosen and before their rows change.
+    pub cuts: BTreeMap<Bytes, Vec<Cut>>,
+    /// Keys with a condition on their absence that must not have been set since their read.
+    pub absences: Absences,
+    /// Whether the commit removes about as much as it adds, so that a full store may admit it.
+    pub is_draining: bool,
 }
 
 /// Keys that were read as absent, each with the log position of that read.

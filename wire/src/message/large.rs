@@ -1,0 +1,288 @@
+//! Commits that exceed one log entry (docs/internals/large-commits.md).
+
+use bytes::{BufMut as _, Bytes};
+
+use super::admin::SlotRange;
+use super::client::{KEY_LIMIT, VALUE_LIMIT};
+use super::data::{Change, Expiry, Feed, TransactionId};
+use super::format::{Amount, Blob, Counter, Flag, Many, Maybe, Plain, record, tagged};
+use super::rows::{Index, SUBKEY_BYTES_MAX};
+use crate::codec::{Encode as _, decode_whole};
+use crate::ids::{LogIndex, SessionId, Slot, Version};
+
+/// The feature level that adds large commits, and values above [`VALUE_LIMIT`].
+pub const LEVEL_LARGE: u32 = 5;
+/// The longest value that any configuration allows.
+pub const LARGE_VALUE_LIMIT: usize = 64 << 20;
+/// The most bytes in a row's value: a hash's longest field and value, and their framing.
+pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;
+/// The most pieces in one [`LargeCall::Stage`], where each row of an edit counts as one more.
+pub const STAGED_WORK_MAX: usize = 4096;
+/// The most bytes in one [`LargeCall::Stage`].
+pub const STAGED_BYTES_MAX: usize = 1 << 20;
+/// A home aborts an open commit that its client has not renewed for this long.
+pub const OPEN_PATIENCE_MS: u64 = 5000;
+/// The sequence number in the ID of every large commit. No session uses it.
+pub const LARGE_SEQ: u64 = 0;
+/// Exactly the parts with a lower number may contain a [`Step::Move`].
+pub const FIRST_PLAIN_PART: u32 = 1 << 30;
+
+const KEY: Blob = Blob(KEY_LIMIT);
+const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
+/// The format of a list with at most one element per partition.
+const PER_PARTITION: Many<Plain> = Many::of(1024, 4, Plain);
+const PER_STAGE: Many<Plain> = Many::of(STAGED_WORK_MAX, 4, Plain);
+
+/// Consecutive rows to remove from a collection. A sorted set also loses the names of the removed members.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct Cut {
+    /// The lowest subkey to remove from [`Index::Order`].
+    pub first: Bytes,
+    /// The highest subkey to remove.
+    pub last: Bytes,
+}
+
+/// The state that a key must have when it is locked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Expected {
+    /// Any state.
+    Any,
+    /// The key does not exist.
+    Absent,
+    /// The key does not exist, and no entry at or after this index has set it.
+    AbsentSince(LogIndex),
+    /// The key has this version.
+    Version(Version),
+}
+
+/// What the bytes of consecutive [fragments](Step::Fragment) become.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// The key's value, with this expiry.
+    Value(Expiry),
+    /// A row of the key's collection.
+    Row {
+        /// The row's index.
+        index: Index,
+        /// The row's key within the index.
+        subkey: Bytes,
+    },
+    /// An entry of a feed.
+    Post(Feed),
+}
+
+/// A bounded share of the change to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Nothing: the key is only tested.
+    Keep,
+    /// An ordinary change. An edit must not have a moved base, and only a key's last piece may be anything but an edit.
+    Change(Change),
+    /// Some bytes of a value. It is the only piece of its part, and the value's next fragment is in the next part.
+    Fragment {
+        /// Where the value goes.
+        target: Target,
+        /// The length of the whole value.
+        len: u32,
+        /// The next bytes.
+        bytes: Bytes,
+    },
+    /// Removes rows, however many.
+    Cut(Cut),
+    /// Moves all rows of another key of the same partition into this key's empty collection.
+    Move(Bytes),
+}
+
+/// One step for one key. A key's first piece locks it, and applying its last piece unlocks it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// The key.
+    pub key: Bytes,
+    /// The key's state before the commit.
+    pub expected: Expected,
+    /// What to do.
+    pub step: Step,
+    /// Whether the commit has no further piece for the key.
+    pub is_last: bool,
+}
+
+impl Piece {
+    /// The piece's share of [`STAGED_WORK_MAX`].
+    pub fn work(&self) -> usize {
+        1 + if let Step::Change(Change::Edit(edit)) = &self.step { edit.rows.len() } else { 0 }
+    }
+}
+
+/// Pieces for keys of one slot. A partition applies a commit's parts in the order of their numbers.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// Unique within the commit.
+    pub number: u32,
+    /// The pieces, in order.
+    pub pieces: Vec<Piece>,
+}
+
+/// A partition's share of a decided commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Share {
+    /// The slots that have parts.
+    pub slots: SlotRange,
+    /// The parts that were staged below this log index are applied. Any others are discarded.
+    pub below: LogIndex,
+}
+
+/// A command for the log. It travels like a [`Call`](super::data::Call), and is answered by a [`LargeReply`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LargeCall {
+    /// Creates a commit's record in its home. Answered by [`LargeReply::Opened`].
+    Open {
+        /// The slot whose owner decides the commit.
+        home: Slot,
+        /// The slots that will have parts, by partition.
+        slots: Vec<SlotRange>,
+    },
+    /// Keeps an open commit from being aborted. It is not logged. Answered by [`LargeReply::Done`].
+    Renew {
+        /// The commit.
+        id: TransactionId,
+    },
+    /// Locks keys and stores parts, all or none. Idempotent. Answered by [`LargeReply::Staged`],
+    /// [`LargeReply::Conflict`] or [`LargeReply::Locked`].
+    Stage {
+        /// The commit.
+        id: TransactionId,
+        /// The bytes that all parts of the commit add to this partition's data, for the memory limit.
+        growth: u64,
+        /// Whether the commit removes about as much as it adds, so that a full partition may admit it.
+        is_draining: bool,
+        /// The parts.
+        parts: Vec<Part>,
+    },
+    /// Commits, if the commit is still open and the sequence number unused. Answered by [`LargeReply::Applying`] until
+    /// all parts are applied, and then like a [`Call::Execute`](super::data::Call::Execute) without results.
+    Decide {
+        /// A session of the home.
+        session: SessionId,
+        /// The sequence number in that session.
+        seq: u64,
+        /// Acknowledges the replies below this sequence number.
+        ack_below: u64,
+        /// The commit.
+        id: TransactionId,
+        /// What each partition must apply.
+        shares: Vec<Share>,
+    },
+    /// Aborts a commit that is still open. Answered by [`LargeReply::Done`].
+    Abort {
+        /// The commit.
+        id: TransactionId,
+    },
+    /// Tells a home that a partition has old parts. If the commit has ended, the home has them discarded. Answered by
+    /// [`LargeReply::Done`].
+    Report {
+        /// The commit.
+        id: TransactionId,
+        /// The partition's slots.
+        slots: SlotRange,
+    },
+    /// Applies or discards the next slice of a closed commit. Answered by [`LargeReply::Sliced`].
+    Slice {
+        /// The commit.
+        id: TransactionId,
+        /// The share. The partition must own its first slot.
+        share: Share,
+    },
+    /// Removes the record of a closed commit that has no parts left. Only leaders propose it.
+    Forget {
+        /// The commit.
+        id: TransactionId,
+    },
+}
+
+impl LargeCall {
+    /// A tag in the range of calls that no call has.
+    const TAG: u8 = 25;
+
+    /// Whether the bytes of a command are a large call, judged by their tag.
+    pub const fn matches(command: &[u8]) -> bool {
+        matches!(command, [Self::TAG, ..])
+    }
+
+    /// Encodes the call as the bytes of a command.
+    pub fn to_command(&self) -> Bytes {
+        let mut bytes = Vec::with_capacity(1 + self.encoded_len());
+        bytes.put_u8(Self::TAG);
+        self.encode(&mut bytes);
+        bytes.into()
+    }
+
+    /// Decodes the bytes of a command, if they are a valid large call.
+    pub fn of(command: &Bytes) -> Option<Self> {
+        Self::matches(command).then(|| decode_whole(&command.slice(1..), "large call").ok())?
+    }
+}
+
+/// The answer to a [`LargeCall`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LargeReply {
+    /// The commit's ID. Its session is the position of the entry that opened it.
+    Opened(TransactionId),
+    /// The parts are stored, by this entry or an earlier one.
+    Staged(Version),
+    /// A key is not in the expected state, so the commit must be aborted.
+    Conflict,
+    /// Nothing was stored, because a key is locked: by this large commit, or else by an ordinary transaction.
+    Locked(Option<TransactionId>),
+    /// The commit was decided at this position, and is not applied everywhere yet.
+    Applying {
+        /// The deciding entry.
+        at: Version,
+        /// A number that changes while the commit makes progress.
+        progress: u64,
+    },
+    /// A slice is applied or discarded.
+    Sliced {
+        /// The commit.
+        id: TransactionId,
+        /// The slots that the partition owns.
+        slots: SlotRange,
+        /// Whether the partition has further parts of the commit.
+        has_more: bool,
+    },
+    /// The call has had its effect, if any.
+    Done,
+}
+
+tagged!(LargeCall {
+    1 => Open { home: Plain, slots: PER_PARTITION },
+    2 => Renew { id: Plain },
+    3 => Stage { id: Plain, growth: Amount, is_draining: Flag, parts: PER_STAGE },
+    4 => Decide { session: Plain, seq: Counter, ack_below: Counter, id: Plain, shares: PER_PARTITION },
+    5 => Abort { id: Plain },
+    6 => Report { id: Plain, slots: Plain },
+    7 => Slice { id: Plain, share: Plain },
+    8 => Forget { id: Plain },
+});
+tagged!(LargeReply {
+    1 => Opened(id: Plain),
+    2 => Staged(at: Plain),
+    3 => Conflict,
+    4 => Locked(holder: Maybe(Plain)),
+    5 => Applying { at: Plain, progress: Amount },
+    6 => Sliced { id: Plain, slots: Plain, has_more: Flag },
+    7 => Done,
+});
+tagged!(Expected { 1 => Any, 2 => Absent, 3 => AbsentSince(since: Plain), 4 => Version(version: Plain) });
+tagged!(Target { 1 => Value(expiry: Plain), 2 => Row { index: Plain, subkey: SUBKEY }, 3 => Post(feed: Plain) });
+tagged!(Step {
+    1 => Keep,
+    2 => Change(change: Plain),
+    3 => Fragment { target: Plain, len: Amount, bytes: Blob(VALUE_LIMIT) },
+    4 => Cut(cut: Plain),
+    5 => Move(source: KEY),
+});
+record!(Cut { first: SUBKEY, last: SUBKEY });
+record!(Piece { key: KEY, expected: Plain, step: Plain, is_last: Flag });
+record!(Part { number: Amount, pieces: PER_STAGE });
+record!(Share { slots: Plain, below: Plain });
