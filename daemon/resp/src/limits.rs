@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
+use haystack_wire::message::rows::EDITED_ROWS_MAX;
+use serde::{Deserialize, Serialize};
+
 /// The most open connections per daemon.
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
@@ -60,3 +65,100 @@ pub const CHANNEL_BYTES_MAX: usize = 8 << 10;
 pub const SUBSCRIPTION_BYTES_MAX: usize = 128 << 20;
 /// A subscriber is disconnected instead of having more unread bytes than this.
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+/// The most keys or elements that a unit of the bulk lane names or changes.
+pub const BULK_ITEMS_MAX: usize = 1_000_000;
+/// The most bytes that such a unit sends or writes: 128 MiB of values, and room for names.
+pub const BULK_BYTES_MAX: usize = 136 << 20;
+/// The default CPU time limit of a script in the bulk lane.
+pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// What one command, transaction or script may do in a lane (docs/internals/redis.md#the-bulk-lane).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Limits {
+    /// The most keys that a unit names or writes.
+    pub keys: usize,
+    /// The most keys that a unit uses, including those that a script only looks for.
+    pub probed_keys: usize,
+    /// The most elements of a collection that one command reads.
+    pub read_rows: u64,
+    /// The most elements of a list that one command searches. Other writers of the list may wait meanwhile.
+    pub searched_rows: u64,
+    /// The most rows that a unit changes. In the bulk lane, the two rows of a sorted set's member count as one.
+    pub edited_rows: u64,
+    /// The most bytes that a unit reads, and in its reply.
+    pub result_bytes: usize,
+    /// The most bytes that a unit writes.
+    pub commit_bytes: usize,
+    /// The most bytes in a unit's messages and keyspace notifications.
+    pub message_bytes: usize,
+    /// A script's CPU time. Outside the bulk lane, it grows with the script's input.
+    pub script_time: Duration,
+    /// A script's memory, including its garbage. It grows like the time.
+    pub script_bytes: usize,
+    /// How often a unit may run again because it needs data that it has not read yet.
+    pub passes: u32,
+    /// Whether a unit may remove ranges of rows without reading them.
+    pub allows_cuts: bool,
+    /// Whether a unit may move a collection to another slot without reading it.
+    pub allows_moves: bool,
+    /// Whether these are the limits of the bulk lane.
+    pub is_bulk: bool,
+}
+
+impl Limits {
+    /// The limits below feature level 5, where each unit must fit one log entry.
+    pub const ONE_ENTRY: Self = Self {
+        keys: KEYS_MAX,
+        probed_keys: KEYS_MAX,
+        read_rows: 200_000,
+        searched_rows: 2_000_000,
+        edited_rows: EDITED_ROWS_MAX as u64,
+        result_bytes: 16 << 20,
+        commit_bytes: TRANSACTION_BYTES_MAX,
+        message_bytes: VALUE_LIMIT,
+        script_time: Duration::from_millis(100),
+        script_bytes: 32 << 20,
+        passes: 1000,
+        allows_cuts: false,
+        allows_moves: false,
+        is_bulk: false,
+    };
+
+    /// The limits of the ordinary lane. They keep a unit from occupying a gateway or a leader for more than about 20 ms.
+    pub const SMALL: Self = Self {
+        keys: 4096,
+        probed_keys: 4096,
+        read_rows: 32_768,
+        edited_rows: 8192,
+        result_bytes: 4 << 20,
+        ..Self::ONE_ENTRY
+    };
+
+    /// The limits of the bulk lane.
+    pub const fn large(script_time: Duration, script_bytes: usize) -> Self {
+        Self {
+            keys: BULK_ITEMS_MAX,
+            // Queue libraries delete up to eight optional keys for each job.
+            probed_keys: 8 * BULK_ITEMS_MAX,
+            read_rows: 2_000_000,
+            searched_rows: 20_000_000,
+            edited_rows: BULK_ITEMS_MAX as u64,
+            // 256 MiB of elements, and up to 64 bytes for the subkey and the framing of each.
+            result_bytes: (256 + 128) << 20,
+            commit_bytes: BULK_BYTES_MAX,
+            message_bytes: BULK_BYTES_MAX,
+            script_time,
+            script_bytes,
+            passes: 1000,
+            allows_cuts: true,
+            allows_moves: true,
+            is_bulk: true,
+        }
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self::ONE_ENTRY
+    }
+}
