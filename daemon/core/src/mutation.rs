@@ -253,6 +253,23 @@ mutations! {
         /// A replica splits its store in one step, however large the store is.
         SplitAtOnce,
     }
+    /// Mutations of large commits.
+    STAGING {
+        /// A `Stage` locks its keys without testing them.
+        StageUntested,
+        /// A key is unlocked by its first piece instead of its last.
+        PieceUnlocksEarly,
+        /// A home decides a commit that it has aborted.
+        AbortedCommitDecided,
+        /// A slice applies parts that were staged after the decision.
+        LatePartApplied,
+        /// A home forgets a commit after its first slice.
+        CommitForgottenEarly,
+        /// A backup freezes a home whose commit is partly applied.
+        BackupDuringCommit,
+        /// A partition splits although it has a staged move.
+        SplitDuringMove,
+    }
     /// Mutations of the storage of collections.
     ROWS {
         /// The tree's inner nodes still count a row that an edit has removed.

@@ -12,6 +12,7 @@ mod dispatch;
 mod finish;
 mod forward;
 mod groups;
+mod large;
 mod operation;
 mod ops;
 mod participants;
@@ -146,6 +147,8 @@ pub struct Client {
     stats: Stats,
     /// The mutation `PayloadResent`, which only the simulator can enable.
     resends_payloads: bool,
+    /// The size of the parts of large commits.
+    part_size: large::PartSize,
 }
 
 impl Client {
@@ -218,6 +221,7 @@ impl Client {
             generation: 0,
             stats: Stats::default(),
             resends_payloads: false,
+            part_size: large::PartSize::DEFAULT,
         })
     }
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::admin::SlotRange;
 use super::backup::BackupReply;
+use super::large::LargeReply;
 use super::data::Response;
 use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
@@ -277,11 +278,19 @@ pub enum Outcome {
     Held,
     /// The executor gave no answer to the forwarded command, which may have applied. An inquiry settles that.
     Abandoned,
+    /// The answer to a step of a large commit.
+    Large(Box<LargeReply>),
 }
 
 impl From<BackupReply> for Outcome {
     fn from(reply: BackupReply) -> Self {
         Self::Backup(Box::new(reply))
+    }
+}
+
+impl From<LargeReply> for Outcome {
+    fn from(reply: LargeReply) -> Self {
+        Self::Large(Box::new(reply))
     }
 }
 

@@ -20,11 +20,14 @@ pub const LARGE_ROW_LIMIT: usize = 2 * LARGE_VALUE_LIMIT + 64;
 pub const STAGED_WORK_MAX: usize = 4096;
 /// The most bytes in one [`LargeCall::Stage`].
 pub const STAGED_BYTES_MAX: usize = 1 << 20;
+/// A slice begins no further part after this much work, where 512 bytes count as a piece. Its changes then fit one reply to
+/// a watcher.
+pub const SLICE_WORK_MAX: u32 = 2048;
 /// A home aborts an open commit that its client has not renewed for this long.
 pub const OPEN_PATIENCE_MS: u64 = 5000;
 /// The sequence number in the ID of every large commit. No session uses it.
 pub const LARGE_SEQ: u64 = 0;
-/// Exactly the parts with a lower number may contain a [`Step::Move`].
+/// Only the parts with a lower number may contain a [`Step::Move`].
 pub const FIRST_PLAIN_PART: u32 = 1 << 30;
 
 const KEY: Blob = Blob(KEY_LIMIT);
@@ -72,14 +75,14 @@ pub enum Target {
     Post(Feed),
 }
 
-/// A bounded share of the change to one key.
+/// A bounded portion of the change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Nothing: the key is only tested.
     Keep,
     /// An ordinary change. An edit must not have a moved base, and only a key's last piece may be anything but an edit.
     Change(Change),
-    /// Some bytes of a value. It is the only piece of its part, and the value's next fragment is in the next part.
+    /// Some bytes of a value. The value's next fragment is in the next part.
     Fragment {
         /// Where the value goes.
         target: Target,
@@ -107,6 +110,32 @@ pub struct Piece {
     pub is_last: bool,
 }
 
+impl Step {
+    /// Whether the step's key is locked. Posts never conflict, so theirs is not.
+    pub const fn locks(&self) -> bool {
+        !matches!(self, Self::Fragment { target: Target::Post(_), .. })
+    }
+
+    /// Whether the step must be the only piece of its part, because it spans several parts or slices.
+    pub const fn is_alone(&self) -> bool {
+        matches!(self, Self::Fragment { .. } | Self::Cut(_) | Self::Move(_))
+    }
+
+    /// About how many bytes of memory the step adds to its key.
+    pub fn growth(&self, key: &[u8]) -> u64 {
+        const OVERHEAD: usize = 40;
+        let bytes = match self {
+            Self::Change(Change::Put { value, .. }) => OVERHEAD + key.len() + value.len(),
+            Self::Change(Change::Edit(edit)) => {
+                edit.rows.iter().filter_map(|row| Some(OVERHEAD + row.subkey.len() + row.value.as_ref()?.len())).sum()
+            }
+            Self::Fragment { bytes, .. } if self.locks() => bytes.len(),
+            _ => 0,
+        };
+        bytes as u64
+    }
+}
+
 impl Piece {
     /// The piece's share of [`STAGED_WORK_MAX`].
     pub fn work(&self) -> usize {
@@ -130,6 +159,31 @@ pub struct Share {
     pub slots: SlotRange,
     /// The parts that were staged below this log index are applied. Any others are discarded.
     pub below: LogIndex,
+}
+
+/// The state of a commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// The client is staging parts.
+    Open,
+    /// The commit was decided under this session and sequence number.
+    Committed {
+        /// The session.
+        session: SessionId,
+        /// The sequence number.
+        seq: u64,
+    },
+    /// The commit can never be decided.
+    Aborted,
+}
+
+/// What a home stores about a commit, until no partition has parts of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommitRecord {
+    /// The commit's state.
+    pub phase: Phase,
+    /// The partitions that may have parts. Unless the commit is decided, they apply none.
+    pub shares: Vec<Share>,
 }
 
 /// A command for the log. It travels like a [`Call`](super::data::Call), and is answered by a [`LargeReply`].
@@ -192,6 +246,10 @@ pub enum LargeCall {
         id: TransactionId,
         /// The share. The partition must own its first slot.
         share: Share,
+        /// The size of the slice, in pieces and rows. At most [`SLICE_WORK_MAX`] count.
+        work: u32,
+        /// Repeated in the reply, so that the home can ignore the replies to earlier slices.
+        serial: u32,
     },
     /// Removes the record of a closed commit that has no parts left. Only leaders propose it.
     Forget {
@@ -207,6 +265,16 @@ impl LargeCall {
     /// Whether the bytes of a command are a large call, judged by their tag.
     pub const fn matches(command: &[u8]) -> bool {
         matches!(command, [Self::TAG, ..])
+    }
+
+    /// Whether the bytes of a command are a [`Self::Stage`].
+    pub const fn is_stage(command: &[u8]) -> bool {
+        matches!(command, [Self::TAG, 3, ..])
+    }
+
+    /// Whether the bytes of a command are a draining [`Self::Stage`].
+    pub const fn is_draining(command: &[u8]) -> bool {
+        matches!(command, [Self::TAG, 3, 1, ..])
     }
 
     /// Encodes the call as the bytes of a command.
@@ -228,8 +296,8 @@ impl LargeCall {
 pub enum LargeReply {
     /// The commit's ID. Its session is the position of the entry that opened it.
     Opened(TransactionId),
-    /// The parts are stored, by this entry or an earlier one.
-    Staged(Version),
+    /// The parts are stored, by this entry or an earlier one. Holds the partition's slots, and the index after the entry.
+    Staged(Share),
     /// A key is not in the expected state, so the commit must be aborted.
     Conflict,
     /// Nothing was stored, because a key is locked: by this large commit, or else by an ordinary transaction.
@@ -249,6 +317,8 @@ pub enum LargeReply {
         slots: SlotRange,
         /// Whether the partition has further parts of the commit.
         has_more: bool,
+        /// The number that the call had.
+        serial: u32,
     },
     /// The call has had its effect, if any.
     Done,
@@ -257,20 +327,20 @@ pub enum LargeReply {
 tagged!(LargeCall {
     1 => Open { home: Plain, slots: PER_PARTITION },
     2 => Renew { id: Plain },
-    3 => Stage { id: Plain, growth: Amount, is_draining: Flag, parts: PER_STAGE },
+    3 => Stage { is_draining: Flag, id: Plain, growth: Amount, parts: PER_STAGE },
     4 => Decide { session: Plain, seq: Counter, ack_below: Counter, id: Plain, shares: PER_PARTITION },
     5 => Abort { id: Plain },
     6 => Report { id: Plain, slots: Plain },
-    7 => Slice { id: Plain, share: Plain },
+    7 => Slice { id: Plain, share: Plain, work: Amount, serial: Amount },
     8 => Forget { id: Plain },
 });
 tagged!(LargeReply {
     1 => Opened(id: Plain),
-    2 => Staged(at: Plain),
+    2 => Staged(share: Plain),
     3 => Conflict,
     4 => Locked(holder: Maybe(Plain)),
     5 => Applying { at: Plain, progress: Amount },
-    6 => Sliced { id: Plain, slots: Plain, has_more: Flag },
+    6 => Sliced { id: Plain, slots: Plain, has_more: Flag, serial: Amount },
     7 => Done,
 });
 tagged!(Expected { 1 => Any, 2 => Absent, 3 => AbsentSince(since: Plain), 4 => Version(version: Plain) });
@@ -285,4 +355,6 @@ tagged!(Step {
 record!(Cut { first: SUBKEY, last: SUBKEY });
 record!(Piece { key: KEY, expected: Plain, step: Plain, is_last: Flag });
 record!(Part { number: Amount, pieces: PER_STAGE });
+tagged!(Phase { 1 => Open, 2 => Committed { session: Plain, seq: Counter }, 3 => Aborted });
+record!(CommitRecord { phase: Plain, shares: PER_PARTITION });
 record!(Share { slots: Plain, below: Plain });

@@ -77,7 +77,7 @@ impl Latencies {
             | Outcome::NeverApplies
             | Outcome::SessionExpired => &mut self.writes,
             Outcome::Refused(_) => &mut self.refused,
-            Outcome::Held | Outcome::Abandoned => return,
+            Outcome::Held | Outcome::Abandoned | Outcome::Large(_) => return,
             Outcome::Response(response) => match **response {
                 Response::Items { .. }
                 | Response::Fetched { .. }

@@ -133,7 +133,7 @@ impl Client {
     }
 
     /// Handles an expired session. The attempt that got this reply was not applied, but earlier ones may have been.
-    fn on_session_expired(&mut self, now: Instant, key: Key) {
+    pub(super) fn on_session_expired(&mut self, now: Instant, key: Key) {
         let Some(op) = self.ops.get(key) else { return };
         let maybe_applied = op.may_be_appended();
         let (Some(ticket), Some((session, _))) = (op.ticket(), op.session) else { return };

@@ -26,6 +26,7 @@ use super::coordinator::Coordinator;
 use super::data::{self, Absences, Answer, Completion, EXECUTE_OVERHEAD, Invalid, Request};
 use super::forward::{Forward, answer_in};
 use super::operation::Work;
+use super::large::{LargeStep, Run};
 use super::ops::{Bound, Key, Op, State};
 use super::participants::{Part, Participants};
 use super::{Client, Limits, OpId};
@@ -46,6 +47,9 @@ pub(super) enum Data {
     Part(Part),
     /// A `Resolve` that the client sends to unlock the keys of a transaction that ended with an unknown outcome.
     Fence(Ticket, Box<Participants>),
+    Large(Box<Run>),
+    /// A call that the client sends for a large commit.
+    LargeStep(LargeStep),
 }
 
 /// A generous estimate of how long a partition works on a request, counted in whole thousands of its `operations`.
@@ -93,6 +97,8 @@ impl Data {
             Self::Turn(request) | Self::Release(request) => span(request.keys().map(|key| slot_of(key))),
             Self::Backup(request) => Some(request.slots),
             Self::Part(part) => Some(part.slots),
+            Self::Large(run) => span([slot_of(run.home_key())].into_iter()),
+            Self::LargeStep(step) => Some(step.slots),
         };
         slots.unwrap_or(SlotRange { first: Slot(0), last: Slot(0) })
     }
@@ -110,15 +116,15 @@ impl Data {
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
     /// measures the cluster's speed.
     pub(super) fn is_prompt(&self) -> bool {
-        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_))
+        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_) | Self::LargeStep(_))
     }
 
     /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
     pub(super) const fn is_idempotent(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
-            Self::Forward(_) | Self::Resolve(_) => false,
-            Self::Query(_)
+            Self::Forward(_) | Self::Resolve(_) | Self::Large(_) => false,
+            Self::LargeStep(_) | Self::Query(_)
             | Self::Turn(_)
             | Self::Part(_)
             | Self::Fence(..)
@@ -131,8 +137,8 @@ impl Data {
     pub(super) const fn holds_locks(&self) -> bool {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
-            Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) => true,
-            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) => false,
+            Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) | Self::Large(_) => true,
+            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) | Self::LargeStep(_) => false,
         }
     }
 
@@ -150,6 +156,7 @@ impl Data {
                     .map(|it| if let Change::Edit(edit) = &it.change { edit.rows.len() } else { 0 });
                 work_time(updates.len() + unchanged.len() + rows.sum::<usize>())
             }
+            Self::LargeStep(step) => step.work_time(),
             _ => Duration::ZERO,
         }
     }
@@ -162,7 +169,8 @@ impl Data {
             Self::Resolve(ticket) => ticket.key.len(),
             Self::Query(query) => keys_of(query).map(Bytes::len).sum(),
             Self::Turn(request) => request.keys().map(Bytes::len).sum(),
-            Self::Part(_) | Self::Release(_) | Self::Fence(..) | Self::Backup(_) => 0,
+            Self::Part(_) | Self::Release(_) | Self::Fence(..) | Self::Backup(_) | Self::LargeStep(_) => 0,
+            Self::Large(run) => run.bytes,
         }
     }
 }
@@ -177,6 +185,8 @@ impl Op {
             }
             Data::Forward(forward) => forward.encode(self.session?, self.ack_below, may_be_held),
             Data::Resolve(ticket) | Data::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
+            Data::Large(run) => run.encode_decision(self.session?, self.ack_below)?,
+            Data::LargeStep(step) => step.command.clone(),
             Data::Query(query) => encode_whole(query),
             Data::Turn(request) | Data::Release(request) => encode_whole(request),
             Data::Backup(request) => encode_whole(&**request),
@@ -259,7 +269,8 @@ fn check(request: &Request, limits: &Limits) -> Result<(), Invalid> {
             count if count > KEYS_MAX => Err(Invalid::TooManyKeys { count, limit: KEYS_MAX }),
             _ => Ok(request.keys().try_for_each(|key| data::check_key(key, limits))?),
         },
-        Request::Backup(_) | Request::Large(_) => Ok(()),
+        Request::Large(commit) => data::check_items(&commit.transaction, limits),
+        Request::Backup(_) => Ok(()),
     }
 }
 
@@ -351,7 +362,9 @@ impl Client {
                 is_inquiring: false,
                 is_resent: self.resends_payloads,
             })),
-            Request::Large(_) => return Err(Error::Refused(Refusal::Malformed)),
+            Request::Large(commit) => {
+                operation(Data::Large(Box::new(Run::new(*commit, self.part_size, deadline.saturating_since(now))?)))
+            }
             Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),
@@ -390,6 +403,9 @@ impl Client {
         if matches!(data, Data::Transaction(_)) {
             return self.fit_transaction(now, key, fits);
         }
+        if matches!(data, Data::Large(_)) {
+            return self.advance_large(now, key);
+        }
         if !fits {
             self.complete_data(now, key, Err(Usage::NoPartition { first, last }.into()));
         }
@@ -406,6 +422,8 @@ impl Client {
         let answer = match (op.work.data(), outcome) {
             (Some(Data::Fence(..)), Outcome::SessionExpired) => Some(Answer::Expired),
             (Some(Data::Forward(_)), outcome) => return self.on_forward_outcome(now, key, attempt, outcome),
+            (Some(Data::Large(_)), outcome) => return self.on_decision_outcome(now, key, attempt, outcome),
+            (Some(Data::LargeStep(_)), Outcome::Large(reply)) => return self.on_large_reply(now, key, reply),
             (Some(Data::Transaction(_)), outcome) => return self.on_home_outcome(now, key, attempt, outcome),
             (
                 Some(Data::Query(_) | Data::Turn(_) | Data::Release(_) | Data::Part(_)),
@@ -462,9 +480,11 @@ impl Client {
     }
 
     /// Completes an operation. The result goes to the caller or, for a `Prepare` or `Finish`, to its transaction.
-    pub(super) fn complete_data(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
+    pub(super) fn complete_data(&mut self, now: Instant, key: Key, mut outcome: Result<Answer, Error>) {
         let Some(op) = self.take(key) else { return };
         match op.work.data() {
+            Some(Data::Large(run)) => outcome = self.end_large(now, run, outcome),
+            Some(Data::LargeStep(step)) => return self.end_large_step(now, step, outcome.err()),
             Some(Data::Transaction(_)) => return self.end_transaction(now, key, op, outcome),
             Some(Data::Part(Part { call: Call::Prepare { .. }, .. })) => {
                 return self.end_prepare(now, key, &op, outcome);

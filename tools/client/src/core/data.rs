@@ -225,6 +225,13 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
     if let Some(count) = transaction.excessive_key_count() {
         return Err(Invalid::TooManyKeys { count, limit: KEYS_MAX });
     }
+    check_items(transaction, limits)?;
+    let (bytes, limit) = (transaction.encoded_len(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD);
+    if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
+}
+
+/// Checks each key, value and time to live.
+pub(super) fn check_items(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
     let check_value = |value: &Bytes| match value.len() {
         bytes if bytes > limits.value => Err(Usage::ValueTooLong { bytes, limit: limits.value }),
         _ => Ok(()),
@@ -245,8 +252,7 @@ pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> 
             return Err(Invalid::Ttl { ms, min_ms: 1 });
         }
     }
-    let (bytes, limit) = (transaction.encoded_len(), TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD);
-    if bytes > limit { Err(Invalid::TooLarge { bytes, limit }) } else { Ok(()) }
+    Ok(())
 }
 
 pub(super) fn check_key(key: &Bytes, limits: &Limits) -> Result<(), Usage> {

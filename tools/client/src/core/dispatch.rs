@@ -407,7 +407,7 @@ impl Client {
         let backoff = self.config.timeouts.backoff;
         let most = match self.ops.get(key).and_then(|op| op.work.data()) {
             Some(data) if data.holds_locks() => backoff,
-            Some(Data::Transaction(_)) => backoff * CALL_BACKOFF_FACTOR,
+            Some(Data::Transaction(_) | Data::LargeStep(_)) => backoff * CALL_BACKOFF_FACTOR,
             _ => return self.back_off(now, key),
         };
         self.rest_between(now, key, PAUSE_MIN, most);

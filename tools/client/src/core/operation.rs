@@ -241,6 +241,7 @@ impl Work {
     pub(super) const fn needs_session(&self) -> bool {
         matches!(self, Self::User(Operation::Write(_)))
             || matches!(self.data(), Some(Data::Forward(_)))
+            || matches!(self.data(), Some(Data::Large(run)) if run.is_deciding())
             || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
     }
 

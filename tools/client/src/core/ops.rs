@@ -176,6 +176,7 @@ impl Op {
             (Work::User(Operation::Write(write)), _) => write.key().clone(),
             (_, Some(Data::Transaction(coordinator))) => coordinator.home_key(),
             (_, Some(Data::Forward(forward))) => forward.key.clone(),
+            (_, Some(Data::Large(run))) => run.home_key().clone(),
             _ => return self.work.resolves().cloned(),
         };
         let (session, seq) = self.session?;

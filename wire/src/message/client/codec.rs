@@ -108,6 +108,7 @@ tagged!(Outcome {
     11 => Backup(reply: Boxed),
     12 => Held,
     13 => Abandoned,
+    14 => Large(reply: Boxed),
 });
 
 tagged!(Effect {

@@ -8,6 +8,7 @@ mod copies;
 mod data;
 mod directory;
 mod forward;
+mod large;
 mod maintenance;
 mod membership;
 mod plan;
@@ -29,6 +30,7 @@ use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck};
+use crate::message::large::LargeReply;
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
@@ -455,9 +457,9 @@ fn requests_match_golden_bytes() {
 #[test]
 fn outcomes_match_golden_bytes() {
     check(&outcomes());
-    let later = vec![(BackupReply::Done.into(), "0b 01"), (Outcome::Held, "0c"), (Outcome::Abandoned, "0d")];
+    let later = vec![(BackupReply::Done.into(), "0b 01"), (Outcome::Held, "0c"), (Outcome::Abandoned, "0d"), (LargeReply::Done.into(), "0e 07")];
     check(&later);
-    has_all_kinds(&[outcomes(), data::outcomes(), later].concat(), 0, 13);
+    has_all_kinds(&[outcomes(), data::outcomes(), later].concat(), 0, 14);
     has_all_kinds(&outcomes()[10..], 1, 11);
 }
 
