@@ -101,6 +101,8 @@ pub struct Limits {
     pub allows_cuts: bool,
     /// Whether a unit may move a collection to another slot without reading it.
     pub allows_moves: bool,
+    /// Whether a unit that exceeds these limits moves to the bulk lane instead of being refused.
+    pub escalates: bool,
     /// Whether these are the limits of the bulk lane.
     pub is_bulk: bool,
 }
@@ -121,6 +123,7 @@ impl Limits {
         passes: 1000,
         allows_cuts: false,
         allows_moves: false,
+        escalates: false,
         is_bulk: false,
     };
 
@@ -131,6 +134,7 @@ impl Limits {
         read_rows: 32_768,
         edited_rows: 8192,
         result_bytes: 4 << 20,
+        escalates: true,
         ..Self::ONE_ENTRY
     };
 
@@ -152,6 +156,7 @@ impl Limits {
             passes: 1000,
             allows_cuts: true,
             allows_moves: true,
+            escalates: false,
             is_bulk: true,
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use haystack_resp::limits::SCRIPT_BYTES_MAX;
+use haystack_resp::limits::Limits;
 use haystack_resp::script::{Call, Hash, Outcome, Scope, Supplier};
 use haystack_resp::{Limit, LimitError, Protocol, Reply};
 use mlua::chunk::ChunkMode;
@@ -45,11 +45,16 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
     lua.app_data_mut().ok_or_else(|| Error::runtime("no script is running"))
 }
 
+/// What a script may copy out of Lua at once. Its strings can be repeated, but should not take more than its memory.
+fn budget(limits: &Limits) -> Budget {
+    Budget::new(limits.result_bytes.min(2 * limits.script_bytes))
+}
+
 /// Runs a command for the script. Returns the reply, and whether it is an error. An error without a reply means that the
 /// script is interrupted.
 fn redis_call(lua: &Lua, arguments: &[Value], supplier: &Supplier) -> Result<(Value, bool)> {
-    let words = Budget::new().words(arguments)?;
     let mut running = running(lua)?;
+    let words = budget(running.scope.limits()).words(arguments)?;
     let reply = match words {
         _ if running.scope.is_interrupted() => Reply::Nil,
         Some(words) => running.scope.call_with(&words, supplier),
@@ -92,25 +97,25 @@ fn strip_shebang(source: &[u8]) -> std::result::Result<(&[u8], bool), String> {
 }
 
 /// Why a script was aborted.
-fn explain(error: &Error) -> LimitError {
+fn explain(error: &Error, limits: &Limits) -> LimitError {
     match error {
-        Error::MemoryError(_) => out_of_memory(),
-        Error::CallbackError { cause, .. } => explain(cause),
+        Error::MemoryError(_) => out_of_memory(limits),
+        Error::CallbackError { cause, .. } => explain(cause, limits),
         Error::RuntimeError(text) => Limit::Internal.abort(text),
         other => other.downcast_ref::<LimitError>().cloned().unwrap_or_else(|| Limit::Internal.abort(other)),
     }
 }
 
-fn out_of_memory() -> LimitError {
-    Limit::ScriptMemory.abort(format_args!("it used more than {} MiB of memory", SCRIPT_BYTES_MAX >> 20))
+fn out_of_memory(limits: &Limits) -> LimitError {
+    Limit::ScriptMemory.abort(format_args!("it used more than {} MiB of memory", limits.script_bytes >> 20))
 }
 
 /// The reason to abort a script that has raised this value, if Redis has no such error.
-fn fatal(problem: &Value) -> Option<LimitError> {
+fn fatal(problem: &Value, limits: &Limits) -> Option<LimitError> {
     match problem {
         // Native functions return the errors that scripts may catch, and raise only the others.
-        Value::Error(error) => Some(explain(error)),
-        Value::String(text) if *text == "not enough memory" => Some(out_of_memory()),
+        Value::Error(error) => Some(explain(error, limits)),
+        Value::String(text) if *text == "not enough memory" => Some(out_of_memory(limits)),
         _ => None,
     }
 }
@@ -138,7 +143,7 @@ impl Interpreter {
     /// # Errors
     /// If there is no memory for it.
     pub fn new(supplier: Rc<Supplier>) -> std::result::Result<Self, LimitError> {
-        Self::try_new(supplier).map_err(|error| explain(&error))
+        Self::try_new(supplier).map_err(|error| explain(&error, &Limits::default()))
     }
 
     fn try_new(supplier: Rc<Supplier>) -> Result<Self> {
@@ -166,8 +171,8 @@ impl Interpreter {
         };
         native.set("set_protocol", lua.create_function(set_protocol)?)?;
         let aborts = |lua: &Lua, problem: Value| {
-            let abort = &mut running(lua)?.abort;
-            *abort = abort.take().or_else(|| fatal(&problem));
+            let Running { abort, scope, .. } = &mut *running(lua)?;
+            *abort = abort.take().or_else(|| fatal(&problem, scope.limits()));
             Ok(abort.is_some())
         };
         native.set("aborts", lua.create_function(aborts)?)?;
@@ -180,7 +185,9 @@ impl Interpreter {
     /// # Errors
     /// The reason why the script was aborted. An aborted script has no effect.
     pub fn run(&mut self, call: Call) -> std::result::Result<Outcome, LimitError> {
-        self.try_run(call).map_err(|error| explain(&error))
+        let limits = *call.scope.limits();
+        library::LENGTH_MAX.set(limits.result_bytes.min(limits.script_bytes));
+        self.try_run(call).map_err(|error| explain(&error, &limits))
     }
 
     /// Whether earlier scripts have left so much behind that the next script would not have its full memory.
@@ -224,9 +231,9 @@ impl Interpreter {
         }
         let reply = match result? {
             _ if running.scope.is_interrupted() => Reply::Nil,
-            (true, value) => {
-                memory::convert(&self.lua, 0, || Budget::new().reply(&value, running.protocol, 0))??
-            }
+            (true, value) => memory::convert(&self.lua, 0, || {
+                budget(running.scope.limits()).reply(&value, running.protocol, 0)
+            })??,
             (false, Value::Table(error)) => {
                 let (text, line) =
                     (error.raw_get::<LuaString>(1)?.to_string_lossy(), error.raw_get::<String>(2)?);
@@ -243,7 +250,9 @@ impl Interpreter {
             // Lua does not call the error handler when it runs out of memory.
             (false, problem) => {
                 let overflow = || Limit::ScriptMemory.abort("it overflowed Lua's stack");
-                return Err(Error::external(fatal(&problem).unwrap_or_else(overflow)));
+                return Err(Error::external(
+                    fatal(&problem, running.scope.limits()).unwrap_or_else(overflow),
+                ));
             }
         };
         Ok(running.scope.finish(&reply, protocol))

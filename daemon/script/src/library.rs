@@ -1,13 +1,20 @@
 //! What the Lua libraries that are written in Rust have in common: their arguments, results and errors.
 
+use std::cell::Cell;
+
 use haystack_resp::Limit;
-use haystack_resp::limits::RESULT_BYTES_MAX;
+use haystack_resp::limits::Limits;
 use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
 /// The maximum nesting of decoded tables, as in Redis's `cjson`.
 pub(crate) const DEPTH_MAX: usize = 1000;
 /// The most values that one call returns. Each occupies a slot of a Lua stack, whose size is limited.
 pub(crate) const RESULTS_MAX: usize = 4000;
+
+thread_local! {
+    /// The longest string that a library may build for the running script.
+    pub(crate) static LENGTH_MAX: Cell<usize> = const { Cell::new(Limits::ONE_ENTRY.result_bytes) };
+}
 
 #[derive(Debug)]
 pub(crate) enum Error {
@@ -40,10 +47,11 @@ pub(crate) fn too_deep() -> Error {
 
 /// Checks the length of a string under construction, which is outside Lua's memory and therefore needs its own limit.
 pub(crate) fn check_length(bytes: usize) -> Result<(), Error> {
-    if bytes <= RESULT_BYTES_MAX {
+    let limit = LENGTH_MAX.get();
+    if bytes <= limit {
         return Ok(());
     }
-    Err(over_limit(&format!("the result is longer than {RESULT_BYTES_MAX} bytes")))
+    Err(over_limit(&format!("the result is longer than {limit} bytes")))
 }
 
 /// The arguments of a call. As in Lua, their positions start at 1, and strings and numbers convert to each other.

@@ -1,7 +1,6 @@
 //! Converts between Lua's values and replies, by the rules of Redis.
 
 use bytes::{Bytes, BytesMut};
-use haystack_resp::limits::RESULT_BYTES_MAX;
 use haystack_resp::{Limit, Protocol, Reply};
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
@@ -77,21 +76,23 @@ pub(crate) fn from_reply(lua: &Lua, reply: &Reply, protocol: Protocol) -> Result
 
 /// Bytes that may still be copied out of Lua. Repeated references to one string or table could otherwise expand without
 /// bound.
-pub(crate) struct Budget(usize);
+pub(crate) struct Budget {
+    limit: usize,
+    spent: usize,
+}
 
 impl Budget {
-    pub(crate) const fn new() -> Self {
-        Self(RESULT_BYTES_MAX)
+    pub(crate) const fn new(limit: usize) -> Self {
+        Self { limit, spent: 0 }
     }
 
     fn take(&mut self, bytes: usize) -> Result<()> {
-        let exceeded = || {
-            mlua::Error::external(
-                Limit::DataSize.abort(format!("its reply or its arguments exceed {RESULT_BYTES_MAX} bytes")),
-            )
-        };
-        self.0 = self.0.checked_sub(bytes).ok_or_else(exceeded)?;
-        Ok(())
+        self.spent += bytes;
+        if self.spent <= self.limit {
+            return Ok(());
+        }
+        let reason = format!("its reply or its arguments exceed {} bytes", self.limit);
+        Err(mlua::Error::external(Limit::DataSize.abort(reason)))
     }
 
     fn copy(&mut self, bytes: &[u8]) -> Result<Bytes> {

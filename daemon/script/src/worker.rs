@@ -11,7 +11,7 @@ use std::process::ExitStatus;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use haystack_resp::limits::SCRIPT_TIME_MAX;
+use haystack_resp::limits::Limits;
 use haystack_resp::script::{Batch, Demand, Outcomes, Supply};
 use haystack_resp::{Limit, LimitError};
 use nix::libc;
@@ -29,8 +29,8 @@ const LENGTH_BYTES: usize = 4;
 const READ_BYTES: usize = 64 << 10;
 /// A batch starts no further script after this CPU time, so that slow scripts do not hold back the finished ones.
 const BATCH_TIME_MAX: Duration = Duration::from_millis(5);
-/// The maximum size of a batch's outcomes. It leaves room for the largest reply plus all of a script's writes.
-const OUTCOMES_BYTES_MAX: usize = 128 << 20;
+/// A batch's outcomes may have this many bytes in addition to the reply and the writes of its last script.
+const OUTCOMES_SLACK_BYTES: usize = 64 << 20;
 /// The CPU timer's signal. Its default action ends the process without a core dump (signal(7)).
 const TIME_SIGNAL: Signal = Signal::SIGVTALRM;
 /// Signals that are meant for the daemon. A worker blocks them, and exits when its standard input closes.
@@ -113,19 +113,20 @@ pub fn encode_supply(supply: &Supply) -> Vec<u8> {
 ///
 /// # Errors
 /// If the bytes are not a report. The worker must not be used again.
-pub fn decode_report(bytes: &[u8]) -> io::Result<Option<Report>> {
+pub fn decode_report(bytes: &[u8], limits: &Limits) -> io::Result<Option<Report>> {
+    let len_max = limits.result_bytes + limits.written_bytes() + OUTCOMES_SLACK_BYTES;
     let Some((len, body)) = bytes.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*len) as usize {
-        len if len > OUTCOMES_BYTES_MAX || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
+        len if len > len_max || body.len() > len => Err(io::ErrorKind::InvalidData.into()),
         len if body.len() < len => Ok(None),
         _ => postcard::from_bytes(body).map(Some).map_err(|_| io::ErrorKind::InvalidData.into()),
     }
 }
 
 /// Explains why a script was aborted, given its worker's exit status.
-pub fn explain_exit(status: ExitStatus) -> LimitError {
+pub fn explain_exit(status: ExitStatus, limits: &Limits) -> LimitError {
     if status.signal() == Some(TIME_SIGNAL as i32) {
-        Limit::ScriptTime.abort(format!("it ran for more than {} ms", SCRIPT_TIME_MAX.as_millis()))
+        Limit::ScriptTime.abort(format!("it ran for more than {} ms", limits.script_time.as_millis()))
     } else {
         Limit::Internal.abort(format!("its interpreter ended ({status})"))
     }
@@ -155,6 +156,13 @@ fn run_batch(
             && cpu_before.zip(cpu_time()).is_none_or(|(before, now)| before + BATCH_TIME_MAX < now)
     };
     batch.run(|call| {
+        // A bulk batch holds one transaction. Sending its keys again would take longer than preparing each script.
+        if call.scope.limits().is_bulk
+            && armed_limit.take().is_some()
+            && let Err(error) = interpreter.tidy()
+        {
+            return Some(Err(error));
+        }
         if armed_limit.is_some() && (is_late() || interpreter.needs_tidying()) {
             return None;
         }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 use super::admin::SlotRange;
 use super::backup::BackupReply;
-use super::large::LargeReply;
 use super::data::Response;
+use super::large::LargeReply;
 use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 pub use borrowed::{BorrowedChange, BorrowedExpect, BorrowedWrite};

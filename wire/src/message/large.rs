@@ -126,9 +126,11 @@ impl Step {
         const OVERHEAD: usize = 40;
         let bytes = match self {
             Self::Change(Change::Put { value, .. }) => OVERHEAD + key.len() + value.len(),
-            Self::Change(Change::Edit(edit)) => {
-                edit.rows.iter().filter_map(|row| Some(OVERHEAD + row.subkey.len() + row.value.as_ref()?.len())).sum()
-            }
+            Self::Change(Change::Edit(edit)) => edit
+                .rows
+                .iter()
+                .filter_map(|row| Some(OVERHEAD + row.subkey.len() + row.value.as_ref()?.len()))
+                .sum(),
             Self::Fragment { bytes, .. } if self.locks() => bytes.len(),
             _ => 0,
         };

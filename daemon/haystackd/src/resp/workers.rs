@@ -86,7 +86,7 @@ impl Worker {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
-            if let Some(report) = haystack_script::decode_report(&self.response)? {
+            if let Some(report) = haystack_script::decode_report(&self.response, &Default::default())? {
                 (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
                 return Ok(Some(report));
             }
@@ -98,7 +98,7 @@ impl Worker {
         let status = self.process.kill().and_then(|()| self.process.wait());
         status.map_or_else(
             |error| Limit::Internal.abort(format!("its interpreter is lost: {error}")),
-            haystack_script::explain_exit,
+            |status| haystack_script::explain_exit(status, &Default::default()),
         )
     }
 }

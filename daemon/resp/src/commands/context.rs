@@ -5,6 +5,8 @@ use std::time::Duration;
 use haystack_wire::database::Database;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::parse_number;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::message::rows::ROW_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
 use super::float::parse_double;
@@ -21,6 +23,8 @@ pub(crate) struct Context {
     pub(crate) database: Database,
     /// Whether the cluster's feature level allows collections, databases and pub/sub.
     pub(crate) has_collections: bool,
+    /// Whether it allows values above [`VALUE_LIMIT`].
+    pub(crate) has_large_values: bool,
     /// Whether the client uses the cluster port, which has only database 0.
     pub(crate) is_cluster: bool,
 }
@@ -28,7 +32,14 @@ pub(crate) struct Context {
 impl Context {
     /// Checks the length of a value or an element.
     pub(crate) fn check_value(self, bytes: usize) -> Result<(), Reply> {
-        if bytes > self.value_limit { Err(value_too_long(bytes, self.value_limit)) } else { Ok(()) }
+        let fits = bytes <= self.value_limit && (bytes <= VALUE_LIMIT || self.has_large_values);
+        if fits { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
+    }
+
+    /// The most bytes in the row of a stream's entry.
+    pub(crate) fn entry_limit(self) -> usize {
+        let growth = if self.has_large_values { self.value_limit.saturating_sub(VALUE_LIMIT) } else { 0 };
+        ROW_BYTES_MAX + 2 * growth
     }
 
     /// Refuses a command that needs collections, databases or pub/sub before the cluster allows them.
@@ -78,16 +89,23 @@ pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
     }
 }
 
+#[cold]
 fn value_too_long(bytes: usize, limit: usize) -> Reply {
-    let setting = if bytes <= VALUE_LIMIT {
+    if bytes <= limit {
+        return Limit::ValueSize.error(format!(
+            "ERR string exceeds maximum allowed size ({bytes} > {VALUE_LIMIT} bytes). Longer ones need feature level 5: \
+             upgrade all daemons, then run `haystackctl upgrade finalize`"
+        ));
+    }
+    let setting = if bytes <= LARGE_VALUE_LIMIT {
         "Alternatively, set `value_limit` in the config of all daemons and restart them; it can be up to"
     } else {
         "No setting allows this size, since `value_limit` is at most"
     };
     Limit::ValueSize.error(format!(
         "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
-         {setting} {}KiB",
-        VALUE_LIMIT >> 10
+         {setting} {}MiB",
+        LARGE_VALUE_LIMIT >> 20
     ))
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser};
 
 use super::context::Context;
@@ -22,7 +22,7 @@ impl<'de> Deserialize<'de> for Request {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let (words, context) = <(Vec<Bytes>, Context)>::deserialize(deserializer)?;
         if !words.is_empty()
-            && context.value_limit <= VALUE_LIMIT
+            && context.value_limit <= LARGE_VALUE_LIMIT
             && context.database.number() < Database::COUNT
             && let Ok(Command { kind: Kind::Data(definition), .. }) = Command::of(&words)
             && matches!(definition.form, Form::Function(_))

@@ -5,8 +5,8 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use haystack_wire::codec::{Reader, put_bytes, put_varint};
 use haystack_wire::database::{Database, reserved_prefix};
-use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Action, Feed, Op, Transaction};
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
@@ -139,7 +139,7 @@ impl Publication {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
-        let bytes = |reader: &mut Reader<'_>| reader.bytes(VALUE_LIMIT, "publication").ok();
+        let bytes = |reader: &mut Reader<'_>| reader.bytes(LARGE_VALUE_LIMIT, "publication").ok();
         if *reader.rest().first()? != EVENT_TAG {
             let channel = Topic::decode(reader).filter(|topic| topic.kind != TopicKind::Pattern)?;
             return Some(Self::Message(Message { channel, payload: bytes(reader)? }));
@@ -185,14 +185,15 @@ pub(crate) fn messages_of(post: &Bytes) -> impl Iterator<Item = Message> {
 pub(crate) fn add_post(
     transaction: &mut Transaction,
     publications: &[(Database, Publication)],
+    limit_bytes: usize,
 ) -> Result<(), LimitError> {
     let Some(&(database, _)) = publications.first() else { return Ok(()) };
     let mut payload = Vec::new();
     publications.iter().for_each(|(_, publication)| publication.encode(&mut payload));
-    if payload.len() > VALUE_LIMIT {
+    if payload.len() > limit_bytes {
         return Err(Limit::DataSize.error(format!(
             "ERR the messages and keyspace notifications of one command, transaction or script have {} bytes, and the \
-             maximum is {VALUE_LIMIT}; split it",
+             maximum is {limit_bytes}; split it",
             payload.len()
         )));
     }
@@ -222,7 +223,7 @@ mod tests {
             Database::all().flat_map(|one| Database::all().map(move |other| (one, other)))
         {
             let mut transaction = Transaction::single(writer.key(&"k".into()), Action::Delete);
-            add_post(&mut transaction, &[(publisher, Publication::Message(message.clone()))]).unwrap();
+            add_post(&mut transaction, &[(publisher, Publication::Message(message.clone()))], 100).unwrap();
             let (key, _, post) = transaction.post().unwrap();
             assert_eq!(transaction.home().unwrap().0, key);
             assert_eq!(

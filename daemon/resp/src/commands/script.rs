@@ -25,10 +25,7 @@ use super::stateless;
 use super::table::{Command, Kind, Local, unsupported};
 pub use super::view::Supply;
 use super::view::{Effects, Listing, View};
-use crate::limits::{
-    SCRIPT_BYTES_MAX, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX,
-    SCRIPT_TIME_MAX,
-};
+use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::{OK, Protocol, Reply};
 use crate::protocol::words;
@@ -39,6 +36,12 @@ use guesses::{Guess, Guesser};
 
 /// A batch stops growing at this size, and stops running once its outcomes have this size.
 const BATCH_BYTES_MAX: usize = 256 << 10;
+/// The same in the bulk lane. Each batch of a transaction carries all its keys, so there must be few.
+const BULK_BATCH_BYTES_MAX: usize = 32 << 20;
+
+const fn batch_bytes(limits: &Limits) -> usize {
+    if limits.is_bulk { BULK_BATCH_BYTES_MAX } else { BATCH_BYTES_MAX }
+}
 
 /// The SHA-1 hash that identifies a script. It is displayed in lowercase hexadecimal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -124,15 +127,18 @@ impl Call {
 
     /// The CPU time that the script may use.
     pub fn time_limit(&self) -> Duration {
-        SCRIPT_TIME_MAX + SCRIPT_STEP_TIME * self.input_steps() as u32
+        self.scope.limits().script_time + SCRIPT_STEP_TIME * self.input_steps() as u32
     }
 
     /// The bytes of memory that the script may use.
     pub fn memory_limit(&self) -> usize {
-        SCRIPT_BYTES_MAX + SCRIPT_STEP_BYTES * self.input_steps()
+        self.scope.limits().script_bytes + SCRIPT_STEP_BYTES * self.input_steps()
     }
 
     fn input_steps(&self) -> usize {
+        if self.scope.limits().is_bulk {
+            return 0;
+        }
         let bytes = self.scope.view.read_bytes()
             + self.scope.view.written_bytes()
             + self.arguments.iter().map(Bytes::len).sum::<usize>();
@@ -202,12 +208,16 @@ impl Batch {
     pub(crate) fn add<'a>(
         &mut self,
         view: &View,
-        undeclared: impl Iterator<Item = &'a Bytes>,
+        mut undeclared: impl Iterator<Item = &'a Bytes>,
         mut calls: impl Iterator<Item = Call>,
     ) -> usize {
-        let (mut part, mut added) = (View::journaled(), Vec::new());
+        let (mut part, mut added) = (View::journaled(view.limits), Vec::new());
         part.outbox = view.outbox.emptied();
-        while self.has_room()
+        if view.limits.is_bulk {
+            // These are most of the keys, and a view takes keys fastest in ascending order.
+            undeclared.by_ref().for_each(|key| _ = part.borrow_key(view, key));
+        }
+        while self.bytes < batch_bytes(&view.limits)
             && let Some(call) = calls.next()
         {
             self.sources.entry(call.hash).or_insert_with(|| {
@@ -221,6 +231,10 @@ impl Batch {
         }
         self.bytes += undeclared.map(|key| part.borrow_key(view, key)).sum::<usize>();
         self.bytes += part.borrow_listings(view);
+        if view.limits.is_bulk {
+            // The scripts of other jobs must not wait for these.
+            self.bytes = self.bytes.max(BATCH_BYTES_MAX);
+        }
         let count = added.len();
         self.sequences.push((part, added));
         count
@@ -231,11 +245,15 @@ impl Batch {
     pub fn run(self, mut run: impl FnMut(Call) -> Option<Result<Outcome, LimitError>>) -> Outcomes {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for (mut view, calls) in self.sequences {
+            let bytes_max = batch_bytes(&view.limits);
             for mut call in calls {
                 call.source = self.sources.get(&call.hash).cloned().unwrap_or_default();
                 view.seed = call.scope.seed;
+                if view.limits.is_bulk {
+                    call.scope.guesser.allow_for(view.read_bytes() + words::size_of_words(&call.arguments));
+                }
                 call.scope.view = view;
-                match (bytes < BATCH_BYTES_MAX).then_some(call).and_then(&mut run) {
+                match (bytes < bytes_max).then_some(call).and_then(&mut run) {
                     Some(Ok(mut outcome)) => {
                         bytes += outcome.reply.as_ref().map_or(0, Bytes::len) + outcome.effects.bytes();
                         view = std::mem::take(&mut outcome.view);
@@ -276,6 +294,11 @@ impl Scope {
 
     fn check_channel(&self, channel: &Topic) -> Result<(), Reply> {
         channel.check(&self.user.0, &self.user.1)
+    }
+
+    /// The limits of the script's lane.
+    pub const fn limits(&self) -> &Limits {
+        &self.view.limits
     }
 
     /// Whether the script must stop, because a command was refused or needs more data. Its reply will be discarded.
@@ -356,6 +379,10 @@ impl Scope {
         if self.view.misses.count == misses_before {
             return reply;
         }
+        // The misses lie outside Lua's memory, and need their own bound.
+        if self.view.misses.bytes() > self.view.limits.script_bytes {
+            return self.view.interrupt();
+        }
         match self.guesser.guess(self.guessing, words) {
             Guess::Stop => self.view.interrupt(),
             Guess::Keep => reply,
@@ -400,6 +427,7 @@ mod tests {
             value_limit: 1 << 20,
             database: Database::default(),
             has_collections: true,
+            has_large_values: true,
             is_cluster: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);

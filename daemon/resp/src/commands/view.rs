@@ -1,7 +1,9 @@
 //! A private, partial copy of the store, on which commands are evaluated (docs/internals/collections.md#partial-views).
 
+mod bounds;
 mod cells;
 mod collection;
+mod cuts;
 mod fates;
 mod journal;
 mod listings;
@@ -17,15 +19,17 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Action, Expiry, Item, Op, TRANSACTION_BYTES_MAX, UNCOMMITTED};
-use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, Index, RowState, Select, Type};
+use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
+use haystack_wire::message::rows::{Base, Edit, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
 
-use crate::protocol::limit::Limit;
+use crate::limits::Limits;
 use crate::protocol::reply::{Reply, WRONG_TYPE};
+pub(crate) use bounds::over_limit;
 use cells::Cells;
-pub(crate) use collection::{Collection, check_edited_rows, check_read_rows, over_limit, row_bytes};
+pub(crate) use collection::{Collection, row_bytes};
+use cuts::Removal;
 pub(crate) use fates::{Fate, Fates};
 pub(crate) use journal::Effects;
 pub(crate) use listings::{Listed, Listing, Listings};
@@ -35,10 +39,6 @@ use pending::{Pending, RowChange};
 pub(crate) use stored::Stored;
 pub use supply::Supply;
 
-/// Bytes of all values that may be written to one view. This bounds its memory, and the time of repeated appends.
-const WRITTEN_BYTES_MAX: usize = 64 << 20;
-/// How often rows may be read or written in one view. This bounds the time of an evaluation.
-const WORK_MAX: u64 = 1_000_000;
 /// Copying or comparing this many bytes counts as the work of one row.
 const BYTES_PER_WORK: u64 = 256;
 
@@ -65,7 +65,9 @@ impl From<Item> for Entry {
 struct Draft {
     /// The key that holds the stored rows, unless the collection is new.
     origin: Option<Bytes>,
+    /// What is known of the stored rows that the cuts have left.
     stored: Arc<Stored>,
+    cuts: Vec<Removal>,
     metadata: Bytes,
     pending: [Pending; 2],
     /// The result of [`Stored::implied_names`], once a command has needed it.
@@ -78,6 +80,7 @@ impl Draft {
         Box::new(Self {
             origin,
             stored,
+            cuts: Vec::new(),
             metadata,
             pending: Default::default(),
             implied_names: OnceLock::new(),
@@ -188,6 +191,7 @@ enum Write {
     Clear(Type),
     Metadata(Bytes),
     Row(Index, Bytes, RowChange),
+    Cut(Box<Removal>),
 }
 
 impl Write {
@@ -198,6 +202,7 @@ impl Write {
             Self::Row(_, subkey, change) => {
                 size_of::<Self>() + subkey.len() + change.value.as_ref().map_or(0, Bytes::len)
             }
+            Self::Cut(removal) => removal.bytes(),
             Self::Expire(_) | Self::Delete | Self::Clear(_) => 0,
         }
     }
@@ -205,6 +210,7 @@ impl Write {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct View {
+    pub(crate) limits: Limits,
     cells: Cells,
     pub(crate) listings: Listings,
     pub(crate) misses: Misses,
@@ -240,11 +246,11 @@ const fn key_work(key: &[u8]) -> u64 {
     key.len() as u64 / (8 * BYTES_PER_WORK)
 }
 
-fn exhausted() -> Reply {
-    Limit::DataSize.error("ERR the transaction or script reads or writes too much data")
-}
-
 impl View {
+    pub(crate) fn new(limits: Limits) -> Self {
+        Self { limits, ..Self::default() }
+    }
+
     /// Adds the stored state of any key.
     pub(crate) fn load_read(
         &mut self,
@@ -321,12 +327,12 @@ impl View {
     /// Counts work on rows and bytes, and fails if the view has exceeded its limits.
     pub(crate) fn spend(&mut self, rows: u64, bytes: u64) -> Result<(), Reply> {
         self.work += rows + bytes / BYTES_PER_WORK;
-        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
+        if self.is_exhausted() { Err(self.exhausted()) } else { Ok(()) }
     }
 
     pub(crate) fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Reply> {
         self.apply(key, Write::Put(value, expiry));
-        if self.is_exhausted() { Err(exhausted()) } else { Ok(()) }
+        if self.is_exhausted() { Err(self.exhausted()) } else { Ok(()) }
     }
 
     /// Changes the expiry of a key that exists. A string's value must have been read, since it is written again.
@@ -348,13 +354,13 @@ impl View {
         let expiry = ttl_ms.map_or(Expiry::Never, Expiry::After);
         let Some(kind) = kind else { return self.put(to, value, expiry) };
         let mut source = self.collection(from.clone(), kind)?;
-        let rows: u64 = Index::ALL.into_iter().map(|index| source.rows(index)).sum();
+        source.check_edited(source.len())?;
+        let commit_bytes = source.view.limits.commit_bytes;
         // Pending changes may have removed most of the stored bytes.
-        let is_long = source.stored_bytes() > TRANSACTION_BYTES_MAX as u64 && !source.view.is_written(from);
-        if rows > EDITED_ROWS_MAX as u64 || is_long {
+        if source.stored_bytes() > commit_bytes as u64 && !source.view.is_written(from) {
             return Err(over_limit(&format!(
-                "copy too many elements: the maximum is {EDITED_ROWS_MAX}, half as many of a sorted set, and \
-                 {TRANSACTION_BYTES_MAX} bytes; RENAME has no limit if both keys have the same {{hash tag}}"
+                "copy too many elements: the maximum is {commit_bytes} bytes; RENAME has no limit if both keys have \
+                 the same {{hash tag}}"
             )));
         }
         let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
@@ -369,9 +375,9 @@ impl View {
         Ok(())
     }
 
-    /// Moves a key that exists to another name. Within a slot, a collection's rows stay where they are.
+    /// Moves a key that exists to another name. The rows of a collection are not read if the replicas can move them.
     pub(crate) fn rename(&mut self, from: &Bytes, to: &Bytes) -> Result<(), Reply> {
-        if self.draft_mut(from).is_some() && slot_of(from) == slot_of(to) {
+        if self.draft_mut(from).is_some() && (self.limits.allows_moves || slot_of(from) == slot_of(to)) {
             self.apply(to, Write::Take(from.clone()));
         } else {
             self.copy(from, to)?;
@@ -423,7 +429,8 @@ impl View {
             (Write::Row(index, subkey, change), Some(draft)) => {
                 draft.pending[index as usize].set(subkey, change)
             }
-            (Write::Metadata(_) | Write::Row(..), None) => return,
+            (Write::Cut(removal), Some(draft)) => self.work += draft.cut(*removal),
+            (Write::Metadata(_) | Write::Row(..) | Write::Cut(_), None) => return,
         }
         cell.is_written = true;
         if let Some(entry) = &mut cell.entry {
@@ -454,7 +461,7 @@ impl View {
 
     /// Whether the view has exceeded its limits, and ignores writes. It must not be committed then.
     pub(crate) const fn is_exhausted(&self) -> bool {
-        self.written_bytes > WRITTEN_BYTES_MAX || self.work > WORK_MAX
+        self.written_bytes > self.limits.written_bytes() || self.work > self.limits.work()
     }
 
     /// The net changes. A new expiry is written with the value, so that it changes the version.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::large::LEVEL_LARGE;
 
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
@@ -111,6 +112,7 @@ impl Shared {
             value_limit: self.config.value_limit,
             database,
             has_collections: self.backend.has_collections,
+            has_large_values: self.node_level >= LEVEL_LARGE,
             is_cluster: false,
         }
     }

@@ -300,7 +300,11 @@ impl Executor {
         unit.ops().for_each(|op| op.add_to(&mut transaction));
         if unit.ops().any(|op| op.channel().is_some()) {
             unit.count_receivers(&mut backend.audience);
-            if let Err(error) = add_post(&mut transaction, &unit.publications()) {
+            if let Err(error) = add_post(
+                &mut transaction,
+                &unit.publications(),
+                crate::limits::Limits::ONE_ENTRY.message_bytes,
+            ) {
                 return self.finish(&unit, Err(Failure::Refused(error)));
             }
         }

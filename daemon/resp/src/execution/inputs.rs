@@ -1,18 +1,25 @@
 //! The keys and rows that a job needs, and what it has read of them.
 
+mod bulk;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::message::data::{Action, Condition, Op, Test};
-use haystack_wire::message::rows::Select;
+use haystack_wire::message::rows::{Base, Index, Select};
 
 use super::snapshot::Seen;
 use super::unit::Unit;
-use crate::commands::view::{Listings, Misses, Needs, Outbox, View};
+use crate::commands::view::{Listings, Misses, Need, Needs, Outbox, View};
+use crate::limits::Limits;
+
+/// Fewer new keys are inserted one by one.
+const MERGED_KEYS_MIN: usize = 256;
 
 #[derive(Debug, Default)]
 pub(super) struct Inputs {
+    pub(super) limits: Limits,
     /// What each attempt reads first.
     pub(super) needs: Needs,
     /// The keys that commands have missed. Scripts get these in addition to their declared keys.
@@ -23,6 +30,8 @@ pub(super) struct Inputs {
     /// The empty outbox with which each pass starts.
     pub(super) outbox: Outbox,
     pub(super) may_have_claims: bool,
+    /// The result of [`Self::bytes`] when the current read of misses began.
+    pub(super) earlier_bytes: usize,
 }
 
 /// What the read of an evaluation's misses has shown.
@@ -37,7 +46,7 @@ pub(super) enum Supplement {
 }
 
 impl Inputs {
-    pub(super) fn new(units: &[Unit]) -> Self {
+    pub(super) fn new(units: &[Unit], limits: Limits) -> Self {
         let (mut needs, mut discovered) = (Needs::new(), BTreeSet::new());
         for unit in units {
             for (key, need) in &unit.hot_keys {
@@ -55,12 +64,12 @@ impl Inputs {
                 });
             }
         }
-        Self { needs, discovered, ..Self::default() }
+        Self { limits, needs, discovered, ..Self::default() }
     }
 
     /// Keeps only the keys for which the units have queued, unless there are none.
     pub(super) fn forget_discovered(&mut self, units: &[Unit]) {
-        let queued = Self::new(units).needs;
+        let queued = Self::new(units, self.limits).needs;
         if !queued.is_empty() {
             self.needs.retain(|key, _| queued.contains_key(key));
             self.seen.retain(|key, _| queued.contains_key(key));
@@ -91,7 +100,7 @@ impl Inputs {
     }
 
     pub(super) fn view(&self) -> View {
-        let mut view = View::default();
+        let mut view = View::new(self.limits);
         view.fates = self.may_have_claims.then(Default::default);
         view.listings = self.listings.clone();
         view.outbox = self.outbox.emptied();
@@ -104,17 +113,17 @@ impl Inputs {
     /// Adds the read of an evaluation's misses.
     pub(super) fn supplement(&mut self, misses: &Misses, read: Vec<Seen>) -> Supplement {
         let (mut is_confirmed, mut changed) = (!misses.has_interrupted, None);
+        let mut added = Vec::new();
         for ((key, missed), new) in misses.needs.iter().zip(read) {
-            self.discovered.insert(key.clone());
-            let need = self.needs.entry(key.clone()).or_default();
-            need.value |= missed.value;
-            need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
             let Some(old) = self.seen.get_mut(key) else {
                 // A listing may show the key although it is gone. Another pass removes it from there.
                 is_confirmed &= new.item.is_none() && self.listings.is_empty();
-                self.seen.insert(key.clone(), new);
+                added.push((key, missed, new));
                 continue;
             };
+            let need = self.needs.entry(key.clone()).or_default();
+            need.value |= missed.value;
+            need.selects.extend(missed.selects.get(&Select::Preview).map(|ahead| (Select::Preview, *ahead)));
             if old.version() != new.version() {
                 changed = Some(key.clone());
             } else if let (Some(stored), Some(more)) = (&mut old.collection, new.collection) {
@@ -124,6 +133,7 @@ impl Inputs {
                 old.item = new.item;
             }
         }
+        self.add_keys(&misses.needs, added);
         match changed {
             Some(key) => Supplement::Conflicts(key),
             None if is_confirmed => Supplement::Confirms,
@@ -131,13 +141,37 @@ impl Inputs {
         }
     }
 
+    /// Notes the missed keys as discovered, and adds those that were read for the first time.
+    fn add_keys(&mut self, missed: &Needs, added: Vec<(&Bytes, &Need, Seen)>) {
+        // Building a tree from sorted keys and merging it is linear, whereas each insertion searches.
+        let is_merged = added.len() > MERGED_KEYS_MIN + self.seen.len() / 16;
+        let (names, needs) = (
+            missed.keys().cloned(),
+            added.iter().map(|(key, need, _)| ((*key).clone(), need.without_rows())),
+        );
+        if is_merged {
+            self.discovered.append(&mut names.collect());
+            self.needs.append(&mut needs.collect());
+        } else {
+            self.discovered.extend(names);
+            self.needs.extend(needs);
+        }
+        let seen = added.into_iter().map(|(key, _, seen)| (key.clone(), seen));
+        if is_merged { self.seen.append(&mut seen.collect()) } else { self.seen.extend(seen) }
+    }
+
     /// Whether an operation deletes a collection, or removes more of its rows than it sets.
     pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
+        let stored = || self.seen.get(key).and_then(|seen| seen.collection.as_deref());
         match action {
+            Action::Edit(edit) if edit.base == Base::Empty => stored().is_some_and(|stored| {
+                Index::ALL.into_iter().map(|index| stored.progress(index).0).sum::<u64>()
+                    > 2 * edit.rows.len() as u64
+            }),
             Action::Edit(edit) => {
                 2 * edit.rows.iter().filter(|row| row.value.is_none()).count() > edit.rows.len()
             }
-            Action::Delete => self.seen.get(key).is_some_and(|seen| seen.collection.is_some()),
+            Action::Delete => stored().is_some(),
             _ => false,
         }
     }

@@ -163,7 +163,13 @@ pub(super) struct Job {
 impl Job {
     pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>) -> Self {
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self { id, started: now, inputs: Inputs::new(&units), units, ..Self::default() };
+        let job = Self {
+            id,
+            started: now,
+            inputs: Inputs::new(&units, Default::default()),
+            units,
+            ..Self::default()
+        };
         Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 

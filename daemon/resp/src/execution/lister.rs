@@ -12,7 +12,6 @@ use super::backend::{Backend, Failure};
 use super::keyspace::Keyspace;
 use super::scan::{Goal, Walk};
 use crate::commands::view::{Listed, Listing, Listings};
-use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
@@ -27,6 +26,7 @@ pub(super) struct Lister {
     current: Option<(Listing, Walk)>,
     /// How many pages to read after the current one, once the scan is known to have more.
     pages_ahead: Option<usize>,
+    bytes_max: usize,
 }
 
 /// The words are checked again, since they may come from an untrusted interpreter.
@@ -60,8 +60,8 @@ fn listed(reply: &Reply) -> Result<Listed, Failure> {
 }
 
 impl Lister {
-    pub(super) const fn new(waiting: BTreeSet<Listing>) -> Self {
-        Self { waiting, current: None, pages_ahead: None }
+    pub(super) const fn new(waiting: BTreeSet<Listing>, bytes_max: usize) -> Self {
+        Self { waiting, current: None, pages_ahead: None, bytes_max }
     }
 
     /// The memory of the unfinished listing.
@@ -97,7 +97,7 @@ impl Lister {
                 }
             };
             match walk(&next, backend) {
-                Ok(walk) => self.current = Some((next, walk)),
+                Ok(walk) => self.current = Some((next, walk.with_bytes_max(self.bytes_max))),
                 Err(error) => results.insert(next, listed(&error)?),
             }
         }
@@ -112,7 +112,7 @@ impl Lister {
         let Some((listing, walk)) = self.current.take() else { return Ok(None) };
         let result = listed(&walk.finish(&mut backend.cursors.write()))?;
         let next = match &result {
-            Listed::Page { cursor, .. } if cursor != "0" && results.bytes < RESULT_BYTES_MAX / 2 => {
+            Listed::Page { cursor, .. } if cursor != "0" && results.bytes < self.bytes_max / 2 => {
                 // Counting visits all results, so it must not happen for listings that end without a request.
                 let ahead = self.pages_ahead.unwrap_or_else(|| PAGES_AHEAD * results.pages_like(&listing));
                 self.pages_ahead = ahead.checked_sub(1);

@@ -81,6 +81,7 @@ pub(crate) struct Walk {
     /// The names for the reply, or the stored keys that a flush deletes next.
     keys: Vec<Bytes>,
     pub(crate) bytes: usize,
+    bytes_max: usize,
     count: i64,
 }
 
@@ -114,8 +115,14 @@ impl Walk {
             totals_before: (0, 0, 0),
             keys: Vec::new(),
             bytes: 0,
+            bytes_max: RESULT_BYTES_MAX,
             count: 0,
         })
+    }
+
+    /// Sets the most bytes that the names may count for.
+    pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
+        Self { bytes_max, ..self }
     }
 
     /// A walk that deletes these keys, and the claims on them.
@@ -352,12 +359,12 @@ impl Walk {
 
     fn check_size(&mut self) -> Result<(), Failure> {
         match self.goal {
-            _ if self.bytes <= RESULT_BYTES_MAX / 2 => {}
+            _ if self.bytes <= self.bytes_max / 2 => {}
             Goal::Scan(_) => self.goal = Goal::Scan(0),
-            _ if self.bytes <= RESULT_BYTES_MAX => {}
+            _ if self.bytes <= self.bytes_max => {}
             _ => {
                 return Err(
-                    Limit::DataSize.error(format!("ERR the keys exceed {RESULT_BYTES_MAX} bytes; use SCAN"))
+                    Limit::DataSize.error(format!("ERR the keys exceed {} bytes; use SCAN", self.bytes_max))
                 );
             }
         }

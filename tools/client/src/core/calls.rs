@@ -25,8 +25,8 @@ use haystack_wire::slot::slot_of;
 use super::coordinator::Coordinator;
 use super::data::{self, Absences, Answer, Completion, EXECUTE_OVERHEAD, Invalid, Request};
 use super::forward::{Forward, answer_in};
-use super::operation::Work;
 use super::large::{LargeStep, Run};
+use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
 use super::participants::{Part, Participants};
 use super::{Client, Limits, OpId};
@@ -116,7 +116,8 @@ impl Data {
     /// Whether the leader is expected to answer without waiting for other clients, so that the time until the answer
     /// measures the cluster's speed.
     pub(super) fn is_prompt(&self) -> bool {
-        self.wait().is_none() && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_) | Self::LargeStep(_))
+        self.wait().is_none()
+            && !matches!(self, Self::Turn(TurnRequest::Take { .. }) | Self::Forward(_) | Self::LargeStep(_))
     }
 
     /// Whether a final refusal ends the operation even while earlier attempts are unanswered.
@@ -124,7 +125,8 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.is_reading(),
             Self::Forward(_) | Self::Resolve(_) | Self::Large(_) => false,
-            Self::LargeStep(_) | Self::Query(_)
+            Self::LargeStep(_)
+            | Self::Query(_)
             | Self::Turn(_)
             | Self::Part(_)
             | Self::Fence(..)
@@ -138,7 +140,9 @@ impl Data {
         match self {
             Self::Transaction(coordinator) => coordinator.participants.is_some(),
             Self::Part(_) | Self::Fence(..) | Self::Release(_) | Self::Turn(_) | Self::Large(_) => true,
-            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) | Self::LargeStep(_) => false,
+            Self::Forward(_) | Self::Resolve(_) | Self::Query(_) | Self::Backup(_) | Self::LargeStep(_) => {
+                false
+            }
         }
     }
 
@@ -362,9 +366,11 @@ impl Client {
                 is_inquiring: false,
                 is_resent: self.resends_payloads,
             })),
-            Request::Large(commit) => {
-                operation(Data::Large(Box::new(Run::new(*commit, self.part_size, deadline.saturating_since(now))?)))
-            }
+            Request::Large(commit) => operation(Data::Large(Box::new(Run::new(
+                *commit,
+                self.part_size,
+                deadline.saturating_since(now),
+            )?))),
             Request::Turn(request) => operation(Data::Turn(request)),
             Request::Resolve(ticket) => operation(Data::Resolve(ticket)),
             Request::Backup(request) => operation(Data::Backup(request)),

@@ -96,7 +96,9 @@ impl Run {
         let (parts, home_key) = parts::plan(commit, limit).ok_or_else(|| Error::Io {
             doing: "invalid request",
             kind: io::ErrorKind::InvalidInput,
-            reason: "a large commit needs a key, and allows each key one condition on its version and one write".into(),
+            reason:
+                "a large commit needs a key, and allows each key one condition on its version and one write"
+                    .into(),
         })?;
         let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
         Ok(Self { parts, home_key, limit, is_draining, bytes, patience, attempt: Attempt::default() })
@@ -117,7 +119,12 @@ impl Run {
 
     fn home_step(&self, parent: Option<Key>, call: &LargeCall) -> LargeStep {
         let home = slot_of(&self.home_key);
-        LargeStep { parent, share: None, slots: SlotRange { first: home, last: home }, command: call.to_command() }
+        LargeStep {
+            parent,
+            share: None,
+            slots: SlotRange { first: home, last: home },
+            command: call.to_command(),
+        }
     }
 
     /// Groups the parts by partition, and returns the `Open`.
@@ -156,7 +163,12 @@ impl Run {
         }
         unsent.extend((!staging.parts.is_empty()).then_some(share));
         let call = LargeCall::Stage { id, growth: staging.growth, is_draining: self.is_draining, parts };
-        Some(LargeStep { parent: Some(key), share: Some(share), slots: staging.share.slots, command: call.to_command() })
+        Some(LargeStep {
+            parent: Some(key),
+            share: Some(share),
+            slots: staging.share.slots,
+            command: call.to_command(),
+        })
     }
 }
 
@@ -211,7 +223,9 @@ impl Client {
             self.send_large_step(now, stage);
         }
         let Some(op) = self.ops.get_mut(key) else { return false };
-        let Some(Attempt { id, shares, next_renewal, .. }) = op.run().map(|run| &run.attempt) else { return false };
+        let Some(Attempt { id, shares, next_renewal, .. }) = op.run().map(|run| &run.attempt) else {
+            return false;
+        };
         let wake = match id {
             Some(_) => *next_renewal,
             None if shares.is_empty() => now + RESTART_PAUSE,
@@ -243,7 +257,9 @@ impl Client {
         };
         let Some(attempt) = self.run(parent).map(|run| &mut run.attempt) else { return };
         match (reply, share.map(|at| &mut attempt.shares[at].share)) {
-            (LargeReply::Opened(id), None) => (attempt.id, attempt.next_renewal) = (Some(*id), now + RENEWAL_PERIOD),
+            (LargeReply::Opened(id), None) => {
+                (attempt.id, attempt.next_renewal) = (Some(*id), now + RENEWAL_PERIOD)
+            }
             // After a split, one index would not bound the parts in both halves.
             (LargeReply::Staged(staged), Some(own)) if join(staged.slots, own.slots) != staged.slots => {
                 self.refresh_map(now);
@@ -257,7 +273,9 @@ impl Client {
                 return self.complete_data(now, parent, Ok(Answer::Executed { at: UNCOMMITTED, verdict }));
             }
             // A commit with locks waits only for commits with higher IDs, so no cycle can form.
-            (LargeReply::Locked(Some(holder)), Some(_)) if attempt.has_staged && Some(*holder) < attempt.id => {
+            (LargeReply::Locked(Some(holder)), Some(_))
+                if attempt.has_staged && Some(*holder) < attempt.id =>
+            {
                 return self.restart_large(now, parent);
             }
             (LargeReply::Locked(_), Some(_)) => return self.back_off_overloaded(now, key),
@@ -338,11 +356,18 @@ impl Client {
     }
 
     /// Cleans up after a commit's operation has ended, and returns the outcome for its caller.
-    pub(super) fn end_large(&mut self, now: Instant, run: &Run, outcome: Result<Answer, Error>) -> Result<Answer, Error> {
+    pub(super) fn end_large(
+        &mut self,
+        now: Instant,
+        run: &Run,
+        outcome: Result<Answer, Error>,
+    ) -> Result<Answer, Error> {
         let outcome = match (outcome, run.attempt.decided) {
             // The home applies a decided commit without its client, and the locks hide what is still missing. Within one
             // partition the caller may need the final version, so a timeout stays an outcome to resolve.
-            (Err(error), Some((at, _))) if error.is_definite() || run.attempt.shares.len() > 1 => Ok(committed(at)),
+            (Err(error), Some((at, _))) if error.is_definite() || run.attempt.shares.len() > 1 => {
+                Ok(committed(at))
+            }
             (outcome, _) => outcome,
         };
         if !matches!(outcome, Ok(Answer::Executed { verdict: Verdict::Then(_), .. })) {

@@ -457,7 +457,12 @@ fn requests_match_golden_bytes() {
 #[test]
 fn outcomes_match_golden_bytes() {
     check(&outcomes());
-    let later = vec![(BackupReply::Done.into(), "0b 01"), (Outcome::Held, "0c"), (Outcome::Abandoned, "0d"), (LargeReply::Done.into(), "0e 07")];
+    let later = vec![
+        (BackupReply::Done.into(), "0b 01"),
+        (Outcome::Held, "0c"),
+        (Outcome::Abandoned, "0d"),
+        (LargeReply::Done.into(), "0e 07"),
+    ];
     check(&later);
     has_all_kinds(&[outcomes(), data::outcomes(), later].concat(), 0, 14);
     has_all_kinds(&outcomes()[10..], 1, 11);

@@ -8,8 +8,8 @@ use haystack_wire::layout::sorted_set::{Scored, score_of};
 use haystack_wire::message::rows::{End, Index, Row, Type};
 
 use super::arguments;
-use super::ranks::{LARGE_READ_BYTES, Walk};
-use crate::commands::view::{Collection, View, check_read_rows};
+use super::ranks::Walk;
+use crate::commands::view::{Collection, View};
 use crate::protocol::reply::{Reply, SYNTAX};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,7 +72,9 @@ impl Source {
         view.spend(subkeys.len() as u64, 0)?;
         let mut source = self.open(view)?;
         // One range is cheaper to fetch than most of its rows separately.
-        if self.len <= source.elements_in(6 * LARGE_READ_BYTES).min(2 * subkeys.len() as u64) {
+        let bytes = source.limits().result_bytes as u64 / 8 * 3;
+        if self.len <= source.elements_in(bytes).min(source.limits().read_rows).min(2 * subkeys.len() as u64)
+        {
             source.range(Index::Names, 0..self.len)?;
         }
         let score = |value: Bytes| self.weight * if self.kind == Type::Set { 1.0 } else { score_of(&value) };
@@ -106,7 +108,7 @@ impl Operation {
 }
 
 fn union(view: &mut View, mut sources: Vec<Source>, aggregate: Aggregate) -> Result<Vec<Scored>, Reply> {
-    check_read_rows(sources.iter().map(|source| source.len).sum())?;
+    view.check_read(sources.iter().map(|source| source.len).sum())?;
     // Redis adds the scores in this order, which affects their rounding.
     sources.sort_by_key(|source| source.len);
     let mut totals = BTreeMap::new();

@@ -10,8 +10,7 @@ use haystack_wire::message::rows::{End, Index, Row, Type};
 use super::arguments::MultiPop;
 use crate::commands::context::timeout;
 use crate::commands::family::Request;
-use crate::commands::view::{Collection, View, check_edited_rows, check_read_rows, over_limit, row_bytes};
-use crate::limits::{READ_ROWS_MAX, SEARCHED_ROWS_MAX};
+use crate::commands::view::{Collection, View, over_limit, row_bytes};
 use crate::protocol::reply::Reply;
 
 /// The size of a read that costs little more than its round trip.
@@ -61,36 +60,26 @@ fn copies(kind: Type) -> u64 {
     if kind == Type::SortedSet { 2 } else { 1 }
 }
 
-/// Refuses a command that would add or remove too many elements.
-pub(super) fn check_edited(kind: Type, elements: u64) -> Result<(), Reply> {
-    check_edited_rows(elements.saturating_mul(copies(kind)))
-}
-
 /// Removes the elements that have these rows in the main index.
 pub(super) fn remove(collection: &mut Collection<'_>, rows: &[Row]) -> Result<(), Reply> {
-    let kind = collection.kind();
     if !rows.is_empty() && rows.len() as u64 == collection.len() {
         collection.clear();
         return Ok(());
     }
-    check_edited(kind, rows.len() as u64)?;
-    for row in rows {
-        if kind == Type::SortedSet {
-            collection.remove(Index::Names, names::subkey(&Scored::from_order_row(row).member));
-        }
-        collection.remove(kind.main_index(), row.subkey.clone());
-    }
+    collection.check_edited(rows.len() as u64)?;
+    rows.iter().for_each(|row| collection.remove_element(row));
     Ok(())
 }
 
-/// Removes up to `limit` elements from one end, and returns their rows in that order.
+/// Removes up to `limit` elements from one end of a list or sorted set, and returns their rows in that order.
 pub(super) fn pop(collection: &mut Collection<'_>, from: End, limit: u64) -> Result<Vec<Row>, Reply> {
     let len = collection.len();
-    if limit < len {
-        check_edited(collection.kind(), limit)?;
+    let (ranks, is_cut) = (part(0..len, from, 0, limit), limit < len && collection.prefers_cut(limit));
+    if limit < len && !is_cut {
+        collection.check_edited(limit)?;
     }
-    let rows = read(collection, part(0..len, from, 0, limit), from)?;
-    remove(collection, &rows).map(|()| rows)
+    let rows = read(collection, ranks.clone(), from)?;
+    if is_cut { collection.cut(&ranks) } else { remove(collection, &rows) }.map(|()| rows)
 }
 
 /// Pops from the first key that exists, and returns its name and the rows.
@@ -128,10 +117,10 @@ fn read_both(collection: &mut Collection<'_>, ranges: [Range<u64>; 2]) -> Result
     Ok(first?.into_iter().chain(second?).collect())
 }
 
-/// Removes ranges from a list or sorted set. `kept` must cover all other ranks.
+/// Removes ranges from a list or sorted set. They must be in ascending order or empty, and `kept` must cover all other ranks.
 ///
-/// If much is removed and little remains, the rest is written to a new collection, so that the cost does not depend on
-/// the number of removed elements.
+/// The cost of a large trim does not depend on the number of removed elements. They are cut if the lane allows that.
+/// Otherwise, if little remains, the rest is written to a new collection.
 pub(super) fn trim(
     collection: &mut Collection<'_>,
     removed: [Range<u64>; 2],
@@ -139,13 +128,19 @@ pub(super) fn trim(
 ) -> Result<(), Reply> {
     let kind = collection.kind();
     let [removed_count, kept_count] = [&removed, &kept].map(|ranges| ranges.iter().map(count).sum::<u64>());
-    let removal = check_edited(kind, removed_count);
+    if kept_count > 0 && collection.prefers_cut(removed_count) {
+        let [low, high] = removed.each_ref().map(|ranks| collection.prepare_cut(ranks));
+        low.and(high)?;
+        // Cutting the higher range first leaves the ranks of the lower one unchanged.
+        return removed.iter().rev().try_for_each(|ranks| collection.cut(ranks));
+    }
+    let removal = collection.check_edited(removed_count);
     let is_cheaper = kept_count < removed_count
         && (kept_count == 0 || removed_count > collection.elements_in(SMALL_READ_BYTES))
         && kept_count <= collection.elements_in(REWRITTEN_BYTES_MAX)
-        && check_edited(kind, kept_count).is_ok();
+        && collection.check_edited(kept_count).is_ok();
     if is_cheaper || removal.is_err() {
-        check_edited(kind, kept_count)?;
+        collection.check_edited(kept_count)?;
         let rows = read_both(collection, kept)?;
         // The kept elements may be much larger than the average.
         if removal.is_err() || row_bytes(&rows) * copies(kind) <= REWRITTEN_BYTES_MAX {
@@ -195,16 +190,16 @@ impl Walk {
         } else {
             collection.elements_in(SMALL_READ_BYTES).min(FIRST_WINDOW_ROWS)
         };
-        check_read_rows(window).map(|()| Self { from, visited: 0, skipped: 0, limit, window })
+        collection.check_read(window).map(|()| Self { from, visited: 0, skipped: 0, limit, window })
     }
 
     /// Moves towards the next row of a list that has this value. The leader compares the rows in between.
     pub(super) fn skip_to(&mut self, list: &mut Collection<'_>, value: &Bytes) -> Result<(), Reply> {
-        let start = self.visited;
+        let (start, searched_rows) = (self.visited, list.limits().searched_rows);
         while (list.elements_in(UNSKIPPED_BYTES)..self.limit).contains(&self.visited) {
-            if self.visited >= SEARCHED_ROWS_MAX {
+            if self.visited >= searched_rows {
                 return Err(over_limit(&format!(
-                    "search more than {SEARCHED_ROWS_MAX} elements; search from the other end, or shorten the list"
+                    "search more than {searched_rows} elements; search from the other end, or shorten the list"
                 )));
             }
             let count = list.mismatches(value, self.from, self.visited)?.min(self.limit - self.visited);
@@ -223,9 +218,10 @@ impl Walk {
 
     /// The next rows of the main index with their ranks, in the order of the search.
     pub(super) fn next(&mut self, collection: &mut Collection<'_>) -> Result<Option<Vec<(u64, Row)>>, Reply> {
-        let size = self.window.min(self.limit.min(READ_ROWS_MAX + self.skipped) - self.visited);
+        let size =
+            self.window.min(self.limit.min(collection.limits().read_rows + self.skipped) - self.visited);
         if size == 0 {
-            return check_read_rows(self.limit - self.skipped).map(|()| None);
+            return collection.check_read(self.limit - self.skipped).map(|()| None);
         }
         let ranks = part(0..collection.len(), self.from, self.visited, size);
         let rows = read(collection, ranks.clone(), self.from)?;

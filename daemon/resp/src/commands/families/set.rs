@@ -12,7 +12,7 @@ use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Keys::{self, Between, Counted};
 use crate::commands::family::Prefetch::{Head, Names, Preview};
 use crate::commands::family::{Definition, Request, command};
-use crate::commands::view::{Collection, View, check_edited_rows};
+use crate::commands::view::{Collection, View};
 use crate::protocol::reply::{Reply, SYNTAX};
 
 /// Redis lists a set of up to this many integers in numeric order.
@@ -88,7 +88,7 @@ fn combine(request: &Request, view: &mut View, operation: Operation) -> Result<R
 
 fn store(request: &Request, view: &mut View, operation: Operation) -> Result<Reply, Reply> {
     let members = combined(view, &request.keys[1..], operation)?;
-    check_edited_rows(members.len() as u64)?;
+    view.check_edited(Type::Set, members.len() as u64)?;
     view.delete(&request.keys[0]);
     let mut set = open(request, view)?;
     members.iter().for_each(|member| set.insert(Index::Names, set_row(member)));
@@ -146,7 +146,7 @@ fn smove(request: &Request, view: &mut View) -> Result<Reply, Reply> {
 fn spop(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let count = arguments::pop_count(&request.words)?;
     let mut set = open(request, view)?;
-    count.filter(|count| *count < set.len()).map_or(Ok(()), check_edited_rows)?;
+    count.filter(|count| *count < set.len()).map_or(Ok(()), |count| set.check_edited(count))?;
     let rows = set.sample(count.map_or(1, u64::cast_signed))?;
     ranks::remove(&mut set, &rows)?;
     let mut members = rows.iter().map(set_member).map(Reply::Bulk);

@@ -16,7 +16,7 @@ use crate::commands::family::Access::{Read, ReadWrite};
 use crate::commands::family::Prefetch::Preview;
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::float::parse_double_leniently;
-use crate::commands::view::{View, check_edited_rows, check_read_rows};
+use crate::commands::view::View;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
@@ -207,7 +207,7 @@ fn sort(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let mut options = Options::parse(&request.words)?;
     let elements = sorted_elements(request, view, &mut options)?;
     let count = elements.len() as u64 * options.get.len() as u64;
-    check_read_rows(count)?;
+    view.check_read(count)?;
     view.spend(count, 0)?;
     let mut values = Vec::new();
     for element in &elements {
@@ -220,7 +220,7 @@ fn sort(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             values.into_iter().map(|value| value.map_or(Reply::Nil, Reply::Bulk)).collect(),
         ));
     };
-    check_edited_rows(count)?;
+    view.check_edited(Type::List, count)?;
     view.delete(&key);
     if count > 0 {
         list::extend(

@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use haystack_wire::layout::stream::{self, Id, Metadata};
 use haystack_wire::message::data::parse_number;
-use haystack_wire::message::rows::{End, Index, ROW_BYTES_MAX, Row, Type};
+use haystack_wire::message::rows::{End, Index, Row, Type};
 
 use crate::commands::context::integer;
 use crate::commands::event_classes::STREAM;
@@ -17,7 +17,6 @@ use crate::commands::family::Access::{Read, Write};
 use crate::commands::family::Prefetch::{self, Head, Preview};
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::view::{Collection, View, over_limit};
-use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -67,14 +66,18 @@ fn entry_reply(row: &Row) -> Reply {
     Reply::Array(vec![id_reply(Id::from_subkey(&row.subkey)), Reply::Array(words)])
 }
 
-/// Converts rows to entries, and adds their size to `bytes`. It stops at the limit of a reply, since an entry with many
+/// Converts rows to entries, and adds their size to `bytes`. It stops at the `limit` of a reply, since an entry with many
 /// short fields takes far more memory than its row.
-fn entries_reply<'a>(rows: impl IntoIterator<Item = &'a Row>, bytes: &mut usize) -> Result<Reply, Reply> {
+fn entries_reply<'a>(
+    rows: impl IntoIterator<Item = &'a Row>,
+    bytes: &mut usize,
+    limit: usize,
+) -> Result<Reply, Reply> {
     let mut entries = Vec::new();
     for entry in rows.into_iter().map(entry_reply) {
         *bytes += entry.size();
-        if *bytes > RESULT_BYTES_MAX {
-            return Err(over_limit(&format!("return more than {RESULT_BYTES_MAX} bytes; use a lower COUNT")));
+        if *bytes > limit {
+            return Err(over_limit(&format!("return more than {limit} bytes; use a lower COUNT")));
         }
         entries.push(entry);
     }
@@ -95,9 +98,10 @@ fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
         return Err(Reply::error("ERR The ID specified in XADD must be greater than 0-0"));
     }
     let value = stream::row_value(rest);
-    if value.len() > ROW_BYTES_MAX {
+    let limit = request.context.entry_limit();
+    if value.len() > limit {
         return Err(Limit::ValueSize.error(format!(
-            "ERR the entry has {} bytes, and the maximum is {ROW_BYTES_MAX}; split it across entries",
+            "ERR the entry has {} bytes, and the maximum is {limit}; split it across entries",
             value.len()
         )));
     }
@@ -177,10 +181,10 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
     let ahead = if from == End::Front && count < u64::MAX { count } else { 1 };
     let (start, end) = (rank(&mut stream, Some(low), ahead), rank(&mut stream, ids::next(high), 0));
     let (start, end) = (start?, end?);
-    let count = count.min(end.saturating_sub(start));
+    let (count, limit) = (count.min(end.saturating_sub(start)), stream.limits().result_bytes);
     match from {
-        End::Front => entries_reply(&stream.range(Index::Order, start..start + count)?, &mut 0),
-        End::Back => entries_reply(stream.range(Index::Order, end - count..end)?.iter().rev(), &mut 0),
+        End::Front => entries_reply(&stream.range(Index::Order, start..start + count)?, &mut 0, limit),
+        End::Back => entries_reply(stream.range(Index::Order, end - count..end)?.iter().rev(), &mut 0, limit),
     }
 }
 
@@ -239,9 +243,10 @@ fn xread(request: &Request, view: &mut View) -> Result<Reply, Reply> {
             .and_then(|start| stream.range(Index::Order, start..start.saturating_add(count)));
         match rows {
             Ok(rows) if rows.is_empty() => {}
-            Ok(rows) => {
-                found.push((Reply::Bulk(request.words[at].clone()), entries_reply(&rows, &mut bytes)?))
-            }
+            Ok(rows) => found.push((
+                Reply::Bulk(request.words[at].clone()),
+                entries_reply(&rows, &mut bytes, view.limits.result_bytes)?,
+            )),
             // Continue, so that the missed rows of all streams are read together.
             Err(error) => result = Err(error),
         }

@@ -11,6 +11,7 @@ use haystack_wire::message::rows::{Index, Row};
 use haystack_wire::rng::Rng;
 
 use super::{hash, list, set, sort, sorted_set};
+use crate::limits::{Limits, SCRIPT_TIMEOUT};
 use crate::protocol::reply::{OK, Reply};
 use model::{Model, Step};
 use server::Server;
@@ -46,6 +47,60 @@ fn random_batches_on_partial_views_match_a_plain_model() {
             }
         }
     }
+}
+
+const BULK: Limits = Limits::large(SCRIPT_TIMEOUT, 1 << 30);
+
+#[test]
+fn random_batches_with_cuts_and_moves_match_a_plain_model() {
+    let mut cuts = 0;
+    for seed in 0..120 {
+        let (mut rng, mut server, mut model) = (Rng::from_u64(seed), Server::default(), Model::default());
+        // Every trim of more than one element is a cut.
+        server.limits = Limits { edited_rows: 1, ..BULK };
+        for _ in 0..40 {
+            server.answer_limit = [None, Some(1), Some(3), Some(100)][rng.below(4) as usize];
+            let steps: Vec<Step> =
+                (0..=rng.below(40)).map(|_| Step::around_trims(&mut rng, seed % 2 == 0)).collect();
+            let commands: Vec<String> = steps.iter().map(Step::command).collect();
+            for (step, reply) in steps.iter().zip(server.run(&commands).0) {
+                assert_eq!(
+                    reply,
+                    model.apply(step, &reply),
+                    "seed {seed}: {} in {commands:?}",
+                    step.command()
+                );
+            }
+            let mut indexes = server.keys.values().map(|rows| &rows.indexes);
+            assert!(seed % 2 == 0 || indexes.all(|[names, order]| names.len() == order.len()), "seed {seed}");
+        }
+        cuts += server.cuts;
+    }
+    assert!(cuts > 1000, "{cuts}");
+}
+
+#[test]
+fn cuts_and_moves_read_and_write_few_rows_and_later_commands_see_them() {
+    let mut large = filled(30_000);
+    large.run(&numbered("xadd x #-1 a b", 0..30_000));
+    large.limits = BULK;
+    let run = |commands: &str| large.clone().run(&numbered(commands, 0..1));
+    for (commands, last) in [
+        ("ltrim l 10000 19999; lindex l -1", Reply::bulk("19999")),
+        ("rpush l new; ltrim l 15000 -1; ltrim l 7000 -1; lindex l 0", Reply::bulk("22000")),
+        ("zremrangebyscore z 100 29899; zrank z 29900", Reply::Integer(100)),
+        ("zadd z 0.5 500; zremrangebyrank z 100 29000; zadd z 1 500 1 600", Reply::Integer(1)),
+        ("xtrim x maxlen 20000; xadd x minid 20000 40000-0 a b; xlen x", Reply::Integer(10_001)),
+        ("rename z other; zremrangebyrank other 0 9999; zcard other", Reply::Integer(20_000)),
+    ] {
+        let (replies, cost) = run(commands);
+        assert_eq!(replies.last(), Some(&last), "{commands}");
+        assert!(cost.read < 20 && cost.written < 10, "{commands}: {cost:?}");
+    }
+    let page = Reply::strings(["0", "0", "29999", "29999"].map(Bytes::from));
+    assert_eq!(run("zremrangebyrank z 1 -2; zscan z 0").0[1], Reply::Array(vec![Reply::bulk("0"), page]));
+    let (replies, _) = run("ltrim l 100 -101; lpos l 50; lpos l 29950 rank -1; lpos l 20000");
+    assert_eq!(replies[1..], [Reply::Nil, Reply::Nil, Reply::Integer(19_900)]);
 }
 
 /// Changes rows and metadata arbitrarily, as a native client can.
@@ -94,6 +149,9 @@ fn extreme_arguments_and_garbage_rows_cause_no_panic_and_errors_change_nothing()
     for round in 0..1500 {
         let mut server = filled(8);
         server.answer_limit = rng.chance(0.5).then_some(3);
+        if round % 4 == 0 {
+            server.limits = BULK;
+        }
         if round % 3 > 0 {
             corrupt(&mut server, &mut rng);
         }

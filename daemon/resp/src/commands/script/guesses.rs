@@ -13,6 +13,8 @@ use crate::protocol::reply::Reply;
 const MISSES_MIN: usize = 4096;
 /// A script may continue on guesses for this multiple of the work that it has done before its first miss.
 const GROWTH: usize = 2;
+/// In the bulk lane, one more command may miss data for each such amount of input. A list's element then allows about ten.
+const INPUT_BYTES_PER_MISS: usize = 4;
 /// The number of recent commands that can be imitated.
 const SAMPLES_MAX: usize = 32;
 /// The work of a command, expressed in bytes of its reply.
@@ -44,6 +46,8 @@ pub(super) struct Guesser {
     /// The number of commands before the first miss.
     exact: usize,
     missed: usize,
+    /// The misses that the size of the script's input justifies.
+    expected: usize,
     /// The last commands before the first miss, with their replies.
     samples: VecDeque<(Vec<Bytes>, Reply)>,
     /// The work that imitated commands may still cause.
@@ -62,6 +66,11 @@ fn similarity(a: &[Bytes], b: &[Bytes]) -> usize {
 }
 
 impl Guesser {
+    /// Lets a loop over an input of this size discover all its keys in one pass.
+    pub(super) const fn allow_for(&mut self, input_bytes: usize) {
+        self.expected = input_bytes / INPUT_BYTES_PER_MISS;
+    }
+
     /// Records a command that precedes the first miss.
     pub(super) fn observe(&mut self, guessing: Guessing, words: &[Bytes], reply: &Reply) {
         self.exact += 1;
@@ -76,7 +85,7 @@ impl Guesser {
         self.missed += 1;
         // A repeated command shows that the script follows its replies, so more imitations would discover nothing.
         if guessing == Guessing::Never
-            || self.missed > MISSES_MIN + GROWTH * self.exact
+            || self.missed > MISSES_MIN + self.expected + GROWTH * self.exact
             || self.imitated == words
         {
             return Guess::Stop;

@@ -1,5 +1,5 @@
 //! The keys of a view. Each command looks its key up several times, and a queue's keys share long prefixes, which makes a
-//! search tree slow. Clients could make keys collide in a hash table, so the table here is only a shortcut past the tree.
+//! search tree slow. Clients could make keys collide in a hash table, so the table here is only a shortcut past the search.
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
@@ -15,6 +15,9 @@ const SHORTCUTS_PER_KEY: usize = 8;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Cells {
     cells: Vec<(Bytes, Cell)>,
+    /// This many leading cells are in the order of their keys. A view is loaded in that order, which needs no tree.
+    sorted: usize,
+    /// The positions of the other cells.
     positions: BTreeMap<Bytes, usize>,
     /// By hash, the position of some key. Unless it is empty, its length is a power of two.
     shortcuts: Vec<u32>,
@@ -35,8 +38,18 @@ impl Cells {
         self.shortcuts[slot] = at as u32;
     }
 
+    /// Whether a key follows all leading cells.
+    fn is_beyond_sorted(&self, key: &[u8]) -> bool {
+        self.cells[..self.sorted].last().is_none_or(|(last, _)| last[..] < *key)
+    }
+
+    fn sorted_position(&self, key: &[u8]) -> Option<usize> {
+        let sorted = Some(&self.cells[..self.sorted]).filter(|_| !self.is_beyond_sorted(key))?;
+        sorted.binary_search_by(|(other, _)| other[..].cmp(key)).ok()
+    }
+
     fn position(&self, key: &[u8]) -> Option<usize> {
-        self.shortcut(key).or_else(|| self.positions.get(key).copied())
+        self.shortcut(key).or_else(|| self.sorted_position(key)).or_else(|| self.positions.get(key).copied())
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Cell> {
@@ -51,8 +64,14 @@ impl Cells {
         if let Some(at) = self.shortcut(key) {
             return &mut self.cells[at].1;
         }
-        let at = *self.positions.entry(key.clone()).or_insert(self.cells.len());
-        if at == self.cells.len() {
+        let end = self.cells.len();
+        let at = if self.sorted == end && self.is_beyond_sorted(key) {
+            self.sorted += 1;
+            end
+        } else {
+            self.sorted_position(key).unwrap_or_else(|| *self.positions.entry(key.clone()).or_insert(end))
+        };
+        if at == end {
             self.cells.push((key.clone(), new()));
         }
         if self.shortcuts.len() < SHORTCUTS_PER_KEY * self.cells.len() {
@@ -67,14 +86,29 @@ impl Cells {
         *self.get_or_insert(key, Cell::default) = cell;
     }
 
+    /// Merges the leading cells from `start` on with others, in the order of their keys.
+    fn merged<'a>(
+        &'a self,
+        start: usize,
+        others: impl Iterator<Item = (&'a Bytes, &'a usize)>,
+    ) -> impl Iterator<Item = (&'a Bytes, &'a Cell)> {
+        let (mut sorted, mut others) = (&self.cells[start..self.sorted], others.peekable());
+        std::iter::from_fn(move || {
+            let other = others.next_if(|(other, _)| sorted.first().is_none_or(|(key, _)| *other < key));
+            let (key, cell) = other.map(|(_, at)| &self.cells[*at]).or_else(|| sorted.split_off_first())?;
+            Some((key, cell))
+        })
+    }
+
     /// The cells in the order of their keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Cell)> {
-        self.positions.iter().map(|(key, at)| (key, &self.cells[*at].1))
+        self.merged(0, self.positions.iter())
     }
 
     pub(super) fn with_prefix(&self, prefix: &Bytes) -> impl Iterator<Item = (&Bytes, &Cell)> {
-        let found = self.positions.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(prefix));
-        found.map(|(key, at)| (key, &self.cells[*at].1))
+        let start = self.cells[..self.sorted].partition_point(|(key, _)| key < prefix);
+        self.merged(start, self.positions.range(prefix.clone()..))
+            .take_while(|(key, _)| key.starts_with(prefix))
     }
 }
 

@@ -8,12 +8,11 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row, Select, Type};
+use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
 use super::pending::RowChange;
 use super::stored::FACT_OVERHEAD;
 use super::{Draft, Need, View, Write, key_work};
-use crate::limits::{READ_ROWS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
@@ -25,34 +24,6 @@ pub(crate) struct Collection<'a> {
     pub(super) view: &'a mut View,
     pub(super) key: Bytes,
     pub(super) kind: Type,
-}
-
-/// The error of a command that exceeds a limit on rows.
-pub(crate) fn over_limit(excess: &str) -> Reply {
-    Limit::Elements.error(format!("ERR the command would {excess}"))
-}
-
-/// Refuses a command that would change this many rows, before it reads or changes any.
-pub(crate) fn check_edited_rows(count: u64) -> Result<(), Reply> {
-    if count <= EDITED_ROWS_MAX as u64 {
-        return Ok(());
-    }
-    Err(over_limit(&format!(
-        "change too many elements: the maximum is {EDITED_ROWS_MAX}, or {} of a sorted set; change \
-         them in parts, or delete the whole key",
-        EDITED_ROWS_MAX / 2
-    )))
-}
-
-/// Refuses a command that would read this many rows.
-pub(crate) fn check_read_rows(count: u64) -> Result<(), Reply> {
-    if count <= READ_ROWS_MAX {
-        return Ok(());
-    }
-    Err(over_limit(&format!(
-        "read {count} elements: the maximum is {READ_ROWS_MAX}, or {RESULT_BYTES_MAX} bytes; use \
-         smaller ranges or counts, or scan a hash, set or sorted set"
-    )))
 }
 
 /// The bytes of the rows' subkeys and values.
@@ -101,15 +72,14 @@ impl Collection<'_> {
 
     /// How many elements of average size a read of this many bytes holds, but at least one.
     pub(crate) fn elements_in(&self, bytes: u64) -> u64 {
-        let stored = self.draft().map_or(0, |draft| draft.stored.index(self.kind.main_index()).len);
-        (bytes / (self.stored_bytes() / stored.max(1) + FACT_OVERHEAD as u64)).max(1)
+        self.draft().map_or(bytes / FACT_OVERHEAD as u64, |draft| draft.stored.elements_in(bytes)).max(1)
     }
 
     /// The value of a row.
     pub(crate) fn get(&mut self, index: Index, subkey: &Bytes) -> Option<Bytes> {
-        let View { cells, misses, work, .. } = &mut *self.view;
+        let View { cells, misses, work, limits, .. } = &mut *self.view;
         *work += key_work(&self.key);
-        if *work > super::WORK_MAX {
+        if *work > limits.work() {
             return None;
         }
         let cell = cells.get(&self.key)?;
@@ -138,6 +108,11 @@ impl Collection<'_> {
 
     /// Records misses that interrupt the command.
     pub(super) fn interrupt(&mut self, selects: impl IntoIterator<Item = (Select, u32)>) -> Reply {
+        let mut selects = Vec::from_iter(selects);
+        if let Some(draft) = self.draft().filter(|draft| !draft.cuts.is_empty()) {
+            let uncut = |(select, ahead)| draft.uncut(select).into_iter().map(move |select| (select, ahead));
+            selects = selects.into_iter().flat_map(uncut).collect();
+        }
         let need = self.need();
         let before = need.selects.len();
         selects.into_iter().for_each(|(select, ahead)| need.select(select, ahead));
@@ -148,11 +123,11 @@ impl Collection<'_> {
     /// Prepares an index for reads by rank.
     pub(super) fn place(&mut self, index: Index) -> Result<(), Reply> {
         self.view.spend(key_work(&self.key), 0)?;
-        let View { cells, work, .. } = &mut *self.view;
+        let View { cells, work, limits, .. } = &mut *self.view;
         let Some(draft) = cells.get_mut(&self.key).and_then(|cell| cell.draft.as_deref_mut()) else {
             return Ok(());
         };
-        let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work);
+        let unplaced = draft.pending[index as usize].place(draft.stored.index(index), work, limits.work());
         let selects: Vec<_> =
             unplaced.iter().map(|subkey| (Select::Rank { index, subkey: subkey.clone() }, 0)).collect();
         self.view.spend(0, 0)?;
@@ -185,17 +160,21 @@ impl Collection<'_> {
             return Ok(Vec::new());
         }
         let count = ranks.end - ranks.start;
-        check_read_rows(count)?;
+        self.check_read(count)?;
         self.view.spend(count, 0)?;
         self.place(index)?;
-        let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(Vec::new()) };
+        let Some(Draft { stored, pending, cuts, .. }) = self.draft() else { return Ok(Vec::new()) };
         match pending[index as usize].range(stored.index(index), &ranks) {
             Ok(rows) if rows.len() as u64 == count => self.view.spend(0, row_bytes(&rows)).map(|()| rows),
             // A wrong guess has this effect, but then the reply is discarded.
             Ok(_) => Err(Limit::Internal.error("ERR the key's rows are inconsistent; delete the key")),
             Err(needed) => {
                 let (select, is_walk) = stored.index(index).missing(index, &needed);
-                self.need().select_rest(select, count, ahead.max(is_walk.into()));
+                let ahead = ahead.max(is_walk.into());
+                if !cuts.is_empty() {
+                    return Err(self.interrupt([(select, ahead)]));
+                }
+                self.need().select_rest(select, count, ahead);
                 Err(self.view.interrupt())
             }
         }

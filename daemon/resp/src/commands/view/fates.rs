@@ -39,7 +39,7 @@ impl View {
             }
             Write::Delete | Write::Put(..) | Write::Expire(_) => self.set_fate(key, Fate::Delete),
             Write::Take(from) => [from, key].into_iter().for_each(|key| self.set_fate(key, Fate::Delete)),
-            Write::Patch(..) | Write::Clear(_) | Write::Metadata(_) | Write::Row(..) => {}
+            Write::Patch(..) | Write::Clear(_) | Write::Metadata(_) | Write::Row(..) | Write::Cut(_) => {}
         }
     }
 

@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cell, Listing, Misses, Needs, View, Write};
 use crate::commands::pubsub::Publication;
+use crate::limits::Limits;
+
+/// In the bulk lane, a script that has missed more keys always runs again. So many guesses are rarely all right, and
+/// carrying their effects to the gateway would take about as long as the next run.
+const GUESSED_KEYS_MAX: usize = 1024;
 
 /// What one script did to its view.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -41,8 +46,8 @@ impl Effects {
 
 impl View {
     /// An empty view that records its writes.
-    pub(crate) fn journaled() -> Self {
-        Self { journal: Some(Vec::new()), ..Self::default() }
+    pub(crate) fn journaled(limits: Limits) -> Self {
+        Self { journal: Some(Vec::new()), ..Self::new(limits) }
     }
 
     /// Copies a key from another view, unless this view has it. Returns the bytes added.
@@ -60,6 +65,9 @@ impl View {
 
     /// Takes the effects since the last call.
     pub(crate) fn take_effects(&mut self) -> Effects {
+        if self.limits.is_bulk && self.misses.needs.len() > GUESSED_KEYS_MAX {
+            (self.journal, self.outbox.publications, self.misses.has_interrupted) = (None, Vec::new(), true);
+        }
         Effects {
             writes: self.journal.replace(Vec::new()).unwrap_or_default(),
             misses: std::mem::take(&mut self.misses),
@@ -72,11 +80,20 @@ impl View {
     /// Repeats a script's effects in the view that it borrowed from.
     pub(crate) fn replay(
         &mut self,
-        Effects { writes, misses, publications, lacks_token, is_exhausted }: Effects,
+        Effects { writes, mut misses, publications, lacks_token, is_exhausted }: Effects,
     ) {
         self.lacks_token |= lacks_token;
         self.misses.has_interrupted |= misses.has_interrupted;
         self.misses.listings.extend(misses.listings);
+        // The pass is void, and no write depends on the guessed keys, so they need no cells.
+        if misses.needs.len() > GUESSED_KEYS_MAX
+            && misses.has_interrupted
+            && writes.is_empty()
+            && self.misses.is_empty()
+        {
+            self.misses.count += misses.needs.len() as u64;
+            std::mem::swap(&mut self.misses.needs, &mut misses.needs);
+        }
         for (key, need) in misses.needs {
             let cell = self.cells.get_or_insert(&key, Cell::guess);
             // The script may have guessed about a key that this view has but did not lend.
@@ -90,7 +107,7 @@ impl View {
             .for_each(|(database, publication)| self.add_publication(database, publication));
         self.end_command();
         if is_exhausted {
-            self.work += super::WORK_MAX + 1;
+            self.work += self.limits.work() + 1;
         }
     }
 }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use serde::{Deserialize, Serialize};
 
-use super::{View, exhausted};
+use super::View;
 use crate::commands::event_classes::{Event, EventClasses, GENERIC, NEW};
 use crate::commands::pubsub::{Message, Publication, Topic, is_notified};
 use crate::protocol::reply::Reply;
@@ -56,7 +56,7 @@ impl View {
     pub(crate) fn publish(&mut self, database: Database, message: &Message) -> Result<u64, Reply> {
         self.add_publication(database, Publication::Message(message.clone()));
         if self.is_exhausted() {
-            return Err(exhausted());
+            return Err(self.exhausted());
         }
         Ok(self.outbox.receivers.get(&message.channel).copied().unwrap_or(0))
     }

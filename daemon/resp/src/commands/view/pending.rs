@@ -5,14 +5,14 @@
 //! when one does.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use haystack_wire::message::rows::{End, Row};
 use serde::{Deserialize, Serialize};
 
+use super::random;
 use super::stored::{StoredIndex, count_leading};
-use super::{WORK_MAX, random};
 
 /// How often a draw may hit removed rows before it picks among the remaining rows directly.
 const REDRAWS_MAX: usize = 16;
@@ -79,6 +79,22 @@ impl Pending {
             change.value.clone();
     }
 
+    pub(super) fn changed_rows(&self) -> usize {
+        self.changes.len()
+    }
+
+    /// Adapts the changes to stored rows from which those that `is_cut` selects have been removed.
+    pub(super) fn rebase(&mut self, is_cut: impl Fn(&Bytes) -> bool) {
+        *self = Self { changes: std::mem::take(&mut self.changes), ..Self::default() };
+        for (subkey, change) in &mut self.changes {
+            change.existed &= !is_cut(subkey);
+            if change.existed != change.value.is_some() {
+                self.growth += if change.existed { -1 } else { 1 };
+                self.unplaced.push(subkey.clone());
+            }
+        }
+    }
+
     /// The rows to write or remove, in order.
     pub(super) fn net_changes(&self) -> impl Iterator<Item = (&Bytes, &Option<Bytes>)> {
         let effective = self.changes.iter().filter(|(_, change)| change.existed || change.value.is_some());
@@ -86,13 +102,13 @@ impl Pending {
     }
 
     /// Places all changes whose stored ranks are known, and returns the subkeys of the others. The methods below require
-    /// that there are none. It adds to the view's `work`, and stops at the limit.
-    pub(super) fn place(&mut self, stored: &StoredIndex, work: &mut u64) -> &[Bytes] {
+    /// that there are none. It adds to the view's `work`, and stops beyond `work_max`.
+    pub(super) fn place(&mut self, stored: &StoredIndex, work: &mut u64, work_max: u64) -> &[Bytes] {
         let mut unplaced = std::mem::take(&mut self.unplaced);
         // In this order, the insertions into the queues move few elements.
         unplaced.sort();
         unplaced.retain(|subkey| {
-            let cost = if *work > WORK_MAX { None } else { self.place_one(stored, subkey) };
+            let cost = if *work > work_max { None } else { self.place_one(stored, subkey) };
             *work += cost.unwrap_or(1);
             cost.is_none()
         });
@@ -198,21 +214,48 @@ impl Pending {
         Some(Ok(Row { subkey: subkey.clone(), value: self.get(subkey).unwrap_or(old)?.clone() }))
     }
 
+    /// The new rows among these ranks, and how many surviving stored rows precede their start and their end.
+    fn divide(&self, ranks: &Range<u64>) -> (Range<usize>, Range<u64>) {
+        let added = self.added_below(ranks.start)..self.added_below(ranks.end);
+        let survivors =
+            ranks.start.saturating_sub(added.start as u64)..ranks.end.saturating_sub(added.end as u64);
+        (added, survivors)
+    }
+
+    /// The stored ranks from the first to the last of some survivors.
+    fn span(&self, stored: &StoredIndex, survivors: &Range<u64>) -> Range<u64> {
+        self.survivor(survivors.start).min(stored.len)..(self.survivor(survivors.end - 1) + 1).min(stored.len)
+    }
+
+    /// The stored ranks from the first to the last stored row among these ranks.
+    pub(super) fn stored_ranks(&self, stored: &StoredIndex, ranks: &Range<u64>) -> Range<u64> {
+        let (_, survivors) = self.divide(ranks);
+        if survivors.is_empty() { 0..0 } else { self.span(stored, &survivors) }
+    }
+
+    /// The new rows among these ranks, and the replaced rows with these subkeys.
+    pub(super) fn written(&self, ranks: &Range<u64>, subkeys: Option<RangeInclusive<&Bytes>>) -> Vec<Row> {
+        let added =
+            self.added.range(self.divide(ranks).0).filter_map(|(it, _)| self.changes.get_key_value(it));
+        let among = subkeys.into_iter().flat_map(|subkeys| self.changes.range::<Bytes, _>(subkeys));
+        let written = added.chain(among.filter(|(_, change)| change.existed));
+        written
+            .filter_map(|(subkey, it)| Some(Row { subkey: subkey.clone(), value: it.value.clone()? }))
+            .collect()
+    }
+
     /// The rows with these ranks.
     ///
     /// # Errors
     /// The stored ranks that are needed, if some of their rows are unknown.
     pub(super) fn range(&self, stored: &StoredIndex, ranks: &Range<u64>) -> Result<Vec<Row>, Range<u64>> {
-        let added = self.added_below(ranks.start)..self.added_below(ranks.end);
-        let survivors =
-            ranks.start.saturating_sub(added.start as u64)..ranks.end.saturating_sub(added.end as u64);
+        let (added, survivors) = self.divide(ranks);
         let mut rows = Vec::new();
         let current = |subkey: &Bytes, old: Option<&Bytes>| {
             Some(Row { subkey: subkey.clone(), value: self.get(subkey).unwrap_or(old)?.clone() })
         };
         if !survivors.is_empty() {
-            let needed = self.survivor(survivors.start).min(stored.len)
-                ..(self.survivor(survivors.end - 1) + 1).min(stored.len);
+            let needed = self.span(stored, &survivors);
             let known = stored.range(&needed).ok_or_else(|| needed.clone())?;
             // Any number of removed rows may lie between the survivors, so they are not visited.
             let surviving = survivors.filter_map(|at| known.get((self.survivor(at) - needed.start) as usize));

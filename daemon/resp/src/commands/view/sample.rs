@@ -7,9 +7,7 @@ use std::collections::BTreeSet;
 
 use haystack_wire::message::rows::{End, Row, Select};
 
-use super::collection::{Collection, check_read_rows, over_limit, row_bytes};
-use super::{Draft, random};
-use crate::limits::RESULT_BYTES_MAX;
+use super::{Collection, Draft, over_limit, random, row_bytes};
 use crate::protocol::reply::Reply;
 
 /// The most future draws of a script whose rows are read in advance.
@@ -23,17 +21,15 @@ impl Collection<'_> {
         if len == 0 || count == 0 {
             return Ok(Vec::new());
         }
-        check_read_rows(count)?;
+        self.check_read(count)?;
         let rows = if 2 * count < len {
             self.draw(count, is_distinct)?
         } else {
             self.draw_from_all(count, is_distinct)?
         };
-        let bytes = row_bytes(&rows);
-        if bytes > RESULT_BYTES_MAX as u64 {
-            return Err(over_limit(&format!(
-                "return more than {RESULT_BYTES_MAX} bytes; use a smaller count"
-            )));
+        let (bytes, limit) = (row_bytes(&rows), self.limits().result_bytes);
+        if bytes > limit as u64 {
+            return Err(over_limit(&format!("return more than {limit} bytes; use a smaller count")));
         }
         self.view.spend(count, bytes).map(|()| rows)
     }

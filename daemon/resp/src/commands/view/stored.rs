@@ -9,6 +9,8 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
+use super::cuts::Removal;
+
 /// The bytes that a row or rank counts for, in addition to its subkey and value.
 pub(super) const FACT_OVERHEAD: usize = 32;
 
@@ -65,7 +67,7 @@ impl From<Excerpt> for Stored {
                 }
             }
         }
-        indexes.iter_mut().for_each(StoredIndex::sort);
+        indexes.iter_mut().for_each(|index| sort(&mut index.rows));
         Self { kind: head.kind, metadata: head.metadata, total_bytes: head.bytes, read_bytes, indexes }
     }
 }
@@ -86,11 +88,66 @@ impl Stored {
             own.values.extend(other.values);
             own.ranks.extend(other.ranks);
             other.mismatches.into_iter().for_each(|(value, ranges)| own.add_mismatches(value, ranges));
-            if !other.rows.is_empty() {
-                own.rows.extend(other.rows);
-                own.sort();
+            // A long range arrives in many parts, each of which follows nearly all known rows.
+            if let Some((first, _)) = other.rows.first() {
+                let mut tail = own.rows.split_off(own.rows.partition_point(|(rank, _)| rank < first));
+                tail.extend(other.rows);
+                sort(&mut tail);
+                own.rows.append(&mut tail);
             }
         }
+    }
+
+    /// The number of rows, absences and ranks that are known.
+    pub(super) fn facts(&self) -> usize {
+        self.indexes.iter().map(|it| it.rows.len() + it.values.len() + it.ranks.len()).sum()
+    }
+
+    /// How many elements of average size a read of this many bytes holds.
+    pub(crate) fn elements_in(&self, bytes: u64) -> u64 {
+        bytes / self.element_bytes()
+    }
+
+    /// What a read of an element of average size counts for.
+    pub(crate) fn element_bytes(&self) -> u64 {
+        self.total_bytes / self.index(self.kind.main_index()).len.max(1) + FACT_OVERHEAD as u64
+    }
+
+    /// The number of rows in an index, and how many of them were read with their ranks.
+    pub(crate) const fn progress(&self, index: Index) -> (u64, u64) {
+        (self.index(index).len, self.index(index).known_rows() as u64)
+    }
+
+    /// The part of a read that is still unanswered. Previews and searches have none, since they may end anywhere.
+    pub(crate) fn rest_of(&self, select: &Select) -> Option<Select> {
+        match *select {
+            Select::Row { index, ref subkey } => {
+                self.index(index).get(subkey).is_none().then(|| select.clone())
+            }
+            Select::Rank { index, ref subkey } => {
+                self.index(index).rank(subkey).is_none().then(|| select.clone())
+            }
+            Select::Range { index, from, skip, count } => {
+                let stored = self.index(index);
+                let [near, far] = [skip, skip.saturating_add(count)].map(|distance| distance.min(stored.len));
+                let ranks = if from == End::Front { near..far } else { stored.len - far..stored.len - near };
+                // Reading from the front lets each answer be appended.
+                let Range { start, end } = stored.range(&ranks).is_none().then(|| stored.unknown(&ranks))?;
+                Some(Select::Range { index, from: End::Front, skip: start, count: end - start })
+            }
+            Select::Preview | Select::Search { .. } => None,
+        }
+    }
+
+    /// What is known of the rows that a cut leaves.
+    pub(super) fn without(&self, removal: &Removal) -> Self {
+        let [names, order] = &self.indexes;
+        let names = if self.kind == Type::SortedSet { names.without_names(removal) } else { names.clone() };
+        let remaining = order.without_range(removal);
+        let total_bytes =
+            u128::from(self.total_bytes) * u128::from(remaining.len) / u128::from(order.len.max(1));
+        let (metadata, indexes) = (self.metadata.clone(), [names, remaining]);
+        Self { metadata, total_bytes: total_bytes as u64, indexes, ..*self }
     }
 
     /// The element of a list that has `skip` others between itself and an end, if it was read.
@@ -122,10 +179,48 @@ pub(super) fn count_leading(len: usize, holds: impl Fn(usize) -> bool) -> usize 
     low
 }
 
+fn sort(rows: &mut Vec<(u64, Row)>) {
+    rows.sort_by_key(|(rank, _)| *rank);
+    rows.dedup_by_key(|(rank, _)| *rank);
+}
+
 impl StoredIndex {
-    fn sort(&mut self) {
-        self.rows.sort_by_key(|(rank, _)| *rank);
-        self.rows.dedup_by_key(|(rank, _)| *rank);
+    fn without_range(&self, removal: &Removal) -> Self {
+        let rows = self.rows.iter().filter(|(rank, _)| !removal.ranks.contains(rank));
+        let value = |(subkey, value): (&Bytes, &Option<Bytes>)| {
+            (subkey.clone(), value.clone().filter(|_| !removal.covers(subkey)))
+        };
+        let mut remaining = Self {
+            len: removal.renumber(self.len),
+            rows: rows.map(|(rank, row)| (removal.renumber(*rank), row.clone())).collect(),
+            values: self.values.iter().map(value).collect(),
+            ranks: self
+                .ranks
+                .iter()
+                .map(|(subkey, rank)| (subkey.clone(), removal.renumber(*rank)))
+                .collect(),
+            mismatches: BTreeMap::new(),
+        };
+        for (value, ranges) in &self.mismatches {
+            let ranges = ranges.iter().map(|it| removal.renumber(it.start)..removal.renumber(it.end));
+            remaining.add_mismatches(value.clone(), ranges.filter(|range| !range.is_empty()));
+        }
+        remaining
+    }
+
+    /// The names that a cut of a sorted set leaves. Their ranks are lost unless all names are known.
+    fn without_names(&self, removal: &Removal) -> Self {
+        let rows = self.rows.iter().map(|(_, row)| row);
+        if self.rows.len() as u64 == self.len {
+            let kept = rows.filter(|row| !removal.covers_name(&row.subkey, &row.value));
+            let rows: Vec<_> = (0..).zip(kept.cloned()).collect();
+            return Self { len: rows.len() as u64, rows, ..Self::default() };
+        }
+        let known = self.values.iter().map(|(subkey, value)| (subkey, value.as_ref()));
+        let values = known.chain(rows.map(|row| (&row.subkey, Some(&row.value)))).map(|(subkey, value)| {
+            (subkey.clone(), value.filter(|value| !removal.covers_name(subkey, value)).cloned())
+        });
+        Self { len: self.len.saturating_sub(removal.count()), values: values.collect(), ..Self::default() }
     }
 
     fn add_mismatches(&mut self, value: Bytes, new: impl IntoIterator<Item = Range<u64>>) {
@@ -191,15 +286,21 @@ impl StoredIndex {
         (known.len() as u64 == ranks.end - ranks.start).then_some(known)
     }
 
-    /// The read that completes a range, and whether it continues a walk from an end or from known rows. Only such a read
-    /// benefits from reading ahead.
-    pub(super) fn missing(&self, index: Index, ranks: &Range<u64>) -> (Select, bool) {
+    /// The ranks from the first to the last unknown row of an incomplete range.
+    fn unknown(&self, ranks: &Range<u64>) -> Range<u64> {
         let known = self.known(ranks);
         let start =
             ranks.start + count_leading(known.len(), |at| known[at].0 == ranks.start + at as u64) as u64;
         let end = ranks.end
             - count_leading(known.len(), |at| known[known.len() - 1 - at].0 == ranks.end - 1 - at as u64)
                 as u64;
+        start..end
+    }
+
+    /// The read that completes a range, and whether it continues a walk from an end or from known rows. Only such a read
+    /// benefits from reading ahead.
+    pub(super) fn missing(&self, index: Index, ranks: &Range<u64>) -> (Select, bool) {
+        let Range { start, end } = self.unknown(ranks);
         let follows = start == 0 || !self.known(&(start - 1..start)).is_empty();
         let precedes = end == self.len || !self.known(&(end..end + 1)).is_empty();
         let (from, skip) =

@@ -1,7 +1,7 @@
 //! Keeps many small operations on one long string cheap.
 
 use bytes::Bytes;
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
 use super::{Cell, View, Write};
 
@@ -9,7 +9,9 @@ impl Cell {
     /// Applies [`Write::Patch`], and returns the number of bytes that it had to copy or add.
     pub(super) fn patch(&mut self, offset: usize, bytes: &[u8]) -> usize {
         // Commands check the length beforehand, but an interpreter is not trusted.
-        let Some(end) = offset.checked_add(bytes.len()).filter(|end| *end <= VALUE_LIMIT) else { return 0 };
+        let Some(end) = offset.checked_add(bytes.len()).filter(|end| *end <= LARGE_VALUE_LIMIT) else {
+            return 0;
+        };
         let old = self.entry.as_mut().map(|entry| std::mem::take(&mut entry.value)).unwrap_or_default();
         let (len, reused) = (end.max(old.len()), if old.is_unique() { old.len() } else { 0 });
         let mut value = Vec::from(old);

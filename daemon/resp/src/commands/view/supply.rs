@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Cell, Entry, Needs, Stored, View};
+use super::{Cell, Draft, Entry, Needs, Stored, View};
 use crate::protocol::reply::Reply;
 
 /// The keys and rows that were read for a suspended script. The default is empty, and makes the script guess.
@@ -34,7 +34,9 @@ impl Cell {
         if self.is_guess {
             return !self.is_written;
         }
-        self.lacks_value || self.draft.as_ref().is_some_and(|draft| draft.origin.as_ref() == Some(key))
+        // A cut has renumbered the rows, so a read would not match them.
+        let is_stored = |draft: &Draft| draft.origin.as_ref() == Some(key) && draft.cuts.is_empty();
+        self.lacks_value || self.draft.as_deref().is_some_and(is_stored)
     }
 }
 

@@ -91,7 +91,11 @@ impl Job {
         if self.units.iter().flat_map(|unit| &unit.doubted).any(|key| database_of_mailbox(key).is_some()) {
             return Err(Failure::Unsettled);
         }
-        add_post(&mut transaction, &self.evaluation.view.outbox.publications)?;
+        add_post(
+            &mut transaction,
+            &self.evaluation.view.outbox.publications,
+            self.inputs.limits.message_bytes,
+        )?;
         // A database's messages stay in order only if another command's keys do not divert them to another mailbox.
         let chosen = transaction.post().and_then(|(mailbox, ..)| database_of_mailbox(mailbox));
         if self.is_merged()

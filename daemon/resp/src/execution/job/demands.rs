@@ -13,7 +13,6 @@ use crate::commands::script::{Demand, Supply};
 use crate::commands::view::{Misses, Needs};
 use crate::execution::backend::{Backend, Failure, Reader};
 use crate::execution::snapshot::{Mode, Round, Seen};
-use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
 
 /// The demands of one script in the first pass. Each pass doubles them.
 const DEMANDS_MIN: u32 = 16;
@@ -62,7 +61,7 @@ impl Job {
         ahead.retain(|key, _| !view.has(key) && !is_hot(key) && is_local(cx.backend, key));
         read_rows_ahead(&mut needs, self.passes + self.supplies + 1, later.len() as u32);
         ahead.append(&mut needs);
-        (self.inputs.needs.len() + ahead.len() <= KEYS_MAX).then_some(ahead)
+        (self.inputs.needs.len() + ahead.len() <= self.inputs.limits.probed_keys).then_some(ahead)
     }
 
     pub(super) fn on_demand_read(
@@ -73,7 +72,7 @@ impl Job {
         outcome: Result<Answer, Failure>,
     ) {
         if round.handle_answer(cx.now, cx.backend, part, outcome).is_err()
-            || self.read_bytes + round.bytes > RESULT_BYTES_MAX
+            || self.read_bytes + round.bytes > self.inputs.limits.result_bytes
         {
             return cx.backend.cancel_reads(cx.now, Reader::Job(self.id));
         }

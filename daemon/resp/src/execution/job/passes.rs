@@ -9,14 +9,13 @@ use haystack_wire::message::rows::Select;
 
 use super::{Context, Job, Phase, Progress, check_key_count, is_contended};
 use crate::commands::script::{Batch, Call, Guessing, Outcome, Quota};
-use crate::commands::view::Needs;
+use crate::commands::view::{Misses, Needs};
 use crate::execution::backend::{Failure, Owner, Reader};
 use crate::execution::evaluation::Evaluation;
 use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Step, Unit};
-use crate::limits::{PASSES_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
@@ -128,9 +127,10 @@ impl Job {
     /// Reads what the finished pass has missed.
     pub(super) fn supplement(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
         self.passes += 1;
-        if self.passes > PASSES_MAX {
+        let passes_max = self.inputs.limits.passes;
+        if self.passes > passes_max {
             return Err(Limit::ReadRounds.error(format!(
-                "ERR the transaction or script needs more than {PASSES_MAX} rounds of reads that depend on each other; \
+                "ERR the transaction or script needs more than {passes_max} rounds of reads that depend on each other; \
                  declare its keys, or split it"
             )));
         }
@@ -152,7 +152,7 @@ impl Job {
             Err(Failure::Unsettled)
         } else {
             self.is_atomic &= self.inputs.needs.is_empty();
-            self.list(cx, Box::new(Lister::new(listings)))
+            self.list(cx, Box::new(Lister::new(listings, self.inputs.limits.result_bytes)))
         }
     }
 
@@ -165,7 +165,7 @@ impl Job {
         let before = self.inputs.listings.bytes;
         let request = lister.next_request(cx.backend, &mut self.inputs.listings)?;
         self.read_bytes += self.inputs.listings.bytes - before;
-        if self.read_bytes + lister.bytes() > RESULT_BYTES_MAX {
+        if self.read_bytes + lister.bytes() > self.inputs.limits.result_bytes {
             Err(Failure::too_large())
         } else if let Some(request) = request {
             cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
@@ -230,14 +230,22 @@ impl Job {
         // More rows of the same versions belong to the same snapshot, whenever they are read.
         self.is_atomic &= new_keys().next().is_none();
         read_rows_ahead(missed, self.passes, 0);
-        if self.inputs.needs.is_empty() {
+        self.inputs.earlier_bytes = self.inputs.bytes();
+        if self.inputs.limits.is_bulk {
+            self.inputs.widen(missed);
+        }
+        if self.inputs.needs.is_empty() && missed.len() <= HOT_KEYS_MAX {
             self.note_first_missed(&self.evaluation.view.misses.needs.clone());
         }
+        Ok(self.request_missed(cx))
+    }
+
+    fn request_missed(&mut self, cx: &mut Context<'_>) -> Progress {
         let mode = if cx.backend.has_collections { Mode::Peek } else { Mode::Confirmed };
         self.supplement_start = cx.now;
         self.effort.begin_read(cx.now);
         self.phase = Phase::Supplementing(self.round(cx, mode, &self.evaluation.view.misses.needs));
-        Ok(Progress::Waits)
+        Progress::Waits
     }
 
     pub(super) fn on_supplemented(
@@ -245,8 +253,8 @@ impl Job {
         cx: &mut Context<'_>,
         round: Round,
     ) -> Result<Progress, Failure> {
-        self.read_bytes = self.inputs.bytes() + round.bytes;
-        if self.read_bytes > RESULT_BYTES_MAX {
+        self.read_bytes = self.inputs.earlier_bytes + round.bytes;
+        if self.read_bytes > self.inputs.limits.result_bytes {
             return Err(Failure::too_large());
         }
         if !round.is_complete() {
@@ -271,6 +279,17 @@ impl Job {
                 self.conclude(cx)
             }
             Supplement::Extends => {
+                // An answer holds about 1 MiB of rows. A pass for each would take quadratic time.
+                if self.inputs.limits.is_bulk
+                    && let needs = self.inputs.unanswered(&misses.needs)
+                    && !needs.is_empty()
+                {
+                    self.evaluation.view = Default::default();
+                    self.evaluation.view.misses =
+                        Misses { needs, has_interrupted: true, ..Misses::default() };
+                    self.inputs.earlier_bytes = self.read_bytes;
+                    return Ok(self.request_missed(cx));
+                }
                 self.evaluation.repeat(&self.inputs, self.passes >= SHARED_PASSES_MAX);
                 self.evaluate(cx)
             }

@@ -75,7 +75,9 @@ fn entries(transaction: Transaction, absences: &Absences) -> Option<Vec<Entry>> 
     let mut entries = Vec::with_capacity(conditions.len() + then.len());
     for Condition { key, test } in conditions {
         let expected = match test {
-            Test::Absent => absences.get(&key).map_or(Expected::Absent, |since| Expected::AbsentSince(*since)),
+            Test::Absent => {
+                absences.get(&key).map_or(Expected::Absent, |since| Expected::AbsentSince(*since))
+            }
             Test::Version(version) => Expected::Version(version),
             _ => return None,
         };
@@ -90,7 +92,8 @@ fn entries(transaction: Transaction, absences: &Absences) -> Option<Vec<Entry>> 
     entries.dedup_by(|later, first| {
         let is_same = later.key == first.key;
         if is_same {
-            is_valid &= first.action.is_none() && (later.action.is_some() || later.expected == first.expected);
+            is_valid &=
+                first.action.is_none() && (later.action.is_some() || later.expected == first.expected);
             first.action = later.action.take();
         }
         is_same
@@ -121,7 +124,10 @@ impl Parts {
         let size = PartSize { work: piece.work(), bytes: piece.encoded_len() };
         match self.planned.last_mut() {
             Some(last)
-                if self.takes_more && !is_alone && last.slots == slots && self.limit.holds(last.size.plus(size)) =>
+                if self.takes_more
+                    && !is_alone
+                    && last.slots == slots
+                    && self.limit.holds(last.size.plus(size)) =>
             {
                 last.part.pieces.push(piece);
                 (last.size, last.growth) = (last.size.plus(size), last.growth + growth);
@@ -149,11 +155,13 @@ impl Parts {
         let (mut waypoints, mut last_legs) = (Vec::new(), Vec::new());
         for (source, (at, creation)) in moves {
             let slot = slot_of(&source);
-            let found = entries.binary_search_by(|entry| (entry.slot, &entry.key).cmp(&(slot, &source))).ok()?;
+            let found =
+                entries.binary_search_by(|entry| (entry.slot, &entry.key).cmp(&(slot, &source))).ok()?;
             entries[found].action.as_ref()?;
             // A source that is also a target gives its rows to a temporary key first, so that any order is right.
             if targets.contains(&source) {
-                let key: Bytes = [&claims_tag(slot), format!("move{}", waypoints.len()).as_bytes()].concat().into();
+                let key: Bytes =
+                    [&claims_tag(slot), format!("move{}", waypoints.len()).as_bytes()].concat().into();
                 let waypoint = Entry { slot, key, expected: Expected::Absent, action: Some(Action::Delete) };
                 self.push(&waypoint, creation.clone(), false);
                 self.push(&waypoint, Step::Move(source), false);
@@ -215,13 +223,20 @@ impl Parts {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         for row in std::mem::take(&mut edit.rows) {
             let (len, long) = (row.encoded_len(), row.value.clone().filter(|it| it.len() > self.limit.bytes));
-            if long.is_some() || !rows.is_empty() && !self.limit.holds(PartSize { work: rows.len() + 2, bytes: bytes + len })
+            if long.is_some()
+                || !rows.is_empty()
+                    && !self.limit.holds(PartSize { work: rows.len() + 2, bytes: bytes + len })
             {
                 self.add_rows(entry, &mut edit, std::mem::take(&mut rows));
                 bytes = 0;
             }
             if let Some(value) = long {
-                self.add_fragments(entry, &Target::Row { index: row.index, subkey: row.subkey }, &value, false);
+                self.add_fragments(
+                    entry,
+                    &Target::Row { index: row.index, subkey: row.subkey },
+                    &value,
+                    false,
+                );
             } else {
                 rows.push(row);
                 bytes += len;

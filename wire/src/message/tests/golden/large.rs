@@ -29,7 +29,10 @@ fn calls_match_golden_bytes_and_are_invalid_calls_to_older_releases() {
         ),
         (LargeCall::Abort { id: ID }, format!("05 {ID_HEX}")),
         (LargeCall::Report { id: ID, slots: SLOTS }, format!("06 {ID_HEX} 0000 1fff")),
-        (LargeCall::Slice { id: ID, share: SHARE, work: 2, serial: 3 }, format!("07 {ID_HEX} {SHARE_HEX} 02 03")),
+        (
+            LargeCall::Slice { id: ID, share: SHARE, work: 2, serial: 3 },
+            format!("07 {ID_HEX} {SHARE_HEX} 02 03"),
+        ),
         (LargeCall::Forget { id: ID }, format!("08 {ID_HEX}")),
     ];
     for (call, hex) in calls {
@@ -50,7 +53,10 @@ fn replies_match_golden_bytes() {
         (LargeReply::Conflict, "03"),
         (LargeReply::Locked(Some(ID)), "04 01 05 40c8 00 0102"),
         (LargeReply::Applying { at: VERSION, progress: 2 }, "05 05 09 02"),
-        (LargeReply::Sliced { id: ID, slots: SLOTS, has_more: true, serial: 3 }, "06 05 40c8 00 0102 0000 1fff 01 03"),
+        (
+            LargeReply::Sliced { id: ID, slots: SLOTS, has_more: true, serial: 3 },
+            "06 05 40c8 00 0102 0000 1fff 01 03",
+        ),
         (LargeReply::Done, "07"),
     ]);
 }

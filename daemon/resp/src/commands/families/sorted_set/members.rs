@@ -5,7 +5,6 @@ use haystack_wire::layout::names;
 use haystack_wire::layout::sorted_set::{Scored, score_of, sortable};
 use haystack_wire::message::rows::{Index, Row, Type};
 
-use crate::commands::families::ranks;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, View};
 use crate::protocol::reply::Reply;
@@ -39,7 +38,7 @@ pub(super) fn remove(set: &mut Collection<'_>, member: &Bytes) -> bool {
 
 /// Replaces the request's first key with a sorted set of these distinct members, and replies with their number.
 pub(super) fn store(request: &Request, view: &mut View, members: Vec<Scored>) -> Result<Reply, Reply> {
-    ranks::check_edited(Type::SortedSet, members.len() as u64)?;
+    view.check_edited(Type::SortedSet, members.len() as u64)?;
     view.delete(&request.keys[0]);
     let mut set = open(request, view)?;
     members.into_iter().for_each(|scored| put(&mut set, names::subkey(&scored.member), None, scored));

@@ -202,7 +202,7 @@ pub(super) fn zrangestore(request: &Request, view: &mut View) -> Result<Reply, R
     let query = Query::parse(&request.words[3..], None, true)?;
     let mut source = view.collection(request.key(2), Type::SortedSet)?;
     let ranks = query.ranks(&mut source)?;
-    ranks::check_edited(Type::SortedSet, ranks::count(&ranks))?;
+    source.check_edited(ranks::count(&ranks))?;
     let rows = source.range(Index::Order, ranks)?;
     members::store(request, view, rows.iter().map(Scored::from_order_row).collect())
 }

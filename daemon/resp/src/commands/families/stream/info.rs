@@ -67,7 +67,10 @@ fn describe(stream: &mut Collection<'_>, full: Option<u64>) -> Result<Reply, Rep
         ),
     ];
     if full.is_some() {
-        fields.extend([("entries", entries_reply(&first, &mut 0)?), ("groups", Reply::Array(Vec::new()))]);
+        fields.extend([
+            ("entries", entries_reply(&first, &mut 0, stream.limits().result_bytes)?),
+            ("groups", Reply::Array(Vec::new())),
+        ]);
     } else {
         let [first, last] = [first.first(), last.as_ref()].map(|row| row.map_or(Reply::Nil, entry_reply));
         fields.extend([("groups", Reply::Integer(0)), ("first-entry", first), ("last-entry", last)]);

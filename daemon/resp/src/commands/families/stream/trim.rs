@@ -4,11 +4,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
-use haystack_wire::message::rows::{EDITED_ROWS_MAX, End, Index, Row};
+use haystack_wire::message::rows::{End, Index, Row};
 
 use super::{ids, rank};
 use crate::commands::context::integer;
-use crate::commands::view::{Collection, check_edited_rows};
+use crate::commands::view::Collection;
 use crate::protocol::reply::Reply;
 use crate::protocol::words::lowercase;
 
@@ -21,9 +21,7 @@ const SLACK_SHARE: u64 = 10;
 const SLACK_MAX: u64 = 10 * STEP;
 /// The `LIMIT` of an approximate trim that gives none, as in Redis.
 const DEFAULT_LIMIT: u64 = 100 * STEP;
-/// The most rows that an approximate trim removes one by one, and that any trim writes again.
-const ROWS_MAX: u64 = EDITED_ROWS_MAX as u64 / 2;
-/// The limit on the bytes of those rows.
+/// The most bytes that an approximate trim removes row by row, and that any trim writes again.
 const BYTES_MAX: u64 = 2 << 20;
 
 #[derive(Clone, Copy, Debug)]
@@ -126,9 +124,12 @@ impl Trim {
         if count == 0 {
             return Ok(0);
         }
+        let (kept, rows_max) = (stream.len().saturating_sub(count), stream.limits().edited_rows / 2);
+        if kept > 0 && stream.prefers_cut(count) {
+            return stream.cut(&(0..count)).map(|()| count);
+        }
         // Clearing takes constant time, so it is cheaper to write a few remaining entries again.
-        let kept = stream.len().saturating_sub(count);
-        if kept <= ROWS_MAX.min(count / 2) {
+        if kept <= rows_max.min(count / 2) {
             let rows = read_bounded(stream, count..count + kept)?;
             if rows.len() as u64 == kept {
                 stream.clear();
@@ -136,10 +137,12 @@ impl Trim {
                 return Ok(count);
             }
         }
-        let rows = if self.is_approximate {
-            read_bounded(stream, 0..count.min(ROWS_MAX))?
+        // An approximate trim may leave entries, but a backlog is better cut at once in the bulk lane.
+        let is_backlog = count > rows_max.min(stream.elements_in(2 * BYTES_MAX)) && stream.limits().escalates;
+        let rows = if self.is_approximate && !is_backlog {
+            read_bounded(stream, 0..count.min(rows_max))?
         } else {
-            check_edited_rows(count)?;
+            stream.check_edited(count)?;
             stream.range(Index::Order, 0..count)?
         };
         let removed = rows.len() as u64;

@@ -47,6 +47,17 @@ impl Step {
         }
     }
 
+    /// A step on a list or a sorted set, where trims are frequent and leave most elements.
+    pub(super) fn around_trims(rng: &mut Rng, is_list: bool) -> Self {
+        let step = Self::random(rng, if is_list { 1 } else { 3 });
+        let [a, b] = step.numbers;
+        match (rng.chance(0.08) || step.template.starts_with("copy"), is_list) {
+            (true, true) => Self { template: "ltrim K A B", numbers: [a % 4, 6 + b], ..step },
+            (true, false) => Self { template: "zremrangebyscore K A B", numbers: [a, a + b % 6], ..step },
+            (false, _) => step,
+        }
+    }
+
     pub(super) fn command(&self) -> String {
         let ([key, other], [a, b]) = (&self.keys, self.numbers.map(|number| number.to_string()));
         self.template.replace('K', key).replace('D', other).replace('A', &a).replace('B', &b)

@@ -1,17 +1,21 @@
 //! A stand-in for the replicas and the job: it stores rows, and repeats a batch of commands until no data is missing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::layout::names;
+use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::data::Action;
+use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
 
 use crate::commands::context::Context;
 use crate::commands::op::Op;
 use crate::commands::table::{Command, Kind};
 use crate::commands::view::{Entry, Need, Needs, Stored, View, row_bytes};
+use crate::limits::Limits;
 use crate::protocol::reply::Reply;
 
 #[derive(Clone)]
@@ -90,6 +94,9 @@ pub(super) struct Server {
     pub(super) keys: BTreeMap<Bytes, Rows>,
     /// If set, reads are cut short at this size, and the first pass knows no keys.
     pub(super) answer_limit: Option<usize>,
+    pub(super) limits: Limits,
+    /// The number of cuts so far.
+    pub(super) cuts: usize,
     seed: u64,
 }
 
@@ -102,6 +109,7 @@ fn parse(command: &str) -> Result<Op, Reply> {
         value_limit: 1 << 20,
         database: Database::default(),
         has_collections: true,
+        has_large_values: true,
         is_cluster: false,
     };
     Op::parse(definition, &words, context)
@@ -124,7 +132,7 @@ impl Server {
         loop {
             cost.passes += 1;
             assert!(cost.passes < 5000, "no progress: {commands:?}");
-            let mut view = View::default();
+            let mut view = View::new(self.limits);
             for (key, stored) in &known {
                 let entry =
                     stored.as_ref().map(|stored| Entry { kind: Some(stored.kind), ..Entry::default() });
@@ -169,7 +177,7 @@ impl Server {
         let ops = view.changes(|key| self.keys.contains_key(key));
         let mut before: BTreeMap<_, _> =
             ops.iter().filter_map(|op| self.keys.remove_entry(&op.key)).collect();
-        let mut written = ops.len();
+        let (mut written, mut cuts) = (ops.len(), view.cuts());
         for op in ops {
             let Action::Edit(edit) = op.action else { continue };
             let mut indexes = match &edit.base {
@@ -177,6 +185,14 @@ impl Server {
                 Base::Own => before.remove(&op.key).unwrap().indexes,
                 Base::Moved(key) => before.remove(key).unwrap().indexes,
             };
+            for Cut { first, last } in cuts.remove(&op.key).unwrap_or_default() {
+                let [names, order]: &mut [Vec<Row>; 2] = &mut indexes;
+                let cut = order.extract_if(.., |row| (&first..=&last).contains(&&row.subkey));
+                let lost: BTreeSet<_> =
+                    cut.map(|row| names::subkey(&Scored::from_order_row(&row).member)).collect();
+                names.retain(|row| !lost.contains(&row.subkey));
+                self.cuts += 1;
+            }
             written += edit.rows.len();
             for RowState { index, subkey, value } in edit.rows {
                 let rows = &mut indexes[index as usize];

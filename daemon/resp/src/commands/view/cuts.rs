@@ -1,0 +1,221 @@
+//! The changes that replicas make without the view having read the rows: cuts, and moves between slots
+//! (docs/internals/collections.md#cuts-and-moves).
+//!
+//! A cut replaces a draft's stored rows with those that remain, and renumbers them. The rest of the view therefore needs
+//! no notion of cuts, except that a miss must name ranks of the version that the replicas hold.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use haystack_wire::layout::names;
+use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::message::large::Cut;
+use haystack_wire::message::rows::{End, Index, Row, Select, Type};
+use haystack_wire::slot::slot_of;
+use serde::{Deserialize, Serialize};
+
+use super::{Collection, Draft, View, Write};
+use crate::protocol::reply::Reply;
+
+/// A cut visits everything that its draft holds. It must remove at least one row for this many of those, so that a loop
+/// of small trims takes linear time.
+const FACTS_PER_CUT_ROW: u64 = 8;
+/// An earlier cut counts as this many facts.
+const FACTS_PER_CUT: u64 = 64;
+
+/// Consecutive stored rows of [`Index::Order`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Removal {
+    /// Their ranks after the draft's earlier cuts.
+    pub(super) ranks: Range<u64>,
+    cut: Cut,
+}
+
+impl Removal {
+    pub(super) const fn bytes(&self) -> usize {
+        size_of::<Self>() + self.cut.first.len() + self.cut.last.len()
+    }
+
+    pub(super) const fn count(&self) -> u64 {
+        self.ranks.end - self.ranks.start
+    }
+
+    /// Whether a stored row of [`Index::Order`] with this subkey is removed.
+    pub(super) fn covers(&self, subkey: &Bytes) -> bool {
+        (&self.cut.first..=&self.cut.last).contains(&subkey)
+    }
+
+    /// The same for a sorted set's row of [`Index::Names`].
+    pub(super) fn covers_name(&self, subkey: &Bytes, value: &Bytes) -> bool {
+        let row = Row { subkey: subkey.clone(), value: value.clone() };
+        self.covers(&Scored::from_name_row(&row).order_row().subkey)
+    }
+
+    /// How many rows remain below a rank.
+    pub(super) fn renumber(&self, rank: u64) -> u64 {
+        rank.min(self.ranks.start).max(rank.saturating_sub(self.count()))
+    }
+
+    /// The ranks that these remaining rows had before, below and above the removed ones.
+    fn undo(&self, ranks: Range<u64>) -> impl Iterator<Item = Range<u64>> {
+        let (gap, count) = (self.ranks.start, self.count());
+        let parts = [ranks.start..ranks.end.min(gap), ranks.start.max(gap) + count..ranks.end + count];
+        parts.into_iter().filter(|part| !part.is_empty())
+    }
+}
+
+impl Draft {
+    /// The work of a cut.
+    fn facts(&self) -> u64 {
+        let changes = self.pending.iter().map(|pending| pending.changed_rows()).sum::<usize>();
+        (self.stored.facts() + changes) as u64 + FACTS_PER_CUT * self.cuts.len() as u64
+    }
+
+    /// Applies [`Write::Cut`], and returns its work.
+    pub(super) fn cut(&mut self, mut removal: Removal) -> u64 {
+        // An interpreter is not trusted.
+        let end = removal.ranks.end.min(self.stored.index(Index::Order).len);
+        removal.ranks = removal.ranks.start.min(end)..end;
+        let work = self.facts();
+        if self.stored.kind == Type::SortedSet {
+            // A stored name changes only after it was read, or was implied by a row that was read.
+            let is_cut = |subkey: &&Bytes| {
+                self.stored_row(Index::Names, subkey)
+                    .flatten()
+                    .is_some_and(|it| removal.covers_name(subkey, it))
+            };
+            let changed = self.pending[Index::Names as usize].net_changes().map(|(subkey, _)| subkey);
+            let lost: BTreeSet<Bytes> = changed.filter(is_cut).cloned().collect();
+            self.pending[Index::Names as usize].rebase(|subkey| lost.contains(subkey));
+        }
+        self.pending[Index::Order as usize].rebase(|subkey| removal.covers(subkey));
+        (self.stored, self.implied_names) = (Arc::new(self.stored.without(&removal)), OnceLock::new());
+        self.cuts.push(removal);
+        work
+    }
+
+    /// The reads of the replicas' version that answer a read of the remaining rows.
+    pub(super) fn uncut(&self, select: Select) -> Vec<Select> {
+        let cut_rows: u64 = self.cuts.iter().map(Removal::count).sum();
+        let len = self.stored.index(Index::Order).len;
+        // Each part is given by its distance from `from`, and its length.
+        let parts = |from, skip: u64, count: u64| {
+            let flip = move |ranks: Range<u64>, len: u64| match from {
+                End::Front => ranks,
+                End::Back => len.saturating_sub(ranks.end)..len.saturating_sub(ranks.start),
+            };
+            let before =
+                self.cuts.iter().rev().fold(vec![flip(skip..skip + count, len)], |parts, removal| {
+                    parts.into_iter().flat_map(|part| removal.undo(part)).collect()
+                });
+            before
+                .into_iter()
+                .map(move |part| flip(part, len + cut_rows))
+                .map(|it| (it.start, it.end - it.start))
+        };
+        match select {
+            // The removed names are scattered, so only a read of all names gives the ranks of the others.
+            Select::Range { index: index @ Index::Names, .. }
+            | Select::Rank { index: index @ Index::Names, .. } => {
+                let count = self.stored.index(index).len + cut_rows;
+                vec![Select::Range { index, from: End::Front, skip: 0, count }]
+            }
+            Select::Range { index, from, skip, count } => parts(from, skip, count)
+                .map(|(skip, count)| Select::Range { index, from, skip, count })
+                .collect(),
+            Select::Search { from, skip, value } => parts(from, skip, 1)
+                .map(|(skip, _)| Select::Search { from, skip, value: value.clone() })
+                .collect(),
+            Select::Row { .. } | Select::Rank { .. } | Select::Preview => vec![select],
+        }
+    }
+}
+
+impl Collection<'_> {
+    /// Whether to remove this many consecutive elements with [`Self::cut`], instead of reading them.
+    pub(crate) fn prefers_cut(&self, count: u64) -> bool {
+        let is_cheaper = |draft: &Draft| count > 2 && count * FACTS_PER_CUT_ROW >= draft.facts();
+        self.view.limits.allows_cuts
+            && (self.draft().is_some_and(is_cheaper) || count > self.view.limits.edited_rows)
+    }
+
+    /// Reads the first and the last stored row among these ranks of [`Index::Order`], and returns the rows from one to
+    /// the other.
+    fn removal(&mut self, ranks: &Range<u64>) -> Result<Option<Removal>, Reply> {
+        if ranks.is_empty() {
+            return Ok(None);
+        }
+        self.place(Index::Order)?;
+        let Some(Draft { stored, pending, .. }) = self.draft() else { return Ok(None) };
+        let stored = stored.index(Index::Order);
+        let ranks = pending[Index::Order as usize].stored_ranks(stored, ranks);
+        if ranks.is_empty() {
+            return Ok(None);
+        }
+        let ends = [ranks.start, ranks.end - 1];
+        match ends.map(|rank| stored.range(&(rank..rank + 1))) {
+            [Some([(_, first)]), Some([(_, last)])] => Ok(Some(Removal {
+                ranks,
+                cut: Cut { first: first.subkey.clone(), last: last.subkey.clone() },
+            })),
+            _ => {
+                Err(self.interrupt(ends.map(|skip| {
+                    (Select::Range { index: Index::Order, from: End::Front, skip, count: 1 }, 0)
+                })))
+            }
+        }
+    }
+
+    /// Asks for the rows that [`Self::cut`] needs, so that those of two cuts are read together.
+    pub(crate) fn prepare_cut(&mut self, ranks: &Range<u64>) -> Result<(), Reply> {
+        self.removal(ranks).map(drop)
+    }
+
+    /// Removes the elements with these ranks in [`Index::Order`]. It reads two of them, however many there are.
+    pub(crate) fn cut(&mut self, ranks: &Range<u64>) -> Result<(), Reply> {
+        let removal = self.removal(ranks)?;
+        let Some(Draft { pending, .. }) = self.draft() else { return Ok(()) };
+        // The replicas cut before they write rows, so the rows that this view has written must be removed one by one.
+        let subkeys = removal.as_ref().map(|it| &it.cut.first..=&it.cut.last);
+        for row in pending[Index::Order as usize].written(ranks, subkeys) {
+            self.remove_element(&row);
+        }
+        removal.into_iter().for_each(|removal| self.view.apply(&self.key, Write::Cut(Box::new(removal))));
+        self.view.spend(0, 0)
+    }
+
+    /// Removes the element that has this row in the main index.
+    pub(crate) fn remove_element(&mut self, row: &Row) {
+        if self.kind == Type::SortedSet {
+            self.remove(Index::Names, names::subkey(&Scored::from_order_row(row).member));
+        }
+        self.remove(self.kind.main_index(), row.subkey.clone());
+    }
+}
+
+impl View {
+    fn written_drafts(&self) -> impl Iterator<Item = (&Bytes, &Draft)> {
+        self.cells
+            .iter()
+            .filter_map(|(key, cell)| Some((key, cell.draft.as_deref().filter(|_| cell.is_written)?)))
+    }
+
+    /// The rows that the [changes](Self::changes) remove before they write any.
+    pub(crate) fn cuts(&self) -> BTreeMap<Bytes, Vec<Cut>> {
+        let cut = self.written_drafts().filter(|(_, draft)| !draft.cuts.is_empty());
+        cut.map(|(key, draft)| (key.clone(), draft.cuts.iter().map(|it| it.cut.clone()).collect())).collect()
+    }
+
+    /// The old and the new key of each collection that the changes move to another slot.
+    pub(crate) fn moves(&self) -> impl Iterator<Item = (&Bytes, &Bytes)> {
+        let origins = self.written_drafts().filter_map(|(key, draft)| Some((draft.origin.as_ref()?, key)));
+        origins.filter(|(from, to)| from != to && slot_of(from) != slot_of(to))
+    }
+
+    /// Whether the changes include some that an ordinary transaction cannot express.
+    pub(crate) fn needs_large_commit(&self) -> bool {
+        self.written_drafts().any(|(_, draft)| !draft.cuts.is_empty()) || self.moves().next().is_some()
+    }
+}
