@@ -118,7 +118,8 @@ fn modules_have_no_import_cycles() {
     let manifest: toml::Table = fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
     let members = manifest["workspace"]["members"].as_array().unwrap();
     let crates = members.iter().map(|dir| (dir.as_str().unwrap(), &[][..]));
-    let nested = [&["node"][..], &["node", "control"], &["directory"]].map(|scope| ("daemon/core", scope));
+    let nested =
+        [&["node"][..], &["node", "control"], &["directory"], &["store"]].map(|scope| ("daemon/core", scope));
     let layers = [&["protocol"][..], &["commands"], &["execution"], &["connections"]]
         .map(|scope| ("daemon/resp", scope));
     let mut found = Vec::new();
@@ -136,6 +137,26 @@ fn core_components_do_not_import_the_node() {
     for (module, code) in modules(&root().join("daemon/core/src/node"), &[]) {
         let mut words = code.split(|c: char| !c.is_alphanumeric());
         assert!(words.all(|word| word != "Node"), "{module:?} names Node; wiring belongs in node.rs");
+    }
+}
+
+#[test]
+fn store_components_import_each_other_directly() {
+    let modules = modules(&root().join("daemon/core/src/store"), &["store".to_owned()]);
+    for (module, code) in &modules {
+        let starts = code.match_indices("crate::").chain(code.match_indices("super::"));
+        let paths = starts
+            .filter(|(at, _)| !code[..*at].ends_with("::"))
+            .flat_map(|(at, _)| expand(module, &code[at..]));
+        for (name, path) in paths.filter(|(_, path)| path.len() > 1 && path[0] == "store") {
+            let is_direct = modules.iter().any(|(other, _)| other[1] == path[1]);
+            assert!(is_direct, "{module:?} imports {name} through store.rs, which can hide a cycle");
+        }
+        let extends_store = code.contains("impl Store {");
+        assert!(
+            !extends_store || module[1] == "machine",
+            "{module:?} extends Store; give the state's owner the method"
+        );
     }
 }
 

@@ -121,7 +121,7 @@ pub fn operations(data: &[u8]) {
         time += u64::from(kind & 0x70) * 20;
         let entry = stamp(time, &call);
         let outcome = leader.apply(index, &entry);
-        assert_eq!(leader.check_collections(), Ok(()));
+        assert_eq!(leader.collections().check(), Ok(()));
         if Kind::of(&call) == Kind::Call && matches!(admitted, Ok(Admitted::Append(_))) {
             assert!(!matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
         }
@@ -131,15 +131,15 @@ pub fn operations(data: &[u8]) {
     }
     let end = COUNTER_LIMIT / 2;
     for _ in 0..data.len() + 2 {
-        let locked = leader.overdue_transactions(end).pop_first();
+        let locked = leader.locks().overdue_transactions(end).pop_first();
         let call = locked
-            .and_then(|(id, keys)| leader.finish_call(id, Vec::new(), keys))
+            .and_then(|(id, keys)| leader.locks().finish_call(id, Vec::new(), keys))
             .unwrap_or(Call::Tick { free: 1000 });
         // Advance the clock in every round: freeing a key adds an entry to the change history, which must age out too.
         let time = end.max(leader.clock()) + 1_000_000_000;
         leader.apply(leader.applied(), &stamp(time, &encode_whole(&call)));
     }
-    assert_eq!((leader.table_bytes(), leader.garbage()), (0, 0));
+    assert_eq!((leader.keys().table_bytes(), leader.collections().garbage()), (0, 0));
 }
 
 fn made_up_call(kind: u8, index: LogIndex, reader: &mut Reader<'_>) -> Call {

@@ -47,7 +47,7 @@ fn golden_state_directory_opens_with_all_its_data() {
                 image.machine.digest(),
             ));
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).unwrap();
-            let pairs = store.into_iter().flat_map(|store| store.scan(None, usize::MAX).0);
+            let pairs = store.into_iter().flat_map(|store| store.keys().scan(None, usize::MAX).0);
             records.extend(pairs.map(|pair| (text(&pair.key), text(&pair.value))));
         }
         assert_eq!(records, expected());

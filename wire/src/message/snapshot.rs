@@ -6,6 +6,8 @@ use super::client::KEY_LIMIT;
 use super::format::{Amount, Blob, Counter, Maybe, Plain, tagged};
 use crate::ids::SessionId;
 
+const ROW_KEY: Blob = Blob(KEY_LIMIT + 16);
+
 /// A part of a frozen state. Any replica that has frozen the same state can be asked for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Part {
@@ -33,7 +35,7 @@ pub enum Part {
         /// The inclusive start key: a prefix of up to 16 bytes followed by a user key.
         from: Bytes,
     },
-    /// A range of a table of collections, in the order of its keys. Needs feature level 4.
+    /// A range of a table of a later level, in the order of its keys. Needs feature level 4.
     Range {
         /// The table's number.
         table: u32,
@@ -42,12 +44,24 @@ pub enum Part {
         /// The exclusive end key; `None` for no bound.
         until: Option<Bytes>,
     },
+    /// The rest of a [`Self::Records`] or [`Self::Range`] that begins with a value too long for one piece. Needs feature level 5.
+    Long {
+        /// The table's number; `None` for the records.
+        table: Option<u32>,
+        /// The value's key.
+        key: Bytes,
+        /// The bytes of the value that earlier pieces have covered.
+        offset: u32,
+        /// The range's exclusive end key; `None` for no bound.
+        until: Option<Bytes>,
+    },
 }
 
 tagged!(Part {
     1 => Contents,
     2 => Sessions { after: Maybe(Plain), skip: Counter },
     3 => Records { from: Blob(KEY_LIMIT), until: Maybe(Blob(KEY_LIMIT)) },
-    4 => Table { table: Amount, from: Blob(KEY_LIMIT + 16) },
-    5 => Range { table: Amount, from: Blob(KEY_LIMIT), until: Maybe(Blob(KEY_LIMIT)) },
+    4 => Table { table: Amount, from: ROW_KEY },
+    5 => Range { table: Amount, from: ROW_KEY, until: Maybe(Blob(KEY_LIMIT)) },
+    6 => Long { table: Maybe(Amount), key: ROW_KEY, offset: Amount, until: Maybe(Blob(KEY_LIMIT)) },
 });

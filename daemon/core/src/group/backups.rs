@@ -61,7 +61,7 @@ pub(super) struct Backups {
     held_since: Option<Instant>,
     /// When the cool-down after earlier holds ends.
     cooldown_end: Instant,
-    /// [`Store::backup_bytes`] at the last [`Self::take_growth`].
+    /// The bytes retained for backups at the last [`Self::take_growth`].
     last_bytes: u64,
 }
 
@@ -165,9 +165,9 @@ impl Backups {
             self.attempts.sort_by_key(|attempt| (!matches!(attempt.state, State::Ended(_)), attempt.used));
             self.attempts.remove(0);
         }
-        store.begin_backup(id, index, time);
+        store.backups().begin(id, index, time);
         if let Some(key) = only {
-            store.restrict_backup(id, key);
+            store.backups().restrict(id, key);
         }
         // One key, or a cluster's only partition, needs no hold: it has no other partition to be consistent with.
         let is_alone = only.is_some() || slots == SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
@@ -219,17 +219,17 @@ impl Backups {
                 Some(BackupReply::Lost(Loss::HoldExpired))
             }
             (Step::Read { after, limit }, _) => {
-                store.backup_page(id, after.as_deref(), *limit as usize).map(BackupReply::Page)
+                store.backups().page(id, after.as_deref(), *limit as usize).map(BackupReply::Page)
             }
             (Step::Rows { key, after, limit }, _) => {
-                store.backup_rows(id, key, after.as_deref(), *limit as usize).map(BackupReply::Rows)
+                store.backups().rows(id, key, after.as_deref(), *limit as usize).map(BackupReply::Rows)
             }
             (Step::Resolve { transaction, locks }, _) => {
-                store.backup_updates(id, *transaction, locks).map(BackupReply::Updates)
+                store.backups().updates(id, *transaction, locks).map(BackupReply::Updates)
             }
             (Step::Renew { is_read }, _) => {
                 if *is_read {
-                    store.acknowledge_backup(id);
+                    store.backups().acknowledge(id);
                 }
                 Some(BackupReply::Done)
             }
@@ -241,14 +241,14 @@ impl Backups {
     pub(super) fn end(&mut self, replica: &mut Replica, transfer: &mut Transfer, id: u64, loss: Loss) {
         if let (Some(attempt), Machine::Data(store)) = (self.find(id), &mut replica.machine) {
             attempt.state = State::Ended(loss);
-            transfer.free_later(store.end_backup(id));
+            transfer.free_later(store.backups().end(id));
         }
     }
 
     /// Drops the attempts whose clients have been silent for [`IDLE_MAX`].
     pub(super) fn expire(&mut self, now: Instant, store: &mut Store, transfer: &mut Transfer) {
         for idle in self.attempts.extract_if(.., |attempt| attempt.used + IDLE_MAX <= now) {
-            transfer.free_later(store.end_backup(idle.id));
+            transfer.free_later(store.backups().end(idle.id));
         }
     }
 
@@ -257,7 +257,7 @@ impl Backups {
     }
 
     pub(super) fn take_growth(&mut self, store: Option<&Store>) -> u64 {
-        let bytes = store.map_or(0, Store::backup_bytes);
+        let bytes = store.map_or(0, |store| store.overlays().backup_bytes());
         bytes.saturating_sub(std::mem::replace(&mut self.last_bytes, bytes))
     }
 }
@@ -279,5 +279,6 @@ fn check_current(replica: &Replica, slots: SlotRange) -> Result<(), Refusal> {
         .store()
         .filter(|_| replica.is_settled() && !replica.is_over())
         .ok_or(Refusal::NotReady)?
+        .rows()
         .has_slots(slots)
 }

@@ -119,8 +119,8 @@ impl Blocked {
         for waiter in self.take() {
             let Some(store) = cx.replica.store() else { return };
             let is_blocked = match &waiter.obstacle {
-                Obstacle::Lock(key) => store.is_locked(key),
-                Obstacle::EarlierLock(key, end) => store.is_locked_before(key, *end),
+                Obstacle::Lock(key) => store.locks().is_locked(key),
+                Obstacle::EarlierLock(key, end) => store.locks().is_locked_before(key, *end),
                 Obstacle::Clock(time) => store.clock() < *time,
             };
             let Waiter { reply_to, id, time, .. } = waiter;

@@ -104,7 +104,7 @@ impl Clock {
     /// Proposes to trim the watch history. Called when memory is short. Returns whether any history is about to be
     /// freed.
     pub(super) fn trim_history(&mut self, now: Instant, replica: &mut Replica) -> bool {
-        if !replica.timed_store().is_some_and(Store::can_trim_history) {
+        if !replica.timed_store().is_some_and(|store| store.watches().can_trim_history()) {
             return false;
         }
         if replica.broadcast.applied() >= self.tick_end
@@ -128,11 +128,11 @@ impl Clock {
 
     pub(super) fn reclaim_deadline(&self, replica: &Replica) -> Option<Instant> {
         let store = replica.timed_store().filter(|_| replica.broadcast.applied() >= self.tick_end)?;
-        store.next_due().map(|time| self.instant_of(time))
+        store.keys().next_due().map(|time| self.instant_of(time))
     }
 
     pub(super) fn reclaim(&mut self, now: Instant, replica: &mut Replica, budget: usize) -> usize {
-        let due = replica.timed_store().map_or(0, |store| store.due(self.time(now, replica), budget));
+        let due = replica.timed_store().map_or(0, |store| store.keys().due(self.time(now, replica), budget));
         if due > 0
             && let Some(index) = self.propose_call(now, replica, &Call::Tick { free: due as u32 })
         {

@@ -60,7 +60,7 @@ impl Fetches {
             true => SMALL_BYTES_MAX,
         };
         let mut budget = FetchBudget::new(room.min(TRANSACTION_BYTES_MAX.saturating_sub(used)));
-        let excerpts = store.excerpts(wanted, &keys, selections, &mut budget);
+        let excerpts = store.collections().excerpts(wanted, &keys, selections, &mut budget);
         if is_busy {
             self.spent_on_small += budget.spent;
         } else {

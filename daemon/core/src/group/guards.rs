@@ -54,7 +54,7 @@ impl Guards {
         let mut hashes = BTreeSet::new();
         for position in &guard.keys {
             let key = keys.get(*position as usize).ok_or(Refusal::Malformed)?;
-            match store.observe(key, false, store.clock()) {
+            match store.keys().observe(key, false, store.clock()) {
                 Observed::Absent { unset_from } if unset_from <= guard.since => hashes.insert(xxh3_64(key)),
                 _ => return Err(Refusal::Forbidden),
             };

@@ -85,14 +85,14 @@ impl Group {
             && self.replica.applying != Applying::Paused
             && !self.is_halted()
         {
-            if let Err(refusal) = store.check_owned(key) {
+            if let Err(refusal) = store.rows().check_owned(key) {
                 return self.replica.refuse(reply_to, id, self.replica.with_epoch(refusal), sink);
             }
             let outcome = Outcome::Stale {
                 view: self.view(),
                 at: self.replica.broadcast.applied(),
                 age_ms: now.saturating_since(self.replica.leader_heard()).as_millis() as u64,
-                found: store.get(key),
+                found: store.keys().get(key),
             };
             self.replica.reply(reply_to, id, outcome, sink);
             return Handled::Taken;

@@ -58,7 +58,7 @@ impl Group {
         let served = self.store().filter(|store| store.frozen().is_some());
         self.transfer.is_backlogged()
             || served.is_some_and(|store| {
-                store.snapshot_overlay_bytes().max(log.log_bytes()) > log.tails().transfer / 16
+                store.overlays().snapshot_bytes().max(log.log_bytes()) > log.tails().transfer / 16
             })
     }
 }

@@ -12,7 +12,8 @@ use crate::store::ByPattern;
 /// leader's `Subscribe` entries lie below `subscribe_end`.
 pub(super) fn writes_watched_key(replica: &Replica, call: &Bytes, subscribe_end: LogIndex) -> bool {
     let unapplied = replica.broadcast.applied().0..subscribe_end.0;
-    let Some(store) = replica.store().filter(|store| store.subscriptions() > 0 || !unapplied.is_empty())
+    let Some(store) =
+        replica.store().filter(|store| store.watches().subscriptions() > 0 || !unapplied.is_empty())
     else {
         return false;
     };
@@ -20,15 +21,16 @@ pub(super) fn writes_watched_key(replica: &Replica, call: &Bytes, subscribe_end:
     for pattern in unapplied.filter_map(|index| subscribed_at(replica, LogIndex(index))) {
         pending.get_or_insert_with(&pattern, drop);
     }
-    let is_watched = |key: &Bytes| store.is_watched(key) || pending.matches(key);
+    let is_watched = |key: &Bytes| store.watches().is_watched(key) || pending.matches(key);
     match decode_whole(call, "call") {
-        Ok(Call::Prepare { id, keys, .. }) => {
-            keys.iter().any(|wanted| is_watched(&wanted.key) && store.lock_of(id, &wanted.key).is_none())
+        Ok(Call::Prepare { id, keys, .. }) => keys
+            .iter()
+            .any(|wanted| is_watched(&wanted.key) && store.locks().lock_of(id, &wanted.key).is_none()),
+        Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
+            transaction.ops().filter(|op| !matches!(op.action, Action::Post { .. })).any(|op| {
+                !op.action.is_read() && is_watched(&op.key) && store.rows().owned_slot(&op.key).is_ok()
+            })
         }
-        Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => transaction
-            .ops()
-            .filter(|op| !matches!(op.action, Action::Post { .. }))
-            .any(|op| !op.action.is_read() && is_watched(&op.key) && store.owned_slot(&op.key).is_ok()),
         _ => false,
     }
 }

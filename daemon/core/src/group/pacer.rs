@@ -201,7 +201,7 @@ impl Pacer {
                 false => Some(speed / 2).filter(|rate| *rate >= rate_min),
             };
         }
-        let used = if is_saving { lag.bytes } else { lag.bytes.max(store.snapshot_overlay_bytes()) };
+        let used = if is_saving { lag.bytes } else { lag.bytes.max(store.overlays().snapshot_bytes()) };
         if used <= budget / 8 {
             return None;
         }

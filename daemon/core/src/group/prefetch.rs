@@ -55,10 +55,10 @@ fn read_lookups<'a>(
     reads: impl Iterator<Item = &'a Read>,
 ) -> impl Iterator<Item = Lookup<'a>> {
     reads.filter_map(|read| match &read.target {
-        Target::Get(key) => Some(replica.store()?.read_lookup(key)),
+        Target::Get(key) => Some(replica.store()?.keys().read_lookup(key)),
         // A read of several keys prefetches them when it is answered.
         Target::Items(keys) | Target::Fetch(keys, _) if keys.len() == 1 => {
-            Some(replica.store()?.read_lookup(&keys[0].key))
+            Some(replica.store()?.keys().read_lookup(&keys[0].key))
         }
         _ => None,
     })

@@ -294,7 +294,7 @@ impl Replica {
 
     /// The store, if this replica is the leader that must advance the partition's clock.
     pub(super) fn timed_store(&self) -> Option<&Store> {
-        self.store().filter(|store| store.is_timed() && self.is_settled() && !self.broadcast.stopped())
+        self.store().filter(|store| store.keys().is_timed() && self.is_settled() && !self.broadcast.stopped())
     }
 
     /// The other voters.

@@ -29,7 +29,7 @@ use super::watchers::{Watch, Watchers, typed_changes};
 use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
-use crate::store::{Admission, Admitted, Limits, Store};
+use crate::store::{Admission, Admitted, Limits};
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -224,7 +224,7 @@ impl Requests {
         else {
             return cx.refuse(reply_to, id, Refusal::Malformed);
         };
-        if let Some(refusal) = request.keys().find_map(|key| store.check_owned(key).err()) {
+        if let Some(refusal) = request.keys().find_map(|key| store.rows().check_owned(key).err()) {
             return cx.refuse(reply_to, id, cx.replica.with_epoch(refusal));
         }
         match request {
@@ -282,7 +282,9 @@ impl Requests {
         }
         let verdict = match self.admit(cx, command, options.is_draining) {
             Err(Refusal::Full) if cx.clock.trim_history(cx.now, cx.replica) => Err(Refusal::Overloaded),
-            Err(Refusal::Full) if cx.replica.store().is_some_and(Store::can_free_garbage) => {
+            Err(Refusal::Full)
+                if cx.replica.store().is_some_and(|store| store.keys().frees_memory_soon()) =>
+            {
                 Err(Refusal::Overloaded)
             }
             Ok(Admitted::Answer(_)) | Err(Refusal::OutOfWindow) if forgets_reply() => {
@@ -296,7 +298,11 @@ impl Requests {
             Ok(Admitted::Append(_))
                 if !options.unclaimed.is_empty()
                     && cx.replica.store().is_some_and(|store| {
-                        store.meets_claims(command, options.unclaimed, self.proposals.reservations())
+                        store.admitter().meets_claims(
+                            command,
+                            options.unclaimed,
+                            self.proposals.reservations(),
+                        )
                     }) =>
             {
                 Err(Refusal::Forbidden)
@@ -595,7 +601,7 @@ impl Requests {
         let Some(waits) = &mut self.waits else { return };
         waits.wake(cx);
         if let (None, Machine::Data(store)) = (waits.poll_timeout(), &mut cx.replica.machine) {
-            store.stop_tracking_edits();
+            store.editor().stop_tracking_edits();
             self.waits = None;
         }
     }
@@ -681,5 +687,5 @@ fn needs_stamp(replica: &Replica, command: &Bytes) -> bool {
         BorrowedWrite::of(command).is_some_and(|write| !matches!(write.change, BorrowedChange::Put { .. }))
     };
     Kind::of(command) == Kind::Call
-        || replica.store().is_some_and(|store| store.expiring() > 0) && is_conditional()
+        || replica.store().is_some_and(|store| store.keys().expiring() > 0) && is_conditional()
 }

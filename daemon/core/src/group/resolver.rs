@@ -51,7 +51,7 @@ impl Resolver {
 
     /// Asks each overdue transaction's home partition for its decision.
     fn recoveries(&mut self, store: &Store, time: u64) -> Vec<(Slot, Call)> {
-        self.overdue = store.overdue_transactions(time);
+        self.overdue = store.locks().overdue_transactions(time);
         let next = self.overdue.range(after(self.last_transaction));
         let ids: Vec<TransactionId> = next.map(|(id, _)| *id).take(CALLS_MAX).collect();
         self.last_transaction =
@@ -87,7 +87,7 @@ impl Resolver {
 
     pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
         let has_work =
-            replica.store()?.locks() > 0 || !self.deliveries.is_empty() || !self.overdue.is_empty();
+            replica.store()?.locks().count() > 0 || !self.deliveries.is_empty() || !self.overdue.is_empty();
         (has_work && replica.is_settled()).then_some(self.next)
     }
 
@@ -108,7 +108,7 @@ impl Resolver {
     }
 
     pub(super) fn overdue_transactions(&self, replica: &Replica) -> usize {
-        if replica.leads() && replica.store().is_some_and(|store| store.locks() > 0) {
+        if replica.leads() && replica.store().is_some_and(|store| store.locks().count() > 0) {
             self.overdue.len()
         } else {
             0
@@ -120,7 +120,7 @@ impl Resolver {
         match response {
             Response::Recovered { id, updates } => {
                 let keys = self.overdue.remove(&id).unwrap_or_default();
-                return replica.store()?.finish_call(id, updates, keys);
+                return replica.store()?.locks().finish_call(id, updates, keys);
             }
             Response::Finished { id, slot: Some(slot) } => {
                 if let Some(confirmed) = self.deliveries.get_mut(&id.session) {

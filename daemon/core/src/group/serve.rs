@@ -29,14 +29,14 @@ impl From<Refusal> for Unserved {
 
 /// Checks that a key can be read at `time`. A key of another group is refused instead of being reported as absent.
 fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
-    store.check_owned(key)?;
-    store.obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
+    store.rows().check_owned(key)?;
+    store.keys().obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
 }
 
 fn observe(store: &Store, keys: &[Wanted], time: u64) -> Result<Vec<Observed>, Unserved> {
-    store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
+    store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
     keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-    Ok(keys.iter().map(|wanted| store.observe(&wanted.key, wanted.needs_value, time)).collect())
+    Ok(keys.iter().map(|wanted| store.keys().observe(&wanted.key, wanted.needs_value, time)).collect())
 }
 
 fn bounded(response: Response) -> Outcome {
@@ -53,19 +53,20 @@ pub(super) fn evaluate(
     Ok(match target {
         Target::Get(key) => {
             check_key(store, key, time)?;
-            let item = store.item(key, true, time);
+            let item = store.keys().item(key, true, time);
             Outcome::Read {
                 at,
                 found: item.map(|item| Versioned { value: item.value, version: item.version }),
             }
         }
         Target::Items(keys) => {
-            store.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
+            store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
             keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-            let items = keys.iter().map(|wanted| store.item(&wanted.key, wanted.needs_value, time)).collect();
+            let items =
+                keys.iter().map(|wanted| store.keys().item(&wanted.key, wanted.needs_value, time)).collect();
             bounded(Response::Items { at, items })
         }
-        Target::Fetch(keys, selections) if store.has_collections() => bounded(
+        Target::Fetch(keys, selections) if store.keys().has_collections() => bounded(
             fetches.answer(store, at, keys, observe(store, keys, time)?, selections).ok_or(Unserved::Busy)?,
         ),
         Target::Fetch(keys, _) => bounded(Response::Observed { at, keys: observe(store, keys, time)? }),
@@ -73,31 +74,32 @@ pub(super) fn evaluate(
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),
         Target::Count(slots, confirmed) => {
-            store.has_slots(*slots)?;
-            store.check_count(*confirmed, time, |_| true).map_err(Unserved::Blocked)?;
-            Response::Count(store.count(time)).into()
+            store.rows().has_slots(*slots)?;
+            store.keys().check_count(*confirmed, time, |_| true).map_err(Unserved::Blocked)?;
+            Response::Count(store.keys().count(time)).into()
         }
         Target::Census(slot, confirmed) => {
-            let census = store.census(*slot, time)?;
+            let census = store.keys().census(*slot, time)?;
             // A stuck transaction in one database must not keep another from being counted.
             let only = Database::all().find(|it| it.slot() == Some(*slot) && *slot != census.slots.first);
             let is_counted =
                 |key: &[u8]| Database::showing(key).is_some_and(|it| only.is_none_or(|only| only == it));
-            store.check_count(*confirmed, time, is_counted).map_err(Unserved::Blocked)?;
+            store.keys().check_count(*confirmed, time, is_counted).map_err(Unserved::Blocked)?;
             Response::Census(census).into()
         }
         Target::Page { slots, after, limit, list } => {
             if !mutated!(store.limits(), PageIgnoresSplit) {
-                store.has_slots(*slots)?;
+                store.rows().has_slots(*slots)?;
             }
             let (prefix, values) = list.as_ref().map_or((&[][..], true), |list| (&list.prefix, list.values));
             let listing = Listing { prefix, after: after.as_deref(), limit: *limit as usize, values };
             let is_collection =
-                |entry: &Listed| entry.item.value.is_empty() && store.is_collection(&entry.key);
-            match (store.read_page(listing, time).map_err(Unserved::Blocked)?, list) {
+                |entry: &Listed| entry.item.value.is_empty() && store.collections().is_collection(&entry.key);
+            match (store.keys().read_page(listing, time).map_err(Unserved::Blocked)?, list) {
                 (Page::Entries(entries, more), Some(list)) if list.is_typed => {
                     let typed = |listed: Listed| {
-                        let head = is_collection(&listed).then(|| store.head(&listed.key)).flatten();
+                        let head =
+                            is_collection(&listed).then(|| store.collections().head(&listed.key)).flatten();
                         TypedEntry { listed, kind: head.map(|head| head.kind) }
                     };
                     Response::TypedPage { at, entries: entries.into_iter().map(typed).collect(), more }.into()

@@ -84,13 +84,13 @@ impl Splitter {
 
     /// Whether the store can be split within one step without any preparation.
     fn is_small(&self, replica: &Replica) -> bool {
-        replica.store().is_none_or(|store| store.split_cost() <= (STEPS_MAX * self.step) as u64)
+        replica.store().is_none_or(|store| store.rows().split_cost() <= (STEPS_MAX * self.step) as u64)
             || mutated!(replica, SplitAtOnce)
     }
 
     /// Whether this replica can perform the split without stalling its node.
     pub(super) fn is_prepared(&self, replica: &Replica, Division { at, new }: Division) -> bool {
-        self.is_small(replica) || replica.store().is_some_and(|store| store.is_split_prepared(at, new))
+        self.is_small(replica) || replica.store().is_some_and(|store| store.rows().is_split_prepared(at, new))
     }
 
     /// The followers that must prepare the requested split, and have not reported that they are done.
@@ -134,8 +134,10 @@ impl Splitter {
         let budget = if logged.is_some() { most } else { most.min(self.step + extra as usize) };
         let division = logged.or(requested);
         let is_done = match (&mut replica.machine, division) {
-            (Machine::Data(store), Some(Division { at, new })) => store.prepare_split(at, new, budget),
-            (Machine::Data(store), None) => store.abandon_split(budget),
+            (Machine::Data(store), Some(Division { at, new })) => {
+                store.rows_mut().prepare_split(at, new, budget)
+            }
+            (Machine::Data(store), None) => store.rows_mut().abandon_split(budget),
             (Machine::Directory { .. }, _) => true,
         };
         self.last_step = now;

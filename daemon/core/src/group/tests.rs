@@ -133,7 +133,10 @@ fn follower_serves_no_stale_read_until_it_has_applied_its_backlog() {
     log.step_down(alone.now);
     log.decide_all(alone.now);
     alone.group.pump(alone.now, &mut alone.sink);
-    assert!(alone.group.store().unwrap().view(&key).is_none(), "the follower pauses before the last entry");
+    assert!(
+        alone.group.store().unwrap().keys().view(&key).is_none(),
+        "the follower pauses before the last entry"
+    );
 
     let body = RequestBody::Get { key, stale: true };
     let request = Request { id: 9, group: GroupId(1), history: HistoryId(0), body: body.clone() };

@@ -237,7 +237,7 @@ impl Turns {
             return attempt.refuse(cx);
         }
         let is_blocked = self.blocks(store, &writer, None, attempt.reply_to.received)
-            || writer.keys.iter().any(|key| store.is_locked(key));
+            || writer.keys.iter().any(|key| store.locks().is_locked(key));
         self.enqueue(cx, &writer, attempt, is_blocked);
     }
 

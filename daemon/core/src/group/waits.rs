@@ -58,8 +58,8 @@ impl Waits {
         let store = cx.replica.store().filter(|_| is_current).ok_or(Refusal::NotReady)?;
         let mut changed = Vec::new();
         for (position, AwaitedKey { key, seen }) in (0..).zip(keys) {
-            store.owned_slot(key).map_err(|refusal| cx.replica.with_epoch(refusal))?;
-            if store.item(key, false, 0).is_some_and(|item| Some(item.version.index) != *seen) {
+            store.rows().owned_slot(key).map_err(|refusal| cx.replica.with_epoch(refusal))?;
+            if store.keys().item(key, false, 0).is_some_and(|item| Some(item.version.index) != *seen) {
                 changed.push(position);
             }
         }
@@ -91,7 +91,7 @@ impl Waits {
     /// deadlines, and their renewals find the change.
     pub(super) fn wake(&mut self, cx: &mut Context<'_>) {
         let Machine::Data(store) = &mut cx.replica.machine else { return };
-        let matches = store.take_edits().into_iter().flat_map(|hash| {
+        let matches = store.editor().take_edits().into_iter().flat_map(|hash| {
             self.keys.range((hash, (Instant::ZERO, 0), 0)..).take_while(move |(other, ..)| *other == hash)
         });
         let mut woken: BTreeMap<Handle, Vec<u32>> = BTreeMap::new();

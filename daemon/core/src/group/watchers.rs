@@ -70,13 +70,13 @@ impl Watchers {
     /// Removes the requests that match a change at or after [`Self::seen`].
     fn take_changed(&mut self, store: &Store) -> Vec<(Pattern, Vec<Poll>)> {
         let mut taken = Vec::new();
-        for key in store.changed_keys(self.seen) {
+        for key in store.watches().changed_keys(self.seen) {
             for (pattern, polls) in self.waiting.matching(key).filter(|(_, polls)| !polls.is_empty()) {
                 self.len -= polls.len();
                 taken.push((pattern.clone(), std::mem::take(polls)));
             }
         }
-        for feed in store.changed_feeds(self.seen) {
+        for feed in store.watches().changed_feeds(self.seen) {
             if let Some((pattern, polls)) = self.waiting.of_feed(feed).filter(|(_, polls)| !polls.is_empty())
             {
                 self.len -= polls.len();
@@ -118,7 +118,7 @@ impl Watchers {
             return None;
         }
         let Some(from) = from.filter(|from| {
-            store.coverage(&pattern, *from, cx.clock.time(cx.now, cx.replica)) != Coverage::Ending
+            store.watches().coverage(&pattern, *from, cx.clock.time(cx.now, cx.replica)) != Coverage::Ending
         }) else {
             return Some(encode_whole(&Call::Subscribe { slots, pattern, from }));
         };
@@ -174,7 +174,7 @@ fn check_position(
     slots: SlotRange,
     from: Option<LogIndex>,
 ) -> Result<(), Refusal> {
-    store.has_slots(slots).map_err(|refusal| replica.with_epoch(refusal))?;
+    store.rows().has_slots(slots).map_err(|refusal| replica.with_epoch(refusal))?;
     // This replica may lack changes that the watcher has already seen at another leader.
     let is_behind = from.is_some_and(|from| from > replica.broadcast.applied());
     if is_behind || replica.is_over() || !replica.is_settled() { Err(Refusal::NotReady) } else { Ok(()) }
@@ -194,7 +194,7 @@ pub(super) fn typed_changes(
     check_position(replica, store, slots, Some(from))?;
     let response = changes(replica, pattern, from, from);
     let Response::Changes { next, events } = response else { return Ok(response) };
-    let types: Vec<_> = store.changed_types(pattern, from).take(events.len()).collect();
+    let types: Vec<_> = store.watches().changed_types(pattern, from).take(events.len()).collect();
     // An older node could not forward `TypedChanges`. A collection proves that the cluster has no such node.
     if types.iter().all(Option::is_none) {
         return Ok(Response::Changes { next, events });
@@ -205,9 +205,9 @@ pub(super) fn typed_changes(
 
 /// The response to a watcher at position `from`. The scan begins at `start`, since no earlier change matches.
 fn changes(replica: &Replica, pattern: &Pattern, from: LogIndex, start: LogIndex) -> Response {
-    match replica.store().filter(|store| store.coverage(pattern, from, 0) != Coverage::Lost) {
+    match replica.store().filter(|store| store.watches().coverage(pattern, from, 0) != Coverage::Lost) {
         Some(store) => {
-            let (events, next) = store.changes(pattern, start);
+            let (events, next) = store.watches().changes(pattern, start);
             let response = Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events };
             // A transaction that replaces megabytes of expired keys records two changes per key, which can exceed the
             // message limit.
@@ -221,7 +221,7 @@ fn answer_polls(replica: &Replica, polls: Vec<(Pattern, Vec<Poll>)>, seen: LogIn
     if polls.is_empty() {
         return;
     }
-    let rows = replica.store().map_or(0, |store| store.changed_keys(seen).count());
+    let rows = replica.store().map_or(0, |store| store.watches().changed_keys(seen).count());
     let mut budget = WAKE_BUDGET;
     for (pattern, polls) in polls {
         // Watchers of one pattern mostly wait at the same position, so build one response per position.

@@ -175,8 +175,18 @@ impl Source<'_> {
         let stores =
             |count: fn(&Store) -> u64| self.worker.groups().filter_map(Group::store).map(count).sum();
         let mut gauges = vec![
-            gauge("store", "expiring_keys", "Keys with a time to live.", stores(Store::expiring)),
-            gauge("store", "locked_keys", "Keys locked by transactions in progress.", stores(Store::locks)),
+            gauge(
+                "store",
+                "expiring_keys",
+                "Keys with a time to live.",
+                stores(|store| store.keys().expiring()),
+            ),
+            gauge(
+                "store",
+                "locked_keys",
+                "Keys locked by transactions in progress.",
+                stores(|store| store.locks().count()),
+            ),
             gauge(
                 "store",
                 "overdue_transactions",
@@ -187,7 +197,7 @@ impl Source<'_> {
                 "store",
                 "watched_patterns",
                 "Watched keys and prefixes, per partition.",
-                stores(Store::subscriptions),
+                stores(|store| store.watches().subscriptions()),
             ),
             gauge("store", "watchers", "Watch requests that wait at this node.", watchers),
             gauge("cluster", "feature_level", "The cluster's feature level.", mode.level.into()),
@@ -222,18 +232,23 @@ impl Source<'_> {
                 "Damaged or diverged replicas that wait to be rebuilt.",
                 self.worker.vacancies().count() as u64,
             ),
-            gauge("store", "collections", "Keys that hold collections.", stores(Store::collections)),
+            gauge(
+                "store",
+                "collections",
+                "Keys that hold collections.",
+                stores(|store| store.collections().count()),
+            ),
             gauge(
                 "store",
                 "rows",
                 "Rows of collections, including deleted ones.",
-                stores(Store::collection_rows),
+                stores(|store| store.collections().row_count()),
             ),
             gauge(
                 "store",
                 "deleted_collections",
                 "Deleted collections whose rows are being freed.",
-                stores(Store::garbage),
+                stores(|store| store.collections().garbage()),
             ),
             gauge(
                 "storage",
@@ -288,16 +303,32 @@ impl Source<'_> {
         let stores = |size: fn(&Store) -> u64| groups().filter_map(Group::store).map(size).sum();
         let gauge = |name, about, count| Counter { name, about, count };
         [
-            gauge("records_bytes", "Keys, values and collections.", stores(Store::record_bytes)),
+            gauge(
+                "records_bytes",
+                "Keys, values and collections.",
+                stores(|store| store.keys().record_bytes()),
+            ),
             gauge("sessions_bytes", "Client sessions and cached replies.", stores(Store::session_bytes)),
             gauge(
                 "tables_bytes",
                 "Deadlines, transaction locks and watch history.",
-                stores(Store::table_bytes),
+                stores(|store| store.keys().table_bytes()),
             ),
-            gauge("feeds_bytes", "Recent pub/sub messages and notifications.", stores(Store::feed_bytes)),
-            gauge("snapshots_bytes", "Copy-on-write data of open snapshots.", stores(Store::overlay_bytes)),
-            gauge("backups_bytes", "Old values kept for backups in progress.", stores(Store::backup_bytes)),
+            gauge(
+                "feeds_bytes",
+                "Recent pub/sub messages and notifications.",
+                stores(|store| store.watches().feed_bytes()),
+            ),
+            gauge(
+                "snapshots_bytes",
+                "Copy-on-write data of open snapshots.",
+                stores(|store| store.overlays().bytes()),
+            ),
+            gauge(
+                "backups_bytes",
+                "Old values kept for backups in progress.",
+                stores(|store| store.overlays().backup_bytes()),
+            ),
             gauge(
                 "log_bytes",
                 "Retained log entries.",

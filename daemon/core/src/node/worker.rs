@@ -198,8 +198,9 @@ impl Worker {
     /// Tells a group with large feeds whether the feeds of the whole node exceed their budget.
     fn review_feeds(&mut self, id: GroupId) {
         let Some(store) = self.groups.get(&id).and_then(Group::store) else { return };
-        let total = || self.groups().filter_map(Group::store).map(|store| store.feed_bytes()).sum::<u64>();
-        let is_crowded = store.has_large_feeds() && total() > self.config.feed_budget();
+        let total =
+            || self.groups().filter_map(Group::store).map(|store| store.watches().feed_bytes()).sum::<u64>();
+        let is_crowded = store.watches().has_large_feeds() && total() > self.config.feed_budget();
         if is_crowded != store.limits().are_feeds_crowded
             && let Some(group) = self.groups.get_mut(&id)
         {
@@ -226,7 +227,8 @@ impl Worker {
         }
         if exceeds_level(command, self.mode.level) {
             // Likewise, a store with collections proves their level.
-            let has_collections = |group: &Group| group.store().is_some_and(|store| store.has_collections());
+            let has_collections =
+                |group: &Group| group.store().is_some_and(|store| store.keys().has_collections());
             return self.groups.get(&id).is_none_or(|group| !group.leads() || has_collections(group));
         }
         let is_unused = |group: &Group| group.leads() && group.store().is_none_or(|store| store.clock() == 0);

@@ -6,7 +6,7 @@ use haystack_wire::time::{Duration, Instant};
 #[cfg(doc)]
 use haystack_wire::message::client::EXPIRE_LIMIT;
 
-use super::Store;
+use super::machine::Store;
 use super::sessions::BySession;
 
 /// When each session was last used. This is volatile leader state. A new leader must start empty, because it has not
@@ -44,7 +44,7 @@ impl Activity {
         let mut idle = Vec::new();
         let mut seen = 0;
         self.latest = None;
-        for id in store.session_ids(self.swept).take(budget) {
+        for id in store.sessions.iter(self.swept).map(|(id, _)| id).take(budget) {
             seen += 1;
             self.swept = Some(id);
             let last = *self.last.entry(id).or_insert(now);

@@ -8,14 +8,16 @@ use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{SessionId, Slot};
 use haystack_wire::message::client::{
-    BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal,
+    BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal, VALUE_LIMIT,
 };
 use haystack_wire::message::data::Kind;
 
+use super::keyspace::Keyspace;
+use super::limits::{Limits, RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD};
 use super::pending::{Admission, Pending};
-use super::sessions::{Session, Window, window};
+use super::rows::is_as_expected;
+use super::sessions::{Session, Sessions, Window, window};
 use super::tree::Record;
-use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
 
 /// What to do with a command that is not refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,23 +59,24 @@ struct Growth {
     pins: u64,
 }
 
-/// Whether the stored record satisfies a CAS condition.
-pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'_>>) -> bool {
-    match (expect, found) {
-        (BorrowedExpect::Absent, found) => found.is_none(),
-        (BorrowedExpect::Value(value), Some(found)) => value == found.value,
-        (BorrowedExpect::Version(version), Some(found)) => version == found.version,
-        (_, None) => false,
-    }
+/// Decides which commands a leader appends. It only reads the state.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Admitter<'a> {
+    pub(super) keys: &'a Keyspace,
+    pub(super) sessions: &'a Sessions,
 }
 
-impl Store {
-    /// Decides whether the leader appends a command, based on the applied state, the unapplied entries in `pending` and
-    /// the [`Limits`](super::Limits). See the table in [the module's documentation](super).
-    ///
-    /// # Errors
-    /// A refusal: the command must not be appended.
-    pub fn admit(&self, command: &Bytes, pending: &mut Pending) -> Result<Admitted, Refusal> {
+impl Admitter<'_> {
+    const fn limits(&self) -> &Limits {
+        &self.keys.rows.limits
+    }
+
+    /// The memory that counts towards the limit.
+    pub(super) fn bytes(&self) -> u64 {
+        self.keys.record_bytes() + self.sessions.bytes() + self.keys.table_bytes()
+    }
+
+    pub(super) fn admit(&self, command: &Bytes, pending: &mut Pending) -> Result<Admitted, Refusal> {
         if let Some(write) = BorrowedWrite::of(command) {
             return self.admit_write(&write, pending);
         }
@@ -85,7 +88,7 @@ impl Store {
             Command::Write { .. } => return Err(Refusal::Malformed),
             Command::ExpireSessions { .. } => return Err(Refusal::Forbidden),
             Command::OpenSession => {
-                if self.sessions.own() + pending.sessions >= self.limits.sessions {
+                if self.sessions.own() + pending.sessions >= self.limits().sessions {
                     return Err(Refusal::Overloaded);
                 }
                 Admission { growth: SESSION_OVERHEAD, opens: true, ..Admission::default() }
@@ -93,7 +96,7 @@ impl Store {
             Command::Resolve { session, seq, key } => {
                 self.check_sizes(&key, None)?;
                 // Check the slot first: a session opened in the key's new group is unknown here, but has not expired.
-                let slot = Some(self.owned_slot(&key)?);
+                let slot = Some(self.keys.rows.owned_slot(&key)?);
                 if let Some(outcome) = self.check_fence(session, seq)? {
                     return Ok(Admitted::Answer(outcome));
                 }
@@ -116,7 +119,9 @@ impl Store {
         let BorrowedWrite { session: id, seq, ack_below, change } = *write;
         let session = match self.find_session(id) {
             Ok(session) => session,
-            Err(outcome) => return self.owned_slot(change.key()).map(|_| Admitted::Answer(outcome)),
+            Err(outcome) => {
+                return self.keys.rows.owned_slot(change.key()).map(|_| Admitted::Answer(outcome));
+            }
         };
         let ack_below = ack_below.max(session.map_or(1, |session| session.ack_below));
         if window(ack_below, seq) != Window::Inside {
@@ -136,8 +141,8 @@ impl Store {
             BorrowedChange::Delete { key } => (key, None),
         };
         self.check_sizes(key, value)?;
-        let slot = self.owned_slot(key)?;
-        if self.blocks_writes(key) {
+        let slot = self.keys.rows.owned_slot(key)?;
+        if self.keys.locks().blocks_writes(key) {
             return Ok(Admitted::Wait(Bytes::copy_from_slice(key)));
         }
         let request = Request { session, id, ack_below, slot };
@@ -162,7 +167,7 @@ impl Store {
     fn find_session(&self, id: SessionId) -> Result<Option<&Session>, Outcome> {
         match self.sessions.get(id) {
             Some(session) => Ok(Some(session)),
-            None if id.group == self.group && id.index >= self.applied => Ok(None),
+            None if id.group == self.keys.rows.group && id.index >= self.keys.rows.applied => Ok(None),
             None => Err(Outcome::SessionExpired),
         }
     }
@@ -180,11 +185,11 @@ impl Store {
     }
 
     fn check_sizes(&self, key: &[u8], value: Option<&[u8]>) -> Result<(), Refusal> {
-        if key.len() > self.limits.key {
-            return Err(Refusal::TooLarge { limit: self.limits.key as u64 });
+        if key.len() > self.limits().key {
+            return Err(Refusal::TooLarge { limit: self.limits().key as u64 });
         }
-        if value.is_some_and(|value| value.len() > self.limits.value) {
-            return Err(Refusal::TooLarge { limit: self.limits.value as u64 });
+        if value.is_some_and(|value| value.len() > self.limits().value) {
+            return Err(Refusal::TooLarge { limit: self.limits().value as u64 });
         }
         Ok(())
     }
@@ -200,8 +205,8 @@ impl Store {
             BorrowedChange::Delete { .. } => Growth { record: 0, pins: 0 },
             BorrowedChange::Put { key, value } => Growth { record: record_bytes(key, value), pins: 0 },
             BorrowedChange::Cas { key, expect, value } => {
-                let found = self.records.get(key);
-                let there = found.as_ref().map_or(0, |found| found.value.len() as u64);
+                let found = self.keys.rows.records().get(key);
+                let there = cached_len(found);
                 let record = record_bytes(key, value).saturating_sub(bytes_of(found));
                 match pending.index().writes(request.slot) {
                     // Pending writes make the outcome unknown, so assume the longest value that they may set.
@@ -217,7 +222,7 @@ impl Store {
     fn check_pins(&self, request: &Request<'_>, pins: u64, pending: &mut Pending) -> Result<(), Refusal> {
         let held = request.session.map_or(0, |session| session.pinned_from(request.forgets_below(pending)));
         let held = held + pending.index().user(request.id).pins;
-        if held > 0 && held + pins > self.limits.pinned { Err(Refusal::Overloaded) } else { Ok(()) }
+        if held > 0 && held + pins > self.limits().pinned { Err(Refusal::Overloaded) } else { Ok(()) }
     }
 
     /// Checks the memory limit and returns the write's growth, excluding the reply overhead. A write that neither grows
@@ -231,7 +236,7 @@ impl Store {
     ) -> Result<u64, Refusal> {
         let grown = estimate.record.max(estimate.pins);
         let used = self.bytes().saturating_add(pending.growth).saturating_add(REPLY_OVERHEAD);
-        if grown == 0 || used.saturating_add(grown) <= self.limits.memory {
+        if grown == 0 || used.saturating_add(grown) <= self.limits().memory {
             return Ok(grown);
         }
         let grown = match change {
@@ -239,7 +244,7 @@ impl Store {
             _ => grown,
         };
         let freed = request.session.map_or(0, |session| session.freed(request.forgets_below(pending)));
-        if grown > 0 && used.saturating_add(grown) > self.limits.memory.saturating_add(freed) {
+        if grown > 0 && used.saturating_add(grown) > self.limits().memory.saturating_add(freed) {
             return Err(Refusal::Full);
         }
         Ok(grown)
@@ -248,6 +253,11 @@ impl Store {
 
 fn record_bytes(key: &[u8], value: &[u8]) -> u64 {
     (key.len() + value.len()) as u64 + RECORD_OVERHEAD
+}
+
+/// The bytes of a record's value that a cached reply can retain. An entry that would return a longer value fails.
+fn cached_len(found: Option<Record<'_>>) -> u64 {
+    found.map(|record| record.value.len()).filter(|len| *len <= VALUE_LIMIT).unwrap_or(0) as u64
 }
 
 fn bytes_of(found: Option<Record<'_>>) -> u64 {

@@ -6,24 +6,19 @@
 
 mod rows;
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use super::frozen::{drop_saved, next_frozen};
+use super::layout::{Collection, CollectionId, holder, remaining_ms};
+use super::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, REPLY_OVERHEAD};
+use super::records::Records;
+use super::sessions::{Session, Sessions, decisions_of, updates_of};
+use super::tables::{Table, Trees, leading_number};
+use super::tree::{Contents, Record, Shape, Tree};
+use crate::mutation::{Mutations, mutated};
 use bytes::{Bytes, BytesMut};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::backup::{FrozenCollection, FrozenPage, KeyLock, LockedKey};
 use haystack_wire::message::data::{Item, Listed, TransactionId, Update};
-
-use super::calls::{decisions_of, updates_of};
-use super::collections::{Collection, CollectionId};
-use super::frozen::{drop_saved, next_frozen};
-use super::locks::holder;
-use super::read::{BYTES_PER_SKIP, PAIR_OVERHEAD, remaining_ms};
-use super::records::Records;
-use super::sessions::Session;
-use super::tables::{Table, leading_number};
-use super::tree::{Contents, Record, Shape, Tree};
-use super::{PAGE_LIMIT, RECORD_OVERHEAD, REPLY_OVERHEAD, Remains, Store};
-use crate::mutation::mutated;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The keys that the client has acknowledged. Ordered by progress.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,14 +72,14 @@ impl PageBuffer {
 
 #[derive(Debug)]
 pub(super) struct Backup {
-    id: u64,
+    pub(super) id: u64,
     group: GroupId,
     /// The frozen state includes all log entries below this index.
     index: LogIndex,
     /// The partition's decided clock at the freeze, which determines the keys that had expired.
     clock: u64,
     /// The leader's estimate of the clock at the freeze. Remaining times to live are relative to it.
-    time: u64,
+    pub(super) time: u64,
     received: Received,
     records: Tree,
     deadlines: Tree,
@@ -101,9 +96,93 @@ pub(super) struct Backup {
     decisions: BTreeMap<TransactionId, Bytes>,
     /// The memory of the decisions and of the pinned heads.
     extra_bytes: u64,
+    mutations: Mutations,
 }
 
 impl Backup {
+    pub(super) fn new(
+        id: u64,
+        group: GroupId,
+        index: LogIndex,
+        clock: u64,
+        time: u64,
+        mutations: Mutations,
+    ) -> Self {
+        let tree = || Tree::new(group, Shape::DEFAULT);
+        Self {
+            id,
+            group,
+            index,
+            clock,
+            time: time.max(clock),
+            received: Received::Nothing,
+            records: tree(),
+            deadlines: tree(),
+            locks: tree(),
+            heads: tree(),
+            rows: tree(),
+            finished: BTreeSet::new(),
+            pinned: BTreeMap::new(),
+            pinned_ids: BTreeSet::new(),
+            only: None,
+            decisions: BTreeMap::new(),
+            extra_bytes: 0,
+            mutations,
+        }
+    }
+
+    /// Acknowledges the keys up to `after`, and reads the next page. Returns `None` if its keys are no longer kept.
+    pub(super) fn next_page(
+        &mut self,
+        trees: &Trees,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Option<FrozenPage> {
+        if self.only.is_some() {
+            return Some(self.page(trees, after, limit));
+        }
+        let (received, drops_early) = (Received::up_to(after), mutated!(self, OverlayDroppedEarly));
+        if received < self.received && !drops_early {
+            return None;
+        }
+        // The client may request this page again, so drop only the saved values before it.
+        self.acknowledge(received);
+        let page = self.page(trees, after, limit);
+        page.locked.iter().for_each(|locked| self.pin(trees, &locked.lock.key));
+        if drops_early {
+            self.acknowledge(Received::up_to(page.next.as_deref()));
+        }
+        Some(page)
+    }
+
+    pub(super) fn acknowledge_all(&mut self) {
+        self.acknowledge(Received::All);
+    }
+
+    /// The transaction's updates to the keys in `locks`, if it had committed at the freeze.
+    pub(super) fn updates(
+        &self,
+        sessions: &Sessions,
+        transaction: TransactionId,
+        locks: &[KeyLock],
+    ) -> Vec<Update> {
+        let live = || {
+            let session = sessions.get(transaction.session).filter(|session| session.touched < self.index)?;
+            decisions_of(transaction.session, session)
+                .find_map(|(of, _, decision)| (of == transaction).then_some(decision))
+        };
+        let decision = self.decisions.get(&transaction).or_else(live);
+        let mut updates =
+            decision.filter(|_| !mutated!(self, DecisionsIgnored)).map(updates_of).unwrap_or_default();
+        let held: BTreeMap<_, _> = locks.iter().map(|lock| (&lock.key, lock.version)).collect();
+        // Skip locks with a different version: a duplicate Prepare took them after the update was applied.
+        let ignores_version = mutated!(self, BackupIgnoresLockVersion);
+        updates.retain(|update| {
+            held.get(&update.key).is_some_and(|held| *held == update.lock || ignores_version)
+        });
+        updates
+    }
+
     #[cold]
     pub(super) fn save_record(&mut self, table: Option<Table>, old: &Record<'_>) {
         if !self.includes(old) {
@@ -120,7 +199,8 @@ impl Backup {
             None => &mut self.records,
             Some(Table::Deadlines) => &mut self.deadlines,
             Some(Table::Locks) => &mut self.locks,
-            Some(Table::Schedule | Table::History | Table::Feeds | Table::Rows | Table::Garbage) => return,
+            Some(Table::Schedule | Table::Rows | Table::Garbage | Table::Parts) => return,
+            Some(Table::History | Table::LongChanges | Table::Feeds | Table::LongPosts) => return,
         };
         saved.put(old.key, old.version, Contents::of(old));
     }
@@ -139,7 +219,7 @@ impl Backup {
         [self.records, self.deadlines, self.locks, self.heads, self.rows]
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         let trees = [&self.records, &self.deadlines, &self.locks, &self.heads, &self.rows];
         trees.iter().map(|tree| tree.bytes() + tree.len() * RECORD_OVERHEAD).sum::<u64>()
             + self.finished.len() as u64 * RECORD_OVERHEAD
@@ -162,37 +242,37 @@ impl Backup {
         self.received = received;
     }
 
-    fn deadline(&self, store: &Store, key: &[u8]) -> Option<u64> {
-        let live = || store.row(Table::Deadlines, key).filter(|row| self.includes(row));
+    fn deadline(&self, trees: &Trees, key: &[u8]) -> Option<u64> {
+        let live = || trees.table(Table::Deadlines).get(key).filter(|row| self.includes(row));
         self.deadlines.get(key).or_else(live).map(|row| leading_number(row.value))
     }
 
     /// Adds an unlocked key to a page, with its first rows if it is a collection.
-    fn add(&self, store: &Store, listed: Listed, page: &mut FrozenPage, buffer: &mut PageBuffer) {
-        match listed.item.value.is_empty().then(|| self.collection(store, &listed.key)).flatten() {
+    fn add(&self, trees: &Trees, listed: Listed, page: &mut FrozenPage, buffer: &mut PageBuffer) {
+        match listed.item.value.is_empty().then(|| self.collection(trees, &listed.key)).flatten() {
             Some(collection) => {
-                let rows = self.row_page(store, collection, None, buffer);
+                let rows = self.row_page(trees, collection, None, buffer);
                 page.collections.push(FrozenCollection { listed, rows });
             }
             None => page.entries.push(listed),
         }
     }
 
-    fn page(&self, store: &Store, after: Option<&[u8]>, limit: usize) -> FrozenPage {
+    fn page(&self, trees: &Trees, after: Option<&[u8]>, limit: usize) -> FrozenPage {
         let (mut page, mut buffer) = (FrozenPage::default(), PageBuffer::new(limit));
         if let Some(only) = &self.only {
             for listed in only.iter().filter(|_| after.is_none()) {
-                self.add(store, listed.clone(), &mut page, &mut buffer);
+                self.add(trees, listed.clone(), &mut page, &mut buffer);
             }
             return page;
         }
-        let mut records = rows(&self.records, &store.records, after).peekable();
-        let mut locks = rows(&self.locks, store.table(Table::Locks), after).peekable();
+        let mut records = rows(&self.records, &trees.records, after).peekable();
+        let mut locks = rows(&self.locks, trees.table(Table::Locks), after).peekable();
         // Merge the keys of records and locks, because a locked key may have no record yet.
         while let Some(key) = records.peek().into_iter().chain(locks.peek()).map(|row| row.key).min() {
             let record = records.next_if(|row| row.key == key).filter(|row| self.includes(row));
             let lock = locks.next_if(|row| row.key == key).filter(|row| self.includes(row));
-            let deadline = self.deadline(store, key);
+            let deadline = self.deadline(trees, key);
             let is_alive = lock.is_some() || deadline.is_none_or(|deadline| deadline > self.clock);
             let item = record.filter(|_| is_alive).map(|record| Item {
                 value: buffer.value(&record),
@@ -210,7 +290,7 @@ impl Backup {
                     });
                 }
                 None if let Some(item) = item => {
-                    self.add(store, Listed { key: buffer.copy(key), item }, &mut page, &mut buffer)
+                    self.add(trees, Listed { key: buffer.copy(key), item }, &mut page, &mut buffer)
                 }
                 None => {}
             }
@@ -227,104 +307,4 @@ impl Backup {
 fn rows<'a>(saved: &'a Tree, live: &'a Records, after: Option<&[u8]>) -> impl Iterator<Item = Record<'a>> {
     let (mut saved, mut live) = (saved.iter(after).peekable(), live.iter(after).peekable());
     std::iter::from_fn(move || next_frozen(&mut saved, &mut live))
-}
-
-impl Store {
-    /// Freezes the state at the applied index `index` for backup `id`, in constant time. A split ends the backup.
-    pub fn begin_backup(&mut self, id: u64, index: LogIndex, time: u64) {
-        let tree = || Tree::new(self.group, Shape::DEFAULT);
-        self.overlays.backups.push(Backup {
-            id,
-            group: self.group,
-            index,
-            clock: self.clock,
-            time: time.max(self.clock),
-            received: Received::Nothing,
-            records: tree(),
-            deadlines: tree(),
-            locks: tree(),
-            heads: tree(),
-            rows: tree(),
-            finished: BTreeSet::new(),
-            pinned: BTreeMap::new(),
-            pinned_ids: BTreeSet::new(),
-            only: None,
-            decisions: BTreeMap::new(),
-            extra_bytes: 0,
-        });
-    }
-
-    /// The ID of each frozen backup, and the bytes that it retains in addition to [`Self::bytes`].
-    pub fn backups(&self) -> impl Iterator<Item = (u64, u64)> {
-        self.overlays.backups.iter().map(|backup| (backup.id, backup.bytes()))
-    }
-
-    /// Total bytes retained for backups.
-    pub fn backup_bytes(&self) -> u64 {
-        self.backups().map(|(_, bytes)| bytes).sum()
-    }
-
-    /// About `limit` bytes of the frozen keys after `after`. Returns `None` if they are no longer kept.
-    pub fn backup_page(&mut self, id: u64, after: Option<&[u8]>, limit: usize) -> Option<FrozenPage> {
-        let (at, received) = (self.find_backup(id)?, Received::up_to(after));
-        if self.overlays.backups[at].only.is_some() {
-            return Some(self.overlays.backups[at].page(self, after, limit));
-        }
-        let drops_early = mutated!(self.limits, OverlayDroppedEarly);
-        if received < self.overlays.backups[at].received && !drops_early {
-            return None;
-        }
-        // The client may request this page again, so drop only the saved values before it.
-        self.overlays.backups[at].acknowledge(received);
-        let page = self.overlays.backups[at].page(self, after, limit);
-        page.locked.iter().for_each(|locked| self.pin(at, &locked.lock.key));
-        if drops_early {
-            self.overlays.backups[at].acknowledge(Received::up_to(page.next.as_deref()));
-        }
-        Some(page)
-    }
-
-    /// Records that the client has received all keys. Only transaction decisions and the collections of locked
-    /// keys are kept from now on.
-    pub fn acknowledge_backup(&mut self, id: u64) {
-        if let Some(at) = self.find_backup(id) {
-            self.overlays.backups[at].acknowledge(Received::All);
-        }
-    }
-
-    /// The transaction's updates to the keys in `locks`, if it had committed when the backup was frozen.
-    pub fn backup_updates(
-        &self,
-        id: u64,
-        transaction: TransactionId,
-        locks: &[KeyLock],
-    ) -> Option<Vec<Update>> {
-        let backup = &self.overlays.backups[self.find_backup(id)?];
-        let live = || {
-            let session =
-                self.sessions.get(transaction.session).filter(|session| session.touched < backup.index)?;
-            decisions_of(transaction.session, session)
-                .find_map(|(of, _, decision)| (of == transaction).then_some(decision))
-        };
-        let decision = backup.decisions.get(&transaction).or_else(live);
-        let mut updates =
-            decision.filter(|_| !mutated!(self.limits, DecisionsIgnored)).map(updates_of).unwrap_or_default();
-        let held: BTreeMap<_, _> = locks.iter().map(|lock| (&lock.key, lock.version)).collect();
-        // Skip locks with a different version: a duplicate Prepare took them after the update was applied.
-        let ignores_version = mutated!(self.limits, BackupIgnoresLockVersion);
-        updates.retain(|update| {
-            held.get(&update.key).is_some_and(|held| *held == update.lock || ignores_version)
-        });
-        Some(updates)
-    }
-
-    /// Ends a backup, and returns its old values, which may be too many to free at once.
-    pub fn end_backup(&mut self, id: u64) -> Option<Remains> {
-        let trees = self.overlays.backups.remove(self.find_backup(id)?).into_trees();
-        trees.iter().any(|tree| tree.len() > 0).then(|| Remains::of(trees))
-    }
-
-    fn find_backup(&self, id: u64) -> Option<usize> {
-        self.overlays.backups.iter().position(|backup| backup.id == id)
-    }
 }

@@ -5,14 +5,14 @@
 //! are updated as they change, sessions lazily (see `Sessions`).
 //!
 //! Each kind of element has its own tag, and strings are hashed first, so distinct elements never hash the same bytes.
-//! For speed, a record hashes only its value, seeded by its key and version. The digest detects bugs, not attacks: log
-//! writers are trusted.
+//! For speed, a record hashes only its value, seeded by its key and version. A value that exceeds a log entry is
+//! represented by its stored hash. The digest detects bugs, not attacks: log writers are trusted.
 
 use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::client::{Effect, Versioned};
 use xxhash_rust::xxh3::{xxh3_128, xxh3_128_with_seed};
 
-use super::sessions::{Answer, CachedReply, Session};
+use super::replies::{Answer, CachedReply};
 
 /// A running digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,9 +143,9 @@ impl Digest {
     }
 
     /// The digest of a session and its cached replies.
-    pub(super) fn of_session(id: SessionId, held: &Session) -> Self {
-        let mut digest = Self(session(id, held.ack_below));
-        held.replies.iter().for_each(|remembered| digest.add(reply(id, remembered)));
+    pub(super) fn of_session(id: SessionId, ack_below: u64, replies: &[CachedReply]) -> Self {
+        let mut digest = Self(session(id, ack_below));
+        replies.iter().for_each(|remembered| digest.add(reply(id, remembered)));
         digest
     }
 }

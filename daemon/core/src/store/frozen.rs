@@ -11,7 +11,7 @@
 //! clock, each table's row count and the subscriptions before the boundary keys.
 //! A partition with collections or feeds uses format 4, which adds the next collection's number and the row counts of four
 //! more tables. Each of its boundary keys follows a byte for the tree that it divides: 0 for the records, and 1 to 4 for
-//! those tables.
+//! those tables. A partition with parts of large commits or long events uses format 5, which adds three tables in the same way.
 //!
 //! Sessions in ID order: group, index, `ack_below`, number of replies, then the replies in `seq` order. A reply is
 //! `seq - ack_below`, slot (2 bytes), kind (1 byte) and, except for kind 0, a version. The kinds are: 0 never applies, 1
@@ -22,24 +22,24 @@
 //! Records in key order: length of the key, version (group, index), length of the value, key, value. The rows of
 //! a table look the same.
 //!
-//! A piece ends between two replies or two records.
+//! A piece ends between two replies or two records. A value beyond [`COPIED_MAX`] has pieces of its own ([`Part::Long`]): the
+//! first begins with the version and the length of the value, and the others hold only its bytes.
 
+use super::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD};
+use super::records::{Records, Walk};
+use super::replies::Answer;
+use super::sessions::{Session, Sessions};
+use super::tables::{Table, Trees};
+use super::tree::{COPIED_MAX, Change, Contents, Iter, Record, Shape, Tree};
+use bytes::{BufMut, Bytes};
 use core::cmp::Ordering;
 use core::iter::Peekable;
 use core::ops::Bound;
-use std::collections::BTreeMap;
-
-use bytes::{BufMut, Bytes};
 use haystack_wire::codec::{Encode, put_bytes, put_varint};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId};
 use haystack_wire::message::client::{Effect, Outcome};
 use haystack_wire::message::snapshot::Part;
-
-use super::records::{Records, Walk};
-use super::sessions::{Answer, Session, Sessions};
-use super::tables::Table;
-use super::tree::{Change, Contents, Iter, Record, Shape, Tree};
-use super::{RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD, Store};
+use std::collections::BTreeMap;
 
 /// First byte of the encoding.
 pub(super) const FORMAT: u8 = 2;
@@ -47,6 +47,8 @@ pub(super) const FORMAT: u8 = 2;
 pub(super) const FORMAT_TABLES: u8 = 3;
 /// The format byte of a state that also has collections, or entries of feeds.
 pub(super) const FORMAT_COLLECTIONS: u8 = 4;
+/// The format byte of a state that needs feature level 5.
+pub(super) const FORMAT_LARGE: u8 = 5;
 /// Maximum bytes per chunk, about a millisecond of work. A single larger element may exceed it.
 pub const CHUNK_LIMIT: usize = 1024 * 1024;
 /// Maximum records and sessions scanned per chunk: a few milliseconds of work.
@@ -57,7 +59,7 @@ const PARTS_LIMIT: usize = 16 * 1024;
 const DIVIDER_LIMIT: usize = 128;
 
 /// The typical bytes of an encoded record apart from its key and value.
-const ENCODED_OVERHEAD: u64 = 7;
+pub(super) const ENCODED_OVERHEAD: u64 = 7;
 
 /// Identifies a frozen state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -85,7 +87,7 @@ pub enum Chunk {
 /// A snapshot's overlay: the old form of everything that changed since the freeze.
 #[derive(Debug)]
 pub(super) struct Frozen {
-    id: FrozenId,
+    pub(super) id: FrozenId,
     group: GroupId,
     pub(super) header: Vec<u8>,
     records: Tree,
@@ -103,6 +105,53 @@ pub(super) struct Frozen {
 }
 
 impl Frozen {
+    /// An empty overlay for a state whose format has this many tables.
+    pub(super) fn new(id: FrozenId, group: GroupId, header: Vec<u8>, tables: usize) -> Box<Self> {
+        let tree = || Tree::new(group, Shape::DEFAULT);
+        Box::new(Self {
+            id,
+            group,
+            header,
+            records: tree(),
+            tables: (0..tables).map(|_| tree()).collect(),
+            sessions: BTreeMap::new(),
+            session_bytes: 0,
+            is_freeing_garbage: false,
+            garbage_bytes: 0,
+            cursor: None,
+        })
+    }
+
+    /// About `limit` bytes from the start of `part`, and what is left of the part.
+    pub(super) fn read(
+        &self,
+        live: &Trees,
+        sessions: &Sessions,
+        part: &Part,
+        limit: usize,
+    ) -> (Bytes, Option<Part>) {
+        let limit = limit.clamp(1, CHUNK_LIMIT);
+        let mut piece = Piece { bytes: Vec::new(), limit, budget: WALK_LIMIT };
+        let rest = match part {
+            Part::Contents => {
+                piece.bytes = self.contents(live);
+                None
+            }
+            Part::Sessions { after, skip } => self.write_sessions(sessions, *after, *skip, &mut piece),
+            Part::Records { from, until } => self.write_records(live, None, from, until.as_ref(), &mut piece),
+            Part::Table { table, from } => self.write_records(live, Some(*table), from, None, &mut piece),
+            Part::Range { table, from, until } => {
+                self.write_records(live, Some(*table), from, until.as_ref(), &mut piece)
+            }
+            Part::Long { table, key, offset, until } => {
+                return self
+                    .read_long(live, *table, key, *offset as usize, until.as_ref(), limit)
+                    .unwrap_or_default();
+            }
+        };
+        (Bytes::from(piece.bytes), rest)
+    }
+
     /// Approximate size of the overlay in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let trees = self.tables.iter().chain([&self.records]);
@@ -130,6 +179,7 @@ impl Frozen {
             Part::Contents | Part::Sessions { .. } => return,
             Part::Records { from, .. } => (0, from),
             Part::Table { table, from } | Part::Range { table, from, .. } => (*table as usize + 1, from),
+            Part::Long { table, key, .. } => (table.map_or(0, |table| table as usize + 1), key),
         };
         (self.sessions, self.session_bytes) = (BTreeMap::new(), 0);
         for (number, saved) in [&mut self.records].into_iter().chain(&mut self.tables).enumerate() {
@@ -140,13 +190,7 @@ impl Frozen {
 
     /// The part that covers a whole table, if the state has that table.
     pub(super) fn whole_table(&self, table: u32) -> Option<Part> {
-        let from = Bytes::new();
-        let part = if table < Table::Heads as u32 {
-            Part::Table { table, from }
-        } else {
-            Part::Range { table, from, until: None }
-        };
-        ((table as usize) < self.tables.len()).then_some(part)
+        ((table as usize) < self.tables.len()).then(|| range(Some(table), Bytes::new(), None))
     }
 
     /// Saves a record or table row before its first change since the freeze.
@@ -181,16 +225,16 @@ impl Frozen {
     }
 
     /// The table of contents: the header, followed by the keys that split the records into parts.
-    fn contents(&self, live: &Store) -> Vec<u8> {
+    fn contents(&self, live: &Trees) -> Vec<u8> {
         let mut out = self.header.clone();
-        let is_format_4 = self.tables.len() == Table::ALL.len();
-        let tables = Table::LEVEL_4.iter().filter(|_| is_format_4).map(|table| live.table(*table));
+        let names_trees = self.tables.len() > Table::TIMED.len();
+        let tables = live.tables[..self.tables.len()].iter().skip(Table::TIMED.len());
         let trees: Vec<&Records> = [&live.records].into_iter().chain(tables).collect();
         let total: u64 = trees.iter().map(|tree| tree.bytes()).sum();
         for (number, tree) in (0_u8..).zip(trees) {
             let share = PARTS_LIMIT as u64 * tree.bytes() / total.max(1);
             for key in tree.dividers(share as usize, DIVIDER_LIMIT) {
-                out.extend(is_format_4.then_some(number));
+                out.extend(names_trees.then_some(number));
                 put_bytes(&mut out, key);
             }
         }
@@ -231,28 +275,86 @@ impl Frozen {
         }
     }
 
-    /// Appends records or rows to `out` and returns the key to continue from.
+    /// The records, or the rows of a table, in a range of keys. Those added since the freeze are included.
+    fn records<'a>(
+        &'a self,
+        live: &'a Trees,
+        table: Option<u32>,
+        from: &[u8],
+        until: Option<&'a Bytes>,
+    ) -> Option<impl Iterator<Item = Record<'a>> + use<'a>> {
+        let (saved, live) = match table {
+            None => (&self.records, &live.records),
+            Some(table) => self.tables.iter().zip(&*live.tables).nth(table as usize)?,
+        };
+        let (mut saved, mut live) = (saved.iter_from(from).peekable(), live.iter_from(from).peekable());
+        let all = core::iter::from_fn(move || next_frozen(&mut saved, &mut live));
+        Some(all.take_while(move |record| until.is_none_or(|until| record.key < &**until)))
+    }
+
+    /// Appends records or rows to `out` and returns the remaining part.
     fn write_records(
         &self,
-        (saved, live): (&Tree, &Records),
+        live: &Trees,
+        table: Option<u32>,
         from: &[u8],
         until: Option<&Bytes>,
         out: &mut Piece,
-    ) -> Option<Bytes> {
-        let mut saved = saved.iter_from(from).peekable();
-        let mut live = live.iter_from(from).peekable();
-        while let Some(record) = next_frozen(&mut saved, &mut live) {
-            if until.is_some_and(|until| record.key >= &**until) {
-                return None;
+    ) -> Option<Part> {
+        if table.is_none_or(|table| table >= Table::Heads as u32) {
+            out.bytes.reserve(out.limit);
+        }
+        for record in self.records(live, table, from, until)? {
+            if record.value.len() > COPIED_MAX && self.current(&record) {
+                return Some(Part::Long { table, key: record.share_key(), offset: 0, until: until.cloned() });
             }
             if out.is_full() || !out.has_room(record.size()) {
-                return Some(Bytes::copy_from_slice(record.key));
+                return Some(range(table, Bytes::copy_from_slice(record.key), until));
             }
             if self.current(&record) {
                 write_record(&record, &mut out.bytes);
             }
         }
         None
+    }
+
+    /// Reads a piece of a [`Part::Long`]. Returns `None` if the frozen state has no such bytes.
+    fn read_long(
+        &self,
+        live: &Trees,
+        table: Option<u32>,
+        key: &Bytes,
+        offset: usize,
+        until: Option<&Bytes>,
+        limit: usize,
+    ) -> Option<(Bytes, Option<Part>)> {
+        let mut records = self.records(live, table, key, until)?;
+        let record =
+            records.next().filter(|it| it.key == key && self.current(it) && offset < it.value.len())?;
+        let end = record.value.len().min(offset + limit);
+        let mut bytes = record.share().slice(offset..end);
+        if offset == 0 {
+            let mut first = Vec::new();
+            record.version.encode(&mut first);
+            put_varint(&mut first, record.value.len() as u64);
+            first.extend_from_slice(&bytes);
+            bytes = first.into();
+        }
+        let rest = if end < record.value.len() {
+            Some(Part::Long { table, key: key.clone(), offset: end as u32, until: until.cloned() })
+        } else {
+            records.next().map(|next| range(table, next.share_key(), until))
+        };
+        Some((bytes, rest))
+    }
+}
+
+/// The part for a range of the records, or of a table. The tables of feature level 3 are read to their end.
+fn range(table: Option<u32>, from: Bytes, until: Option<&Bytes>) -> Part {
+    match table {
+        None => Part::Records { from, until: until.cloned() },
+        Some(table) if table < Table::Heads as u32 => Part::Table { table, from },
+        Some(table) => Part::Range { table, from, until: until.cloned() },
     }
 }
 
@@ -361,129 +463,4 @@ fn write_record(record: &Record<'_>, out: &mut Vec<u8>) {
     put_varint(out, record.value.len() as u64);
     out.extend_from_slice(record.key);
     out.extend_from_slice(record.value);
-}
-
-impl Store {
-    /// Freezes the current state as the snapshot at `index`. All entries below `index` must be applied. If a snapshot
-    /// is already frozen, returns its ID instead, whatever its index: call [`Self::thaw`] first to get a newer one.
-    /// Takes as long as [`Self::digest`].
-    ///
-    /// # Panics
-    /// If an entry at or after `index` was applied.
-    pub fn freeze(&mut self, index: LogIndex) -> FrozenId {
-        if let Some(frozen) = &self.overlays.snapshot {
-            return frozen.id;
-        }
-        let frozen = self.capture(index);
-        self.stats.frozen += 1;
-        self.overlays.snapshot.insert(frozen).id
-    }
-
-    pub(super) fn capture(&mut self, index: LogIndex) -> Box<Frozen> {
-        assert!(index >= self.applied, "the state is at {}, not at {index}", self.applied);
-        // Advance the applied index, so that no later change can have a position inside the snapshot.
-        self.applied = index;
-        let mut header = vec![if self.clock == 0 { FORMAT } else { FORMAT_TABLES }];
-        self.group.encode(&mut header);
-        self.first.encode(&mut header);
-        self.last.encode(&mut header);
-        put_varint(&mut header, self.sessions());
-        put_varint(&mut header, self.len());
-        let mut tables = Vec::new();
-        if self.clock != 0 {
-            put_varint(&mut header, self.clock);
-            Table::TIMED.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
-            self.subscriptions.encode(&mut header);
-            tables.extend(Table::TIMED.map(|_| Tree::new(self.group, Shape::DEFAULT)));
-        }
-        if self.has_collections() || self.table(Table::Feeds).len() > 0 {
-            header[0] = FORMAT_COLLECTIONS;
-            put_varint(&mut header, self.next_collection);
-            Table::LEVEL_4.iter().for_each(|table| put_varint(&mut header, self.table(*table).len()));
-            tables.extend(Table::LEVEL_4.map(|_| Tree::new(self.group, Shape::DEFAULT)));
-        }
-        let id = FrozenId { index, digest: self.digest() };
-        Box::new(Frozen {
-            id,
-            group: self.group,
-            header,
-            records: Tree::new(self.group, Shape::DEFAULT),
-            tables,
-            sessions: BTreeMap::new(),
-            session_bytes: 0,
-            is_freeing_garbage: false,
-            garbage_bytes: 0,
-            cursor: None,
-        })
-    }
-
-    /// The snapshot that is frozen.
-    pub fn frozen(&self) -> Option<FrozenId> {
-        self.overlays.snapshot.as_ref().map(|frozen| frozen.id)
-    }
-
-    /// The approximate size of the current state's encoding.
-    pub fn snapshot_bytes(&self) -> u64 {
-        self.bytes() - self.rows() * (RECORD_OVERHEAD - ENCODED_OVERHEAD)
-    }
-
-    /// Bytes of old data retained for the frozen snapshot.
-    pub fn snapshot_overlay_bytes(&self) -> u64 {
-        self.overlays.snapshot.as_ref().map_or(0, |frozen| frozen.bytes())
-    }
-
-    /// Releases the frozen snapshot, if any.
-    pub fn thaw(&mut self) {
-        self.overlays.discard_snapshot();
-    }
-
-    /// Drops the snapshot if its overlay exceeds the limit.
-    pub(super) fn end_overrun(&mut self) {
-        if self.overlays.snapshot.as_ref().is_some_and(|frozen| frozen.limited_bytes() > self.limits.overlay)
-        {
-            self.overlays.discard_snapshot();
-            self.stats.overrun += 1;
-        }
-    }
-
-    /// The beginning of a part of the frozen snapshot `id`, about `limit` bytes (at most [`CHUNK_LIMIT`]).
-    pub fn chunk(&self, id: FrozenId, part: &Part, limit: usize) -> Chunk {
-        let Some(frozen) = self.overlays.snapshot.as_deref().filter(|frozen| frozen.id == id) else {
-            return Chunk::Gone;
-        };
-        let (bytes, rest) = self.read_frozen(frozen, part, limit);
-        Chunk::Bytes { bytes, rest }
-    }
-
-    pub(super) fn read_frozen(&self, frozen: &Frozen, part: &Part, limit: usize) -> (Bytes, Option<Part>) {
-        let limit = limit.clamp(1, CHUNK_LIMIT);
-        let mut piece = Piece { bytes: Vec::new(), limit, budget: WALK_LIMIT };
-        let rest = match part {
-            Part::Contents => {
-                piece.bytes = frozen.contents(self);
-                None
-            }
-            Part::Sessions { after, skip } => {
-                frozen.write_sessions(&self.sessions, *after, *skip, &mut piece)
-            }
-            Part::Records { from, until } => {
-                piece.bytes.reserve(limit);
-                let rest =
-                    frozen.write_records((&frozen.records, &self.records), from, until.as_ref(), &mut piece);
-                rest.map(|from| Part::Records { from, until: until.clone() })
-            }
-            Part::Table { table, from } => {
-                let rows = frozen.tables.iter().zip(&*self.tables).nth(*table as usize);
-                let rest = rows.and_then(|rows| frozen.write_records(rows, from, None, &mut piece));
-                rest.map(|from| Part::Table { table: *table, from })
-            }
-            Part::Range { table, from, until } => {
-                piece.bytes.reserve(limit);
-                let rows = frozen.tables.iter().zip(&*self.tables).nth(*table as usize);
-                let rest = rows.and_then(|rows| frozen.write_records(rows, from, until.as_ref(), &mut piece));
-                rest.map(|from| Part::Range { table: *table, from, until: until.clone() })
-            }
-        };
-        (Bytes::from(piece.bytes), rest)
-    }
 }

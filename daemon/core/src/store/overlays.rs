@@ -8,8 +8,9 @@ use super::sessions::Session;
 use super::tables::Table;
 use super::tree::{Record, Tree};
 
+/// The snapshot, the checkpoint and the backups of a store.
 #[derive(Debug, Default)]
-pub(super) struct Overlays {
+pub struct Overlays {
     /// The snapshot being sent to other replicas.
     pub(super) snapshot: Option<Box<Frozen>>,
     /// The checkpoint being written to disk.
@@ -21,6 +22,31 @@ pub(super) struct Overlays {
 }
 
 impl Overlays {
+    /// Bytes of old data retained for the frozen snapshot.
+    pub fn snapshot_bytes(&self) -> u64 {
+        self.snapshot.as_ref().map_or(0, |frozen| frozen.bytes())
+    }
+
+    /// Bytes of old data retained for the checkpoint.
+    pub fn checkpoint_bytes(&self) -> u64 {
+        self.checkpoint.as_ref().map_or(0, |frozen| frozen.bytes())
+    }
+
+    /// Bytes of old data retained for a snapshot and a checkpoint. The memory limit does not count them.
+    pub fn bytes(&self) -> u64 {
+        self.snapshot.iter().chain(&self.checkpoint).map(|frozen| frozen.bytes()).sum()
+    }
+
+    /// The ID of each frozen backup, and the bytes that it retains.
+    pub fn backups(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.backups.iter().map(|backup| (backup.id, backup.bytes()))
+    }
+
+    /// Total bytes retained for backups.
+    pub fn backup_bytes(&self) -> u64 {
+        self.backups().map(|(_, bytes)| bytes).sum()
+    }
+
     pub(super) fn discard_snapshot(&mut self) {
         self.discarded.extend(self.snapshot.take().into_iter().flat_map(|frozen| frozen.into_trees()));
     }

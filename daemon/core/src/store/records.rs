@@ -24,6 +24,8 @@ pub(super) enum SlotRule {
     UserKeyAt(usize),
     /// The first two bytes are the slot.
     Leading,
+    /// The last two bytes are the slot.
+    Trailing,
 }
 
 impl SlotRule {
@@ -32,6 +34,7 @@ impl SlotRule {
         match self {
             Self::UserKeyAt(prefix) => slot_of(key.get(prefix..).unwrap_or_default()),
             Self::Leading => Slot(key.first_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))),
+            Self::Trailing => Slot(key.last_chunk().map_or(0, |slot| u16::from_be_bytes(*slot))),
         }
     }
 }
@@ -227,7 +230,7 @@ impl Records {
                     let (tree, digest) = (Tree::new(new, shape), Digest::NOTHING);
                     let start: Box<[u8]> = match self.rule {
                         // Starting after the empty key misses nothing: it has slot 0, which never moves.
-                        SlotRule::UserKeyAt(_) => Box::default(),
+                        SlotRule::UserKeyAt(_) | SlotRule::Trailing => Box::default(),
                         SlotRule::Leading => at.0.to_be_bytes().into(),
                     };
                     let (from, upto) = (None, Upto::Key(start));
@@ -301,7 +304,7 @@ impl Records {
                 break;
             }
             self.tree.put(record.key, record.version, Contents::of(&record));
-            outgoing.digest.remove_record(KeyHash::new(record.key), record.value, record.version);
+            outgoing.digest.remove_record(KeyHash::new(record.key), record.fingerprint(), record.version);
             moved.push(record.key);
             cost += 1 + record.size() / COST;
         }
@@ -324,7 +327,7 @@ impl Records {
 impl Outgoing {
     fn take(&mut self, record: &Record<'_>) {
         self.tree.put(record.key, record.version, Contents::of(record));
-        self.digest.add_record(KeyHash::new(record.key), record.value, record.version);
+        self.digest.add_record(KeyHash::new(record.key), record.fingerprint(), record.version);
     }
 }
 

@@ -1,6 +1,7 @@
 //! Rebuilds a store from snapshot pieces.
 
 mod loader;
+mod long;
 
 use bytes::Bytes;
 use haystack_wire::codec::{Decode, DecodeError, Reader};
@@ -8,19 +9,26 @@ use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::COUNTER_LIMIT;
 use haystack_wire::message::client::{Effect, KEY_LIMIT, Outcome, SESSION_WINDOW, VALUE_LIMIT, Versioned};
 use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::snapshot::Part;
 use thiserror::Error;
 
 use super::digest::{Digest, KeyHash};
-use super::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_TABLES, FrozenId};
+use super::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
+use super::limits::Limits;
+use super::locks::Locker;
+use super::machine::Store;
 use super::records::{Records, SlotRule};
+use super::remains::Remains;
 use super::removals::Removals;
-use super::sessions::{Answer, CachedReply, Session};
+use super::replies::{Answer, CachedReply};
+use super::rows::Rows;
+use super::sessions::Session;
 use super::subscriptions::Subscriptions;
 use super::tables::Table;
-use super::tree::{self, Change, Contents};
-use super::{Limits, Remains, Store};
+use super::tree::{self, COPIED_MAX, Change, Contents, Large};
 use loader::Loader;
+use long::LongValues;
 
 /// Why a snapshot was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -54,8 +62,9 @@ pub struct Restore {
     last_session: Option<SessionId>,
     /// How many replies of the last session are still to come.
     replies: u64,
-    /// The loader of the records, and then those of [`Table::LEVEL_4`] if the snapshot has these tables.
+    /// The loader of the records, and then those of the tables after [`Table::TIMED`] that the snapshot has.
     loaders: Vec<Loader>,
+    long: LongValues,
     received: u64,
     /// The first error, which all later calls return.
     failed: Option<RestoreError>,
@@ -66,7 +75,8 @@ impl Restore {
     /// fewer slots.
     pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
         let mut store = Store::new(group, first, last, limits);
-        (store.applied, store.removals) = (id.index, Removals::new(store.slots(), id.index));
+        (store.keys.rows.applied, store.keys.rows.removals) =
+            (id.index, Removals::new(store.slots(), id.index));
         Self {
             id,
             store,
@@ -76,6 +86,7 @@ impl Restore {
             last_session: None,
             replies: 0,
             loaders: Vec::new(),
+            long: LongValues::default(),
             received: 0,
             failed: None,
         }
@@ -113,7 +124,7 @@ impl Restore {
             return Err(error);
         }
         self.received += bytes.len() as u64;
-        self.store.digest = self.store.digest.with(digest.0);
+        self.store.keys.rows.digest = self.store.keys.rows.digest.with(digest.0);
         let mut reader = Reader::new(bytes);
         let result = match part {
             Part::Contents => self.contents(&mut reader),
@@ -123,6 +134,9 @@ impl Restore {
             }
             Part::Range { table, from, until } => {
                 self.take_range(&mut reader, Some(*table), from, until.as_ref(), left).map(|()| Vec::new())
+            }
+            Part::Long { table, key, offset, until } => {
+                self.take_long(&mut reader, (*table, key), *offset, until.as_ref(), left).map(|()| Vec::new())
             }
             Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
         };
@@ -149,15 +163,17 @@ impl Restore {
         if self.store.digest() != self.id.digest {
             return Err(RestoreError::Digest);
         }
-        let trees = [&mut self.store.records].into_iter().chain(&mut self.store.tables[Table::TIMED.len()..]);
+        let trees = [&mut self.store.keys.rows.trees.records]
+            .into_iter()
+            .chain(&mut self.store.keys.rows.trees.tables[Table::TIMED.len()..]);
         trees.zip(self.loaders).for_each(|(records, loader)| records.fill(loader.finish()));
-        self.store.count_reserved();
+        self.store.keys.locker = Locker::of(&self.store.keys.rows);
         Ok(self.store)
     }
 
     /// Abandons the restore, returning its records for incremental freeing.
     pub fn into_remains(self) -> Remains {
-        let tables = (*self.store.tables).into_iter().flat_map(Records::into_trees);
+        let tables = (*self.store.keys.rows.trees.tables).into_iter().flat_map(Records::into_trees);
         let record_size = self.received / self.loaders.iter().map(Loader::len).sum::<u64>().max(1);
         let nodes =
             self.loaders.into_iter().fold(tree::Remains::of(tables), |nodes, loader| loader.abandon(nodes));
@@ -169,42 +185,43 @@ impl Restore {
             return Err(RestoreError::Malformed("duplicate table of contents"));
         }
         let format = reader.u8("format")?;
-        if !(FORMAT..=FORMAT_COLLECTIONS).contains(&format) {
+        if !(FORMAT..=FORMAT_LARGE).contains(&format) {
             return Err(RestoreError::Malformed("unknown format"));
         }
         let (group, first, last) = (GroupId::decode(reader)?, Slot::decode(reader)?, Slot::decode(reader)?);
         let (sessions, records) = (reader.varint("sessions")?, reader.varint("records")?);
-        let ours = self.store.first <= first && first <= last && last <= self.store.last;
-        if group != self.store.group || !ours {
+        let ours = self.store.keys.rows.first <= first && first <= last && last <= self.store.keys.rows.last;
+        if group != self.store.keys.rows.group || !ours {
             return Err(RestoreError::Malformed("wrong group or slot range"));
         }
-        (self.store.first, self.store.last) = (first, last);
-        self.store.removals.shrink_to(self.store.slots());
-        self.store.digest = Digest::new(group, first, last);
+        (self.store.keys.rows.first, self.store.keys.rows.last) = (first, last);
+        self.store.keys.rows.removals.shrink_to(self.store.slots());
+        self.store.keys.rows.digest = Digest::new(group, first, last);
         self.sessions = sessions;
         self.loaders.push(Loader::new(group, records));
         if format >= FORMAT_TABLES {
-            self.store.clock = reader.varint("clock")?;
-            if !(1..=COUNTER_LIMIT).contains(&self.store.clock) {
+            self.store.keys.rows.clock = reader.varint("clock")?;
+            if !(1..=COUNTER_LIMIT).contains(&self.store.keys.rows.clock) {
                 return Err(RestoreError::Malformed("invalid clock"));
             }
             for rows in &mut self.rows {
                 *rows = reader.varint("rows")?;
             }
-            *self.store.subscriptions = Subscriptions::decode(reader)?;
+            *self.store.keys.recorder.subscriptions = Subscriptions::decode(reader)?;
         }
-        if format == FORMAT_COLLECTIONS {
-            self.store.next_collection = reader.varint("collections")?;
-            for _ in Table::LEVEL_4 {
+        if format >= FORMAT_COLLECTIONS {
+            self.store.keys.editor.next_number = reader.varint("collections")?;
+            let tables = Table::LEVEL_4.len() + if format >= FORMAT_LARGE { Table::LEVEL_5.len() } else { 0 };
+            for _ in 0..tables {
                 self.loaders.push(Loader::new(group, reader.varint("rows")?));
             }
             let has_rows = self.loaders[1..=Table::COLLECTIONS.len()].iter().any(|loader| loader.missing > 0);
-            if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.next_collection) {
+            if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.keys.editor.next_number) {
                 return Err(RestoreError::Malformed("invalid number of collections"));
             }
         }
         while reader.remaining() > 0 {
-            let tree = if format == FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };
+            let tree = if format >= FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };
             let loader =
                 self.loaders.get_mut(usize::from(tree)).ok_or(RestoreError::Malformed("unknown table"))?;
             loader.divide(reader.bytes(KEY_LIMIT, "divider")?)?;
@@ -236,7 +253,7 @@ impl Restore {
         Ok(())
     }
 
-    /// Adds a piece of the records, or of the table of collections with this number.
+    /// Adds a piece of the records, or of the table with this number.
     fn take_range(
         &mut self,
         reader: &mut Reader<'_>,
@@ -245,14 +262,41 @@ impl Restore {
         until: Option<&Bytes>,
         left: bool,
     ) -> Result<(), RestoreError> {
-        let mut loaders = [None].into_iter().chain(Table::LEVEL_4.map(Some)).zip(&mut self.loaders);
-        let Some((table, loader)) = loaders.find(|(table, _)| table.map(|table| table as u32) == number)
+        let (table, loader) = loader_of(&mut self.loaders, number)?;
+        let records = core::iter::from_fn(|| {
+            (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
+        });
+        let copies =
+            records.map(|record| record.map(|(key, version, value)| (key, version, Contents::Copy(value))));
+        loader.push(copies, from, until, left)
+    }
+
+    /// Adds a piece of the long value under this table number and key.
+    fn take_long(
+        &mut self,
+        reader: &mut Reader<'_>,
+        (number, key): (Option<u32>, &Bytes),
+        offset: u32,
+        until: Option<&Bytes>,
+        left: bool,
+    ) -> Result<(), RestoreError> {
+        let ((table, loader), rows) = (loader_of(&mut self.loaders, number)?, &mut self.store.keys.rows);
+        let (key_limit, value_limit) = size_limits(table);
+        if key.len() > key_limit {
+            return Err(RestoreError::Malformed("key is too long"));
+        }
+        // An empty piece checks that the range exists.
+        loader.push(core::iter::empty(), key, until, true)?;
+        let Some((version, value)) =
+            self.long.push((number, until.cloned()), key, offset as usize, value_limit, reader)?
         else {
-            return Err(RestoreError::Malformed("part is not in the table of contents"));
+            return Ok(());
         };
-        let next =
-            || (reader.remaining() > 0).then(|| read_record(reader, &self.store, self.id.index, table));
-        loader.push(core::iter::from_fn(next), from, until, left)
+        check_record(rows, table, key, version)?;
+        let large = Large::new(key, &value, None);
+        let contents = Contents::Shared(&large);
+        rows.digest.add_record(KeyHash::new(key), contents.fingerprint(), version);
+        loader.push([Ok((&key[..], version, contents))].into_iter(), key, until, left)
     }
 
     fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
@@ -260,12 +304,16 @@ impl Restore {
         while reader.remaining() > 0 {
             let left = &mut self.rows[table as usize];
             *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
-            let (key, version, value) = read_record(reader, &self.store, self.id.index, Some(table))?;
+            let (key, version, value) = read_record(reader, &self.store.keys.rows, Some(table))?;
             let store = &mut self.store;
-            let is_duplicate = store.tables[table as usize].update(key, &mut store.digest, |old, digest| {
-                digest.add_record(KeyHash::new(key), value, version);
-                (Change::Put(version, Contents::Copy(value)), old.is_some())
-            });
+            let is_duplicate = store.keys.rows.trees.tables[table as usize].update(
+                key,
+                &mut store.keys.rows.digest,
+                |old, digest| {
+                    digest.add_record(KeyHash::new(key), value, version);
+                    (Change::Put(version, Contents::Copy(value)), old.is_some())
+                },
+            );
             if is_duplicate {
                 return Err(RestoreError::Malformed("duplicate row"));
             }
@@ -279,7 +327,7 @@ impl Restore {
         if self.last_session.is_some_and(|last| last >= id) {
             return Err(RestoreError::Malformed("sessions not in order"));
         }
-        if id.group == self.store.group && id.index >= self.id.index {
+        if id.group == self.store.keys.rows.group && id.index >= self.id.index {
             return Err(RestoreError::Malformed("session is newer than the snapshot"));
         }
         if !(1..=COUNTER_LIMIT + 1).contains(&ack_below) || replies > SESSION_WINDOW {
@@ -297,7 +345,7 @@ impl Restore {
         let (ahead, slot) = (reader.varint("seq")?, Slot::decode(reader)?);
         let answer = Self::answer(reader)?;
         if let Outcome::Applied { at, .. } | Outcome::Executed { at, .. } = answer.outcome()
-            && at.group == self.store.group
+            && at.group == self.store.keys.rows.group
             && at.index >= self.id.index
         {
             return Err(RestoreError::Malformed("reply is newer than the snapshot"));
@@ -345,21 +393,40 @@ impl Restore {
     }
 }
 
+/// The table with this number and its loader, or the loader of the records.
+fn loader_of(
+    loaders: &mut [Loader],
+    number: Option<u32>,
+) -> Result<(Option<Table>, &mut Loader), RestoreError> {
+    let tables = [None].into_iter().chain(Table::ALL.into_iter().skip(Table::TIMED.len()).map(Some));
+    (tables.zip(loaders).find(|(table, _)| table.map(|table| table as u32) == number))
+        .ok_or(RestoreError::Malformed("part is not in the table of contents"))
+}
+
+/// The most bytes in a key and in a value, of the records or of `table`.
+fn size_limits(table: Option<Table>) -> (usize, usize) {
+    table.map_or((KEY_LIMIT, LARGE_VALUE_LIMIT), Table::size_limits)
+}
+
 /// Decodes and validates the key, version and value of a record, or of a row of `table`.
 fn read_record<'a>(
     reader: &mut Reader<'a>,
-    store: &Store,
-    applied: LogIndex,
+    rows: &Rows,
     table: Option<Table>,
 ) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
     let (key, version, value) = decode_record(reader, table)?;
-    if version.group == store.group && version.index >= applied {
+    check_record(rows, table, key, version).map(|()| (key, version, value))
+}
+
+#[inline]
+fn check_record(rows: &Rows, table: Option<Table>, key: &[u8], version: Version) -> Result<(), RestoreError> {
+    if version.group == rows.group && version.index >= rows.applied {
         return Err(RestoreError::Malformed("version is newer than the snapshot"));
     }
-    if store.owned(table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule).slot(key)).is_err() {
+    if rows.owned(table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule).slot(key)).is_err() {
         return Err(RestoreError::Malformed("a key of another group"));
     }
-    Ok((key, version, value))
+    Ok(())
 }
 
 /// Decodes a key, a version and a value, within the size limits of the records or of `table`.
@@ -368,14 +435,14 @@ fn decode_record<'a>(
     reader: &mut Reader<'a>,
     table: Option<Table>,
 ) -> Result<(&'a [u8], Version, &'a [u8]), DecodeError> {
-    let (key_limit, value_limit) = table.map_or((KEY_LIMIT, VALUE_LIMIT), Table::size_limits);
+    let (key_limit, value_limit) = size_limits(table);
     let key_len = reader.size(key_limit, "key")?;
     let version = Version::decode(reader)?;
-    let value_len = reader.size(value_limit, "value")?;
+    let value_len = reader.size(value_limit.min(COPIED_MAX), "value")?;
     Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?))
 }
 
-/// The digest of the user's records, or of the collections' rows, in one piece of a snapshot.
+/// The digest of the user's records, or of a table's range, in one piece of a snapshot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PieceDigest(Digest);
 
@@ -383,8 +450,11 @@ impl PieceDigest {
     /// Hashes a piece up to the first record that cannot be decoded. [`Restore`] rejects a piece with such a record.
     pub(crate) fn of(part: &Part, bytes: &[u8]) -> Self {
         let (mut reader, mut digest) = (Reader::new(bytes), Digest::NOTHING);
-        // All tables of collections have the same size limits.
-        let table = matches!(part, Part::Range { .. }).then_some(Table::Rows);
+        let table = if let Part::Range { table, .. } = part {
+            Table::ALL.get(*table as usize).copied()
+        } else {
+            None
+        };
         if table.is_some() || matches!(part, Part::Records { .. }) {
             while let Ok((key, version, value)) = decode_record(&mut reader, table) {
                 digest.add_record(KeyHash::new(key), value, version);

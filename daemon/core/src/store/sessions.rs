@@ -8,73 +8,19 @@ use core::ops::Bound;
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use bytes::Bytes;
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
-use haystack_wire::message::client::{Effect, Outcome, SESSION_WINDOW};
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot};
+use haystack_wire::message::client::SESSION_WINDOW;
+use haystack_wire::message::data::{Decision, TransactionId, Update};
 use smallvec::SmallVec;
 
-use super::REPLY_OVERHEAD;
 use super::digest::Digest;
+use super::limits::{REPLY_OVERHEAD, SESSION_OVERHEAD};
+use super::replies::{Answer, CachedReply};
 
 /// Maximum changed sessions that await rehashing. Bounds a digest query to a few hundred microseconds, unless their
 /// replies hold large values.
 const CHANGED_LIMIT: usize = 1024;
-
-/// The content of a cached reply.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
-    /// The operation was fenced and can never apply.
-    NeverApplies,
-    /// A value was written at this group and position. The common case, so it avoids an allocation and the padding of
-    /// [`Version`].
-    Written(GroupId, LogIndex),
-    /// A delete or a failed CAS.
-    Saw(Box<(Version, Effect)>),
-    /// A transaction, and its encoded decision; or a forwarded command, and its wrapped reply.
-    Executed(Box<(Version, Bytes)>),
-}
-
-impl Answer {
-    pub(super) fn new(at: Version, effect: Effect) -> Self {
-        match effect {
-            Effect::Written => Self::Written(at.group, at.index),
-            effect => Self::Saw(Box::new((at, effect))),
-        }
-    }
-
-    pub(super) fn outcome(&self) -> Outcome {
-        match self {
-            Self::NeverApplies => Outcome::NeverApplies,
-            Self::Written(group, index) => {
-                Outcome::Applied { at: Version { group: *group, index: *index }, effect: Effect::Written }
-            }
-            Self::Saw(saw) => Outcome::Applied { at: saw.0, effect: saw.1.clone() },
-            Self::Executed(executed) => Outcome::Executed { at: executed.0, decision: executed.1.clone() },
-        }
-    }
-
-    /// Bytes of values that the answer keeps in memory.
-    pub(super) fn pinned(&self) -> u64 {
-        match self {
-            Self::Saw(saw) => match &saw.1 {
-                Effect::Mismatch { actual: Some(actual) } => actual.value.len() as u64,
-                _ => 0,
-            },
-            Self::Executed(executed) => executed.1.len() as u64,
-            Self::NeverApplies | Self::Written(..) => 0,
-        }
-    }
-}
-
-/// The reply to one operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct CachedReply {
-    /// The operation's sequence number.
-    pub(super) seq: u64,
-    /// The slot of the operation's key. It determines which group keeps the reply after a split.
-    pub(super) slot: Slot,
-    /// The reply.
-    pub(super) answer: Answer,
-}
 
 /// A session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -113,9 +59,13 @@ impl Session {
         Self { ack_below: 1, touched, pinned: 0, counted: Digest::NOTHING, replies: SmallVec::new_const() }
     }
 
+    pub(super) fn digest(&self, id: SessionId) -> Digest {
+        Digest::of_session(id, self.ack_below, &self.replies)
+    }
+
     /// Hashes the session and adds it to a digest that does not yet include it.
     fn count(&mut self, id: SessionId, digest: &mut Digest) {
-        self.counted = Digest::of_session(id, self);
+        self.counted = self.digest(id);
         *digest = digest.with(self.counted);
     }
 
@@ -147,6 +97,26 @@ impl Session {
     pub(super) fn pinned_from(&self, ack_below: u64) -> u64 {
         self.replies.iter().filter(|reply| reply.seq >= ack_below).map(|reply| reply.answer.pinned()).sum()
     }
+}
+
+/// The updates of an encoded decision.
+pub(super) fn updates_of(decision: &Bytes) -> Vec<Update> {
+    decode_whole::<Decision>(decision, "decision").map(|decision| decision.updates).unwrap_or_default()
+}
+
+/// A session's unacknowledged transaction decisions that update other partitions, with their log positions.
+pub(super) fn decisions_of(
+    id: SessionId,
+    session: &Session,
+) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
+    session.replies.iter().filter_map(move |reply| match &reply.answer {
+        Answer::Executed(executed) if Decision::has_updates(&executed.1) => Some((
+            TransactionId { session: id, seq: reply.seq, home: reply.slot },
+            executed.0.index,
+            &executed.1,
+        )),
+        _ => None,
+    })
 }
 
 /// A one-multiplication hasher for log positions and slots. It needs no secret: clients cannot choose positions, slots
@@ -231,9 +201,22 @@ impl Sessions {
         self.pinned
     }
 
+    /// The memory of sessions and cached replies.
+    pub(super) fn bytes(&self) -> u64 {
+        self.len() * SESSION_OVERHEAD + self.replies() * REPLY_OVERHEAD + self.pinned()
+    }
+
+    /// See [`decisions_of`].
+    pub(super) fn decisions(
+        &self,
+        session: SessionId,
+    ) -> impl Iterator<Item = (TransactionId, LogIndex, &Bytes)> {
+        self.get(session).into_iter().flat_map(move |found| decisions_of(session, found))
+    }
+
     /// The digest of all sessions and replies.
     pub(super) fn digest(&self) -> Digest {
-        let changed = self.changed.iter().filter_map(|id| Some(Digest::of_session(*id, self.map.get(id)?)));
+        let changed = self.changed.iter().filter_map(|id| Some(self.map.get(id)?.digest(*id)));
         changed.fold(self.counted, Digest::with)
     }
 

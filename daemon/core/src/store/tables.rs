@@ -1,22 +1,22 @@
-//! A store's auxiliary tables: deadlines, expiry schedule, locks and watch history (docs/internals/operations.md), and
-//! collections (docs/internals/collections.md).
+//! A store's auxiliary tables: deadlines, expiry schedule, locks and watch history (docs/internals/operations.md),
+//! collections (docs/internals/collections.md), feeds, and the parts of large commits (docs/internals/large-commits.md).
 //!
 //! A row's key contains a slot or a user's key, which decides where the row goes in a split. Its version is the entry
 //! that wrote it. Numbers are big-endian, so that rows sort by them.
 
-use haystack_wire::ids::{GroupId, LogIndex, Version};
-use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
-use haystack_wire::message::rows::ROW_BYTES_MAX;
-
-use super::apply::Changing;
-use super::digest::KeyHash;
+use super::limits::Limits;
 use super::records::{Records, SlotRule};
-use super::tree::{Change, Record, Shape};
-use super::{Limits, RECORD_OVERHEAD, Store};
+use super::tree::{Shape, Tree};
 use crate::mutation::mutated;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
+use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
+use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 /// Maximum bytes that a row adds to the user's key, and to the user's value.
 const ROW_EXTRA_MAX: usize = 16;
+/// The most bytes in the key, and in the value, of a row of [`Table::Parts`].
+const PART_LIMITS: (usize, usize) = (64, 2 << 20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
@@ -37,11 +37,17 @@ pub(super) enum Table {
     Garbage,
     /// Maps (log index, feed, key) to the time and the payload of a feed's entry.
     Feeds,
+    /// The records and staged parts of large commits. Each key ends with a slot.
+    Parts,
+    /// Maps the key of a row of [`Self::History`] to its value, if that exceeds a message.
+    LongChanges,
+    /// The same for [`Self::Feeds`].
+    LongPosts,
 }
 
 impl Table {
     /// All tables, in the order in which snapshots number them.
-    pub(super) const ALL: [Self; 8] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Deadlines,
         Self::Schedule,
         Self::Locks,
@@ -50,11 +56,16 @@ impl Table {
         Self::Rows,
         Self::Garbage,
         Self::Feeds,
+        Self::Parts,
+        Self::LongChanges,
+        Self::LongPosts,
     ];
     /// The tables of feature level 3.
     pub(super) const TIMED: [Self; 4] = [Self::Deadlines, Self::Schedule, Self::Locks, Self::History];
     /// The tables of feature level 4.
     pub(super) const LEVEL_4: [Self; 4] = [Self::Heads, Self::Rows, Self::Garbage, Self::Feeds];
+    /// The tables of feature level 5.
+    pub(super) const LEVEL_5: [Self; 3] = [Self::Parts, Self::LongChanges, Self::LongPosts];
     /// The tables that hold collections.
     pub(super) const COLLECTIONS: [Self; 3] = [Self::Heads, Self::Rows, Self::Garbage];
 
@@ -62,9 +73,10 @@ impl Table {
         match self {
             Self::Deadlines | Self::Locks | Self::Heads => SlotRule::UserKeyAt(0),
             Self::Schedule => SlotRule::UserKeyAt(8),
-            Self::Feeds => SlotRule::UserKeyAt(9),
-            Self::History => SlotRule::UserKeyAt(10),
+            Self::Feeds | Self::LongPosts => SlotRule::UserKeyAt(9),
+            Self::History | Self::LongChanges => SlotRule::UserKeyAt(10),
             Self::Rows | Self::Garbage => SlotRule::Leading,
+            Self::Parts => SlotRule::Trailing,
         }
     }
 
@@ -77,7 +89,10 @@ impl Table {
     /// The most bytes in a row's key, and in its value.
     pub(super) const fn size_limits(self) -> (usize, usize) {
         match self {
-            Self::Heads | Self::Rows | Self::Garbage | Self::Feeds => (KEY_LIMIT, ROW_BYTES_MAX),
+            Self::Heads | Self::Garbage | Self::Feeds => (KEY_LIMIT, ROW_BYTES_MAX),
+            Self::Rows | Self::LongPosts => (KEY_LIMIT, LARGE_ROW_LIMIT),
+            Self::LongChanges => (KEY_LIMIT + ROW_EXTRA_MAX, LARGE_VALUE_LIMIT),
+            Self::Parts => PART_LIMITS,
             _ => (KEY_LIMIT + ROW_EXTRA_MAX, VALUE_LIMIT + ROW_EXTRA_MAX),
         }
     }
@@ -102,71 +117,35 @@ pub(super) fn leading_number(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |number| u64::from_be_bytes(*number))
 }
 
-impl Store {
+/// The user's records and the tables.
+#[derive(Debug)]
+pub(super) struct Trees {
+    pub(super) records: Records,
+    /// Indexed by [`Table`].
+    pub(super) tables: Box<[Records; Table::ALL.len()]>,
+}
+
+impl Trees {
+    pub(super) fn new(group: GroupId, shape: Shape, limits: &Limits) -> Self {
+        let tables = Box::new(Table::ALL.map(|table| table.empty(group, shape, limits)));
+        Self { records: Records::new(group, shape), tables }
+    }
+
     pub(super) fn table(&self, table: Table) -> &Records {
         &self.tables[table as usize]
     }
 
-    /// The memory that these tables count for.
-    #[inline]
-    pub(super) fn bytes_of_tables<const N: usize>(&self, tables: [Table; N]) -> u64 {
-        tables
-            .iter()
-            .map(|table| self.table(*table))
-            .map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD)
-            .sum()
+    /// The records, and then the tables.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Records> {
+        [&self.records].into_iter().chain(&*self.tables)
     }
 
-    /// Looks up a row, with a fast path for empty tables because every read and write calls it.
-    #[inline]
-    pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Record<'_>> {
-        if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Records> {
+        [&mut self.records].into_iter().chain(&mut *self.tables)
     }
 
-    /// The version for writes of the entry being applied.
-    pub(super) fn current_version(&self) -> Version {
-        Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
-    }
-
-    /// Sets or removes a row of `table`, or a user's record if `table` is `None`. Returns its previous version. A
-    /// user's key loses its collection.
-    #[inline]
-    pub(super) fn set_row(
-        &mut self,
-        table: Option<Table>,
-        key: &[u8],
-        value: Option<&[u8]>,
-    ) -> Option<Version> {
-        let (version, len) = self.replace_row(table, key, value)?;
-        if len == 0 && table.is_none() {
-            self.retire(key);
-        }
-        Some(version)
-    }
-
-    /// Like [`Self::set_row`], but keeps a collection. Also returns the length of the previous value.
-    pub(super) fn replace_row(
-        &mut self,
-        table: Option<Table>,
-        key: &[u8],
-        value: Option<&[u8]>,
-    ) -> Option<(Version, usize)> {
-        let mut change = Changing {
-            table,
-            key: KeyHash::new(key),
-            version: self.current_version(),
-            overlays: &mut self.overlays,
-        };
-        let rows = table.map_or(&mut self.records, |table| &mut self.tables[table as usize]);
-        rows.update(key, &mut self.digest, |old, digest| match value {
-            Some(value) => (change.put(old, value, digest), old.map(|old| (old.version, old.value.len()))),
-            None => {
-                if let (None, Some(old)) = (table, &old) {
-                    self.removals.note(key, old.version.index);
-                }
-                change.leave(old, digest);
-                (Change::Remove, old.map(|old| (old.version, old.value.len())))
-            }
-        })
+    /// Returns the trees, for incremental freeing.
+    pub(super) fn into_trees(self) -> impl Iterator<Item = Tree> {
+        [self.records].into_iter().chain(*self.tables).flat_map(Records::into_trees)
     }
 }

@@ -10,9 +10,15 @@ mod snapshots;
 mod splits;
 
 use bytes::Bytes;
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
-use haystack_wire::message::client::{Command, Effect, Expect, Outcome, Pair, RequestBody, Versioned, Write};
+use haystack_wire::ids::{Epoch, GroupId, LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::client::{
+    Command, Effect, Expect, KEY_LIMIT, Outcome, Pair, Refusal, RequestBody, Versioned, Write,
+};
+use haystack_wire::slot::slot_of;
 
+use super::digest::Digest;
+use super::tables::Table;
+use super::tree::Shape;
 use super::*;
 
 const GROUP: GroupId = GroupId(3);
@@ -91,7 +97,7 @@ impl Log {
 fn pairs(store: &Store, limit: usize) -> Vec<Pair> {
     let mut all: Vec<Pair> = Vec::new();
     loop {
-        let (page, more) = store.scan(all.last().map(|pair| &*pair.key), limit);
+        let (page, more) = store.keys().scan(all.last().map(|pair| &*pair.key), limit);
         assert!(!page.is_empty() || !more, "only the last page may be empty");
         all.extend(page);
         if !more {

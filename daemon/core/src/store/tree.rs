@@ -25,17 +25,21 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 use heap::Address;
 use hints::Hints;
 use inner::Inner;
 use leaf::Leaf;
-use slab::Large;
 
 pub(super) use build::{Remains, Run};
 pub(super) use heap::Heap;
 pub(super) use iter::Iter;
 pub use lookup::Lookup;
+pub(super) use slab::Large;
+
+/// The longest value that a log entry can set. A longer one is never copied whole, and is hashed only once.
+pub(super) const COPIED_MAX: usize = ROW_BYTES_MAX;
 
 /// A record borrowed from the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +54,13 @@ pub(super) struct Record<'a> {
     large: Option<&'a Large>,
 }
 
-impl Record<'_> {
+impl<'a> Record<'a> {
+    /// See [`Contents::fingerprint`].
+    #[inline]
+    pub(super) fn fingerprint(&self) -> &'a [u8] {
+        self.large.map_or(self.value, Large::fingerprint)
+    }
+
     /// The value as owned bytes: shared for an out-of-line record, otherwise copied.
     pub(super) fn share(&self) -> Bytes {
         match self.large {
@@ -91,9 +101,9 @@ pub(super) enum Change<'v> {
 /// A value to insert.
 #[derive(Clone, Copy)]
 pub(super) enum Contents<'v> {
-    /// The value, to be copied.
+    /// The value, to be copied. It has at most [`COPIED_MAX`] bytes.
     Copy(&'v [u8]),
-    /// Another tree's out-of-line record with the same key, to be shared.
+    /// An out-of-line record with the same key, to be shared.
     Shared(&'v Large),
 }
 
@@ -102,6 +112,15 @@ impl<'v> Contents<'v> {
         match self {
             Self::Copy(value) => value,
             Self::Shared(large) => &large.value,
+        }
+    }
+
+    /// The bytes that stand for the value in the digest: the value itself or, beyond [`COPIED_MAX`], its hash.
+    #[inline]
+    pub(super) fn fingerprint(self) -> &'v [u8] {
+        match self {
+            Self::Copy(value) => value,
+            Self::Shared(large) => large.fingerprint(),
         }
     }
 

@@ -180,7 +180,9 @@ pub(crate) fn a_straggler_that_loses_power(mutations: Mutations) -> Check {
 /// Runs until `count` replicas have split their stores, and checks the size of every step.
 fn await_splits(sim: &mut Cluster, count: u64) -> Check {
     let work = |world: &World| {
-        [0, 1, 2].map(|at| world.replica(at, GROUP).and_then(Group::store).map_or(0, Store::split_work))
+        [0, 1, 2].map(|at| {
+            world.replica(at, GROUP).and_then(Group::store).map_or(0, |store| store.rows().split_work())
+        })
     };
     let splits = |world: &World| world.stores().map(|store| store.stats().splits).sum::<u64>();
     ensure!(splits(&sim.world) < count, Step, "the split took no time");

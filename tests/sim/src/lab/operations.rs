@@ -4,7 +4,6 @@ pub(crate) mod backups;
 
 use bytes::Bytes;
 use haystack_core::mutation::Mutations;
-use haystack_core::store::Store;
 use haystack_kit::LinkFault;
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::data::{Action, Pattern, Transaction};
@@ -234,7 +233,7 @@ pub(crate) fn a_watcher_that_falls_behind(seed: u64, mutations: Mutations) -> Ch
         });
         sim.await_state("the values are written", are_users_idle)
     })?;
-    let bytes = sim.world.stores().map(Store::history_bytes).max().unwrap_or(0);
+    let bytes = sim.world.stores().map(|store| store.watches().history_bytes()).max().unwrap_or(0);
     ensure!(bytes <= 4 << 20, Memory, "a history has {bytes} bytes");
     finish_with_lost_watch(&mut sim)
 }
@@ -249,7 +248,11 @@ pub(crate) fn a_watcher_that_oversleeps(seed: u64, mutations: Mutations) -> Chec
         }
         sim.pass(HISTORY_AGE + 30 * SECONDS)
     })?;
-    ensure!(sim.world.stores().all(|store| store.history_bytes() == 0), Memory, "old changes are kept");
+    ensure!(
+        sim.world.stores().all(|store| store.watches().history_bytes() == 0),
+        Memory,
+        "old changes are kept"
+    );
     finish_with_lost_watch(&mut sim)
 }
 
@@ -314,7 +317,7 @@ fn decisions(world: &World) -> usize {
 }
 
 fn has_locks(world: &World) -> bool {
-    world.stores().any(|store| store.locks() > 0)
+    world.stores().any(|store| store.locks().count() > 0)
 }
 
 fn finish_operations(sim: &mut Cluster) -> Check {

@@ -223,7 +223,7 @@ fn begins_new_sessions(sim: &mut Cluster, lost: &Lost) -> Check {
 fn contents(group: &Group, key: &Bytes) -> Vec<Option<Bytes>> {
     let Machine::Data(store) = group.machine() else { return Vec::new() };
     let log = group.broadcast();
-    let mut contents = vec![store.get(key).map(|found| found.value)];
+    let mut contents = vec![store.keys().get(key).map(|found| found.value)];
     for entry in (log.applied().0..log.len().0).filter_map(|index| log.entry(LogIndex(index))) {
         match decode_whole::<Command>(&entry.copied().body, "command") {
             Ok(Command::Write { write: Write::Delete { key: written }, .. }) if written == *key => {

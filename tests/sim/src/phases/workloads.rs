@@ -31,13 +31,13 @@ pub(crate) fn are_users_idle(world: &World) -> bool {
 }
 
 pub(crate) fn has_backups(world: &World) -> bool {
-    world.stores().any(|store| store.backups().next().is_some())
+    world.stores().any(|store| store.overlays().backups().next().is_some())
 }
 
 pub(crate) fn await_unlocked(sim: &mut Cluster) -> Check {
     let patience = u64::from(PATIENCE_MAX_MS) * MILLIS;
     let is_unlocked =
-        sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks() == 0))?;
+        sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks().count() == 0))?;
     ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", sim.world);
     Ok(())
 }
@@ -50,7 +50,8 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
     sim.require(IDLE_WITHIN, "all tasks end", are_users_idle)?;
     await_unlocked(sim)?;
     let ttl = expiry::TTL_MAX_MS * MILLIS;
-    let is_freed = sim.run_until(ttl + SLACK, |world| world.stores().all(|store| store.expiring() == 0))?;
+    let is_freed =
+        sim.run_until(ttl + SLACK, |world| world.stores().all(|store| store.keys().expiring() == 0))?;
     ensure!(is_freed, Expiry, "expired keys are not freed: {}", sim.world);
     let is_thawed = sim.run_until(IDLE_MAX.as_nanos() as u64 + SLACK, |world| !has_backups(world))?;
     ensure!(is_thawed, Memory, "the states of abandoned backups are not freed: {}", sim.world);

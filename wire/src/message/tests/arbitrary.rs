@@ -431,6 +431,8 @@ fn part() -> BoxedStrategy<Part> {
         Just(Part::Contents),
         (option::of(session()), counter()).prop_map(|(after, skip)| Part::Sessions { after, skip }),
         (bytes(40), option::of(bytes(40))).prop_map(|(from, until)| Part::Records { from, until }),
+        (option::of(0..11_u32), bytes(40), any::<u32>(), option::of(bytes(40)))
+            .prop_map(|(table, key, offset, until)| Part::Long { table, key, offset, until }),
     ]
     .boxed()
 }

@@ -30,7 +30,7 @@ fn seventeenth_backup_is_refused_until_another_ends() {
     }
     step(&mut alone, 15, Step::End);
     step(&mut alone, 16, Step::Hold);
-    assert!(alone.group.store().unwrap().backups().map(|(id, _)| id).eq((0..15).chain([16])));
+    assert!(alone.group.store().unwrap().overlays().backups().map(|(id, _)| id).eq((0..15).chain([16])));
 }
 
 #[test]

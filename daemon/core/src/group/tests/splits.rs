@@ -244,9 +244,9 @@ fn preparation_is_undone_when_a_split_is_no_longer_requested() {
         Change { plan: PlanId(1), group: GroupId(1), view: ViewId(0), replicas: vec![id(0)], division };
     alone.group.on_change(alone.now, change, &mut alone.sink);
     alone.pass(Duration::from_secs(1));
-    assert!(alone.group.store().unwrap().is_split_prepared(at, new));
+    assert!(alone.group.store().unwrap().rows().is_split_prepared(at, new));
     alone.pass(Duration::from_secs(6));
     let store = alone.group.store().unwrap();
-    assert!(!store.is_split_prepared(at, new) && store.view(b"foo").is_some());
+    assert!(!store.rows().is_split_prepared(at, new) && store.keys().view(b"foo").is_some());
     assert_eq!(alone.group.splitter.poll_timeout(), None);
 }

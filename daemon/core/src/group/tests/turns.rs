@@ -251,7 +251,7 @@ fn take_sees_earlier_appended_writes_and_delays_later_ones() {
     assert!(later.iter().all(|id| leader.waits(*id)));
     assert_eq!(leader.commit(in_turn(1), &leader.increment(4, "a")), None);
     assert!(later.iter().all(|id| leader.is_served(*id)));
-    assert_eq!(leader.store().get(b"a").unwrap().value, "8");
+    assert_eq!(leader.store().keys().get(b"a").unwrap().value, "8");
 }
 
 #[test]

@@ -171,7 +171,8 @@ impl Place {
     pub(super) fn is_blocked(&mut self, store: &Store, claims: &Claims) -> bool {
         let found = (self.blocked_at..self.writer.keys.len()).chain(0..self.blocked_at).find(|at| {
             let key = &self.writer.keys[*at];
-            (claims.blocks(key, self.rank) || store.is_locked(key)) && !self.writer.has_locked(store, key)
+            (claims.blocks(key, self.rank) || store.locks().is_locked(key))
+                && !self.writer.has_locked(store, key)
         });
         self.blocked_at = found.unwrap_or(0);
         found.is_some()
@@ -180,14 +181,19 @@ impl Place {
     /// Looks for a key that has been locked since before the log index `old_below`.
     pub(super) fn find_old_lock(&mut self, now: Instant, store: &Store, old_below: LogIndex) {
         if self.stuck_at.is_none() && self.insists_until <= now {
-            self.stuck_at = self.writer.keys.iter().position(|key| store.is_locked_before(key, old_below));
+            self.stuck_at =
+                self.writer.keys.iter().position(|key| store.locks().is_locked_before(key, old_below));
         }
     }
 
     /// Notices that the old lock is gone. Its holder may merely have been slow, so the request waits longer for the
     /// next lock. Otherwise slow transactions that alternate on its keys would starve it.
     pub(super) fn review_old_lock(&mut self, now: Instant, store: &Store, old_below: LogIndex) {
-        if self.stuck_at.take_if(|at| !store.is_locked_before(&self.writer.keys[*at], old_below)).is_some() {
+        if self
+            .stuck_at
+            .take_if(|at| !store.locks().is_locked_before(&self.writer.keys[*at], old_below))
+            .is_some()
+        {
             self.insists_until = now + (now.saturating_since(self.rank.0) * 2).min(INSIST_MAX);
         }
     }

@@ -62,6 +62,6 @@ impl Writer {
 
     /// Whether this is a repeated `Prepare` whose transaction has already locked `key`.
     pub(super) fn has_locked(&self, store: &Store, key: &[u8]) -> bool {
-        matches!(self.id, WriterId::Prepare(id) if store.lock_of(id, key).is_some())
+        matches!(self.id, WriterId::Prepare(id) if store.locks().lock_of(id, key).is_some())
     }
 }

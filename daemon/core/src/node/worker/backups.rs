@@ -6,12 +6,13 @@ use haystack_wire::message::backup::Loss;
 use slog::warn;
 
 use super::Worker;
-use crate::store::Store;
 
 impl Worker {
     /// Whether any replica keeps a frozen state for a backup.
     pub(in crate::node) fn has_backup(&self) -> bool {
-        self.groups().filter_map(|group| group.store()).any(|store| store.backups().next().is_some())
+        self.groups()
+            .filter_map(|group| group.store())
+            .any(|store| store.overlays().backups().next().is_some())
     }
 
     /// Accounts for `bytes` of backup growth, and aborts the largest backups until the rest fit the memory budget.
@@ -27,7 +28,7 @@ impl Worker {
         for group in self.groups.values_mut() {
             // Reset the group's growth counter: this recount already includes growth that has not been flushed yet.
             group.take_backup_growth();
-            for (backup, bytes) in group.store().into_iter().flat_map(Store::backups) {
+            for (backup, bytes) in group.store().into_iter().flat_map(|store| store.overlays().backups()) {
                 *sizes.entry(backup).or_default() += bytes;
             }
         }

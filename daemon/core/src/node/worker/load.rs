@@ -112,13 +112,13 @@ impl Measured {
 
     fn needs_record_sample(&self, now: Instant, store: &Store, period: Duration) -> bool {
         let Some(age) = self.sampled_at.map(|at| now.saturating_since(at)) else { return true };
-        let change = store.record_bytes().abs_diff(self.distribution.record_bytes);
+        let change = store.keys().record_bytes().abs_diff(self.distribution.record_bytes);
         age >= period && change > 0 || age >= RESAMPLE_AFTER && self.operations > 0
     }
 
     /// Samples the watches if they reach `threshold` and have changed. Returns whether the sample has changed.
     fn sample_watches(&mut self, group: &Group, store: &Store, threshold: usize) -> bool {
-        let usage = store.subscription_usage().max(group.watchers());
+        let usage = store.watches().subscription_usage().max(group.watchers());
         let mut sample = Vec::new();
         if usage < threshold {
             (self.watch_usage, self.watches_delayed_at) = (0, None);
@@ -130,7 +130,8 @@ impl Measured {
             let is_crowded = |slots: &Vec<(Slot, u64)>| {
                 slots.iter().map(|(_, weight)| weight).sum::<u64>() >= threshold as u64
             };
-            let crowded = [store.subscribed_slots(), group.watched_slots()].into_iter().find(is_crowded);
+            let crowded =
+                [store.watches().subscribed_slots(), group.watched_slots()].into_iter().find(is_crowded);
             sample = condense(crowded.unwrap_or_default(), |slot| slot);
         }
         std::mem::replace(&mut self.distribution.watches, sample) != self.distribution.watches
@@ -180,9 +181,9 @@ impl Worker {
             && let Some(measured) = led.get_mut(&id)
         {
             is_urgent |= measured.sampled_at.replace(now).is_none()
-                || store.record_bytes() / 2 > measured.distribution.record_bytes;
-            measured.distribution.record_bytes = store.record_bytes();
-            measured.distribution.records = condense(store.sample_slots(rng), |slot| slot);
+                || store.keys().record_bytes() / 2 > measured.distribution.record_bytes;
+            measured.distribution.record_bytes = store.keys().record_bytes();
+            measured.distribution.records = condense(store.rows().sample_slots(rng), |slot| slot);
         }
         is_urgent
     }
@@ -207,7 +208,7 @@ impl Worker {
     pub(super) fn watch_awaits_split(&mut self, now: Instant, request: &Request) -> bool {
         let Some(group) = self.groups.get(&request.group) else { return false };
         let (Some(store), RequestBody::Command(query)) = (group.store(), &request.body) else { return false };
-        if store.subscription_usage().max(group.watchers()) + group.pending_subscriptions()
+        if store.watches().subscription_usage().max(group.watchers()) + group.pending_subscriptions()
             < WATCHERS_MAX / 10 * 9
             || !group.leads()
             || !matches!(decode_whole(query, "query"), Ok(Query::Watch { from: None, .. }))

@@ -139,7 +139,10 @@ impl Checkpointer {
             let (bytes, next) = machine
                 .checkpoint_piece(&part, limit)
                 .expect("replacing or splitting a state cancels its checkpoint");
-            let more = next.as_ref().is_some_and(|next| discriminant(next) == discriminant(&part));
+            let is_long = |part: &Part| matches!(part, Part::Long { .. });
+            let more = next.as_ref().is_some_and(|next| {
+                discriminant(next) == discriminant(&part) || is_long(next) || is_long(&part)
+            });
             frames.push(CheckpointFrame::Piece { part, more, bytes });
             running.next = next;
             if more {
@@ -253,14 +256,16 @@ impl Checkpointer {
         space.is_log_nearly_full()
             || groups[group]
                 .store()
-                .is_some_and(|store| store.checkpoint_overlay_bytes() > store.limits().overlay / 2)
+                .is_some_and(|store| store.overlays().checkpoint_bytes() > store.limits().overlay / 2)
     }
 
     fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {
         let Some(Running { source: Source::Replica { group, .. }, .. }) = &self.running else { return true };
         space.is_pressed()
             || recorder.next_baseless().is_some()
-            || groups[group].store().is_some_and(|store| store.overlay_bytes() > store.limits().overlay / 4)
+            || groups[group]
+                .store()
+                .is_some_and(|store| store.overlays().bytes() > store.limits().overlay / 4)
     }
 
     fn start(

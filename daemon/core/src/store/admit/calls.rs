@@ -16,10 +16,11 @@ use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::slot::slot_of;
 
 use super::edits::{added_by, claim_overhead, move_sources};
-use super::{Admitted, Request, record_bytes};
-use crate::store::calls::{Remotes, local_keys, remotes};
+use super::{Admitted, Admitter, Request, cached_len, record_bytes};
+use crate::store::keyspace::{Remotes, local_keys, remotes};
+use crate::store::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
+use crate::store::pending::{Admission, Pending};
 use crate::store::sessions::{Window, window};
-use crate::store::{Admission, Pending, RECORD_OVERHEAD, REPLY_OVERHEAD, Store};
 
 /// Maximum locked keys per partition. Prepares that are appended but not yet applied are not counted.
 const LOCKS_MAX: u64 = 2 * KEYS_MAX as u64;
@@ -50,7 +51,7 @@ const fn row_bytes(key: &[u8]) -> u64 {
     2 * (key.len() as u64 + 8 + RECORD_OVERHEAD)
 }
 
-impl Store {
+impl Admitter<'_> {
     pub(super) fn admit_call(&self, bytes: &Bytes, pending: &mut Pending) -> Result<Admitted, Refusal> {
         let call = decode_whole(bytes, "call").map_err(|_| Refusal::Malformed)?;
         let limit =
@@ -78,11 +79,11 @@ impl Store {
             }
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;
-                self.owns_all(keys.iter().map(|wanted| &wanted.key))?;
-                if let Some(key) = self.first_conflict(id, &keys) {
+                self.keys.rows.owns_all(keys.iter().map(|wanted| &wanted.key))?;
+                if let Some(key) = self.keys.locks().first_conflict(id, &keys) {
                     return Ok(Admitted::Wait(key.clone()));
                 }
-                if self.locks() + keys.len() as u64 > LOCKS_MAX {
+                if self.keys.locks().count() + keys.len() as u64 > LOCKS_MAX {
                     return Err(Refusal::Overloaded);
                 }
                 if !self.fits(growth.into(), 0, pending) && !self.may_replace(&keys, growth.into()) {
@@ -92,7 +93,7 @@ impl Store {
             }
             // A decided transaction must be applied, so no size or memory limit refuses it here.
             Call::Finish { updates, unchanged, .. } => {
-                self.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
+                self.keys.rows.owns_all(updates.iter().map(|update| &update.key).chain(&unchanged))?;
                 rows = updates
                     .iter()
                     .map(|update| if let Change::Edit(edit) = &update.change { edit.rows.len() } else { 0 })
@@ -103,10 +104,10 @@ impl Store {
                 }
                 bytes.len() as u64
             }
-            Call::Recover { id } => self.owned(id.home).map(|_| REPLY_OVERHEAD)?,
+            Call::Recover { id } => self.keys.rows.owned(id.home).map(|_| REPLY_OVERHEAD)?,
             Call::Subscribe { slots, pattern, .. } => {
-                self.has_slots(slots)?;
-                if !self.subscriptions.has_room_for(&pattern) {
+                self.keys.rows.has_slots(slots)?;
+                if !self.keys.recorder.subscriptions.has_room_for(&pattern) {
                     return Ok(Admitted::Answer(Response::TooManyWatchers.into()));
                 }
                 0
@@ -132,7 +133,7 @@ impl Store {
         let (_, home) = transaction.home().filter(|_| is_allowed).ok_or(Refusal::Malformed)?;
         let session = match self.find_session(id) {
             Ok(session) => session,
-            Err(outcome) => return self.owned(home).map(|_| Admitted::Answer(outcome)),
+            Err(outcome) => return self.keys.rows.owned(home).map(|_| Admitted::Answer(outcome)),
         };
         let ack_below = ack_below.max(session.map_or(1, |session| session.ack_below));
         if window(ack_below, seq) != Window::Inside {
@@ -142,7 +143,8 @@ impl Store {
             return Ok(Admitted::Answer(reply.answer.outcome()));
         }
         let remotes = remotes(remote);
-        let slot = self.owns_all(local_keys(transaction, &remotes)).and(self.owned(home))?;
+        let slot =
+            self.keys.rows.owns_all(local_keys(transaction, &remotes)).and(self.keys.rows.owned(home))?;
         let mut rows = 0;
         if transaction.ops().any(|op| matches!(op.action, Action::Edit(_))) {
             self.check_edits(transaction)?;
@@ -162,20 +164,21 @@ impl Store {
         let mut deleted = 0;
         let mut copied = 0;
         let mut posts = 0;
-        self.prefetch_keys(transaction.then.iter().filter(|op| op.action.returns_value()).map(|op| &op.key));
+        self.keys
+            .prefetch_keys(transaction.then.iter().filter(|op| op.action.returns_value()).map(|op| &op.key));
         for Op { key, action } in transaction.ops() {
             let value = written_value(action);
             self.check_sizes(key, value)?;
             let len = value.map_or(0, <[u8]>::len) as u64;
             longest = longest.max(len);
             let stored = matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_))
-                .then(|| self.records.get(key));
-            let stored = stored.flatten().map_or(0, |record| record.value.len() as u64);
+                .then(|| self.keys.rows.records().get(key));
+            let stored = cached_len(stored.flatten());
             copied += stored.min(COPY_BYTES);
             // A `Get` may return what an earlier operation has written.
             pins += match (remotes.get(key), action) {
                 (_, Action::Post { .. }) => {
-                    posts = self.admit_post(transaction, pending.posts)?;
+                    posts = self.keys.watches().admit_post(transaction, pending.posts)?;
                     0
                 }
                 (Some(locked), Action::Get | Action::GetNonEmpty | Action::Touch(_)) => {
@@ -209,7 +212,8 @@ impl Store {
         if copied > COPIED_BYTES_MAX {
             return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
         }
-        if let Some(key) = local_keys(transaction, &remotes).find(|key| self.blocks_writes(key)) {
+        if let Some(key) = local_keys(transaction, &remotes).find(|key| self.keys.locks().blocks_writes(key))
+        {
             return Ok(Admitted::Wait(key.clone()));
         }
         let operations = transaction.ops().count() as u64;
@@ -267,7 +271,7 @@ impl Store {
         let (mut copied, mut seen) = (0, BTreeSet::new());
         for Op { key, action } in transaction.ops() {
             if matches!(action, Action::Get | Action::GetNonEmpty | Action::Touch(_)) {
-                let stored = self.records.get(key).map_or(0, |record| record.value.len() as u64);
+                let stored = self.keys.rows.records().get(key).map_or(0, |record| record.value.len() as u64);
                 let coming = pending.index().writes(slot_of(key)).map_or(0, |writes| writes.longest);
                 let len = if coming > stored && !seen.insert(&key[..]) { coming } else { stored };
                 copied += len.min(COPY_BYTES);
@@ -284,7 +288,7 @@ impl Store {
             return added.saturating_sub(removed);
         }
         let Some(value) = written_value(action) else { return 0 };
-        let old = is_net.then(|| self.records.get(key)).flatten();
+        let old = is_net.then(|| self.keys.rows.records().get(key)).flatten();
         match action {
             Action::Increment(_) if old.is_some() => 0,
             Action::Put { .. } if old.is_some_and(|old| is_number(old.value)) && is_number(value) => 0,
@@ -298,7 +302,7 @@ impl Store {
     /// Whether the memory limit allows a command that adds `grown` bytes and frees `freed` bytes.
     fn fits(&self, grown: u64, freed: u64, pending: &Pending) -> bool {
         let used = self.bytes().saturating_add(pending.growth);
-        grown == 0 || used.saturating_add(grown) <= self.limits.memory.saturating_add(freed)
+        grown == 0 || used.saturating_add(grown) <= self.limits().memory.saturating_add(freed)
     }
 
     /// Whether a full partition admits a transaction that may add `grown` bytes of records and `reply` bytes of cached
@@ -311,7 +315,7 @@ impl Store {
         reply: u64,
         receipts: u64,
     ) -> bool {
-        let (verdict, changes) = self.evaluate(transaction, remotes);
+        let (verdict, changes) = self.keys.evaluate(transaction, remotes);
         let (mut added, mut removed, mut cached) = (0, 0, verdict.encoded_len() as u64 + receipts);
         let (mut claims_added, mut claims_removed, mut overhead) = (0, 0, 0);
         for (key, change) in changes {
@@ -349,7 +353,7 @@ impl Store {
         }
         // Pending entries can change the outcome, so the overdraft must cover the worst case. A transaction that only
         // moves values into its reply needs none, and therefore works however far the node is over its limit.
-        let fits_overdraft = grown + reply <= self.limits.overdraft;
+        let fits_overdraft = grown + reply <= self.limits().overdraft;
         if grown == 0 {
             fits_overdraft || added + cached <= removed
         } else {
@@ -367,9 +371,9 @@ impl Store {
         if !has_held {
             // A key never returns to an earlier version.
             return conditions.iter().any(|it| {
-                matches!(it.test, Test::Version(version) if version.index < self.applied)
-                    && self.owned_slot(&it.key).is_ok()
-                    && !it.test.holds(self.item(&it.key, false, self.clock).as_ref())
+                matches!(it.test, Test::Version(version) if version.index < self.keys.rows.applied)
+                    && self.keys.rows.owned_slot(&it.key).is_ok()
+                    && !it.test.holds(self.keys.item(&it.key, false, self.keys.rows.clock).as_ref())
             });
         }
         let pinned: BTreeSet<_> = conditions
@@ -384,11 +388,11 @@ impl Store {
     /// does not say which keys will be written, so the overdraft bounds the growth that a wrong guess allows.
     fn may_replace(&self, keys: &[Wanted], growth: u64) -> bool {
         let replaceable = |Wanted { key, .. }: &Wanted| {
-            let value = self.records.get(key)?.value;
+            let value = self.keys.rows.records().get(key)?.value;
             // Clients announce the longest number for an increment.
             Some((key.len() + if is_number(value) { NUMBER.len() } else { value.len() }) as u64)
         };
-        growth <= self.limits.overdraft && growth <= keys.iter().filter_map(replaceable).sum()
+        growth <= self.limits().overdraft && growth <= keys.iter().filter_map(replaceable).sum()
     }
 }
 

@@ -9,8 +9,9 @@ use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::data::{Call, Transaction};
 use haystack_wire::slot::slot_of;
 
+use super::Admitter;
+use crate::store::pending::Pending;
 use crate::store::tables::Table;
-use crate::store::{Pending, Store};
 
 /// In a slot whose claims have more owners than this, every key is assumed to have claims.
 const OWNERS_MAX: usize = 256;
@@ -29,21 +30,22 @@ impl Pending {
     }
 }
 
-impl Store {
+impl Admitter<'_> {
     /// Whether a key of this call matches the filter, and may have claims when the call is applied.
     pub(crate) fn meets_claims(&self, call: &Bytes, filter: KeyFilter, pending: &Pending) -> bool {
         let coming = pending.claimed_queues();
-        if !self.has_collections() || coming.0 & filter.0 == 0 && !self.may_match_claims(filter) {
+        if !self.keys.has_collections() || coming.0 & filter.0 == 0 && !self.may_match_claims(filter) {
             return false;
         }
         // A pending pop across partitions needs no check: its lock makes the call wait, and be admitted again.
         let is_claimed = |key: &Bytes| {
-            filter.matches(key) && (coming.matches(key) && self.is_collection(key) || self.has_claims(key))
+            filter.matches(key)
+                && (coming.matches(key) && self.keys.collections().is_collection(key) || self.has_claims(key))
         };
         match decode_whole(call, "call") {
-            Ok(Call::Prepare { id, keys, .. }) => {
-                keys.iter().any(|wanted| is_claimed(&wanted.key) && self.lock_of(id, &wanted.key).is_none())
-            }
+            Ok(Call::Prepare { id, keys, .. }) => keys.iter().any(|wanted| {
+                is_claimed(&wanted.key) && self.keys.locks().lock_of(id, &wanted.key).is_none()
+            }),
             Ok(Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. }) => {
                 transaction.keys().any(|(key, _)| is_claimed(key))
             }
@@ -52,14 +54,17 @@ impl Store {
     }
 
     fn may_match_claims(&self, filter: KeyFilter) -> bool {
-        self.table(Table::Heads).range(CLAIMS_PREFIX.as_bytes(), None).enumerate().any(|(at, head)| {
-            at == COMPARED_KEYS_MAX || claimed_queue(head.key).is_some_and(|queue| filter.matches(queue))
-        })
+        self.keys.rows.table(Table::Heads).range(CLAIMS_PREFIX.as_bytes(), None).enumerate().any(
+            |(at, head)| {
+                at == COMPARED_KEYS_MAX || claimed_queue(head.key).is_some_and(|queue| filter.matches(queue))
+            },
+        )
     }
 
     /// Takes two lookups per owner in the queue's slot, however many queues have claims.
     fn has_claims(&self, queue: &[u8]) -> bool {
-        let (heads, tag, mut key) = (self.table(Table::Heads), claims_tag(slot_of(queue)), Vec::new());
+        let (heads, tag, mut key) =
+            (self.keys.rows.table(Table::Heads), claims_tag(slot_of(queue)), Vec::new());
         for _ in 0..OWNERS_MAX {
             let next = heads.iter_from(if key.is_empty() { &tag[..] } else { &key[..] }).next();
             let Some(next) = next.filter(|head| head.key.starts_with(&tag)) else { return false };

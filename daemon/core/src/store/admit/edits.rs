@@ -8,10 +8,10 @@ use haystack_wire::message::data::{Action, Op, Transaction};
 use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX, RowState};
 use haystack_wire::slot::slot_of;
 
-use super::{bytes_of, record_bytes};
-use crate::store::collections::ROW_PREFIX_MAX;
+use super::{Admitter, bytes_of, record_bytes};
+use crate::store::layout::ROW_PREFIX_MAX;
+use crate::store::limits::RECORD_OVERHEAD;
 use crate::store::tables::Table;
-use crate::store::{RECORD_OVERHEAD, Store};
 
 /// The memory of a row apart from its subkey and value.
 const ROW_OVERHEAD: u64 = ROW_PREFIX_MAX as u64 + RECORD_OVERHEAD;
@@ -77,11 +77,11 @@ pub(super) fn claim_overhead(key: &[u8], edit: &Edit) -> u64 {
     empty_bytes(key, &edit.metadata) + claims * HEADER_BYTES_MAX
 }
 
-impl Store {
+impl Admitter<'_> {
     /// Refuses a transaction whose edits break the rules of [`Action::Edit`] or [`Base::Moved`], or are too large.
     pub(super) fn check_edits(&self, transaction: &Transaction) -> Result<(), Refusal> {
         // A row can hold a field and a value.
-        let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits.value);
+        let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits().value);
         for ops in [&transaction.then, &transaction.otherwise] {
             let mut rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
             if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) {
@@ -96,23 +96,27 @@ impl Store {
 
     /// The memory that deleting a key frees, on the scale of [`added_by`].
     pub(super) fn held_by(&self, key: &[u8]) -> u64 {
-        match self.collection(key) {
+        match self.keys.collections().get(key) {
             Some(old) => empty_bytes(key, &old.head.metadata) + old.head.bytes + old.rows() * ROW_OVERHEAD,
-            None => bytes_of(self.records.get(key)),
+            None => bytes_of(self.keys.rows.records().get(key)),
         }
     }
 
     /// The memory that an edit adds to its key and removes from it, in the applied state.
     pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (u64, u64) {
         let added = added_by(key, edit);
-        match (&edit.base, self.collection(key).filter(|old| old.head.kind == edit.kind)) {
+        match (&edit.base, self.keys.collections().get(key).filter(|old| old.head.kind == edit.kind)) {
             (Base::Own, Some(old)) => {
                 let distinct: BTreeSet<_> =
                     edit.rows.iter().map(|RowState { index, subkey, .. }| (*index, subkey)).collect();
                 let replaced = distinct.into_iter().map(|(index, subkey)| {
                     row_bytes(
                         subkey,
-                        self.table(Table::Rows).get(&old.id.row_key(index, subkey)).map(|row| row.value),
+                        self.keys
+                            .rows
+                            .table(Table::Rows)
+                            .get(&old.id.row_key(index, subkey))
+                            .map(|row| row.value),
                     )
                 });
                 (added, empty_bytes(key, &old.head.metadata) + replaced.sum::<u64>())
@@ -124,6 +128,6 @@ impl Store {
     /// The memory of the rows that an edit takes from another key. Replacing that key does not free them.
     pub(super) fn moved_by(&self, edit: &Edit) -> u64 {
         let Base::Moved(source) = &edit.base else { return 0 };
-        self.collection(source).map_or(0, |moved| moved.head.bytes + moved.rows() * ROW_OVERHEAD)
+        self.keys.collections().get(source).map_or(0, |moved| moved.head.bytes + moved.rows() * ROW_OVERHEAD)
     }
 }

@@ -3,21 +3,46 @@
 //! Rows are stored by collection ID, not by key, so the client's position does not say which rows it still needs. A
 //! backup therefore saves every changed row, unless it has learned that the row's collection is finished.
 
-use bytes::Bytes;
-use haystack_wire::message::backup::RowPage;
-use haystack_wire::message::data::Listed;
-use haystack_wire::message::rows::Row;
-
-use super::super::Store;
-use super::super::collections::{Collection, CollectionId};
-use super::super::frozen::next_frozen;
-use super::super::read::BYTES_PER_SKIP;
-use super::super::tables::Table;
-use super::super::tree::Record;
 use super::{Backup, PageBuffer, Received};
 use crate::mutation::mutated;
+use crate::store::frozen::next_frozen;
+use crate::store::layout::{Collection, CollectionId};
+use crate::store::limits::BYTES_PER_SKIP;
+use crate::store::tables::{Table, Trees};
+use crate::store::tree::Record;
+use bytes::Bytes;
+use haystack_wire::message::backup::RowPage;
+use haystack_wire::message::data::{Item, Listed};
+use haystack_wire::message::rows::Row;
 
 impl Backup {
+    /// Limits a backup that has just begun to one key, whose state is `item`.
+    pub(in crate::store) fn restrict(&mut self, trees: &Trees, key: &[u8], item: Option<Item>) {
+        self.pin(trees, key);
+        self.only = Some(Vec::from_iter(item.map(|item| Listed { key: Bytes::copy_from_slice(key), item })));
+        self.received = Received::All;
+    }
+
+    /// About `limit` bytes of the key's frozen rows, if it held a collection.
+    pub(in crate::store) fn rows_of(
+        &self,
+        trees: &Trees,
+        key: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Option<RowPage> {
+        Some(self.row_page(trees, self.collection(trees, key)?, after, &mut PageBuffer::new(limit)))
+    }
+
+    /// Keeps the key's frozen collection until the backup ends, even once the key is acknowledged.
+    pub(super) fn pin(&mut self, trees: &Trees, key: &[u8]) {
+        let Some(collection) = self.collection(trees, key) else { return };
+        if self.pinned_ids.insert(collection.id) {
+            self.extra_bytes += (key.len() + size_of::<Collection>()) as u64;
+            self.pinned.insert(key.into(), collection);
+        }
+    }
+
     /// Whether the client may still read this row of [`Table::Rows`].
     pub(super) fn needs_row(&self, key: &[u8]) -> bool {
         CollectionId::split_row_key(key).is_some_and(|(id, ..)| self.needs(id))
@@ -40,18 +65,18 @@ impl Backup {
     }
 
     /// The collection that the key held at the freeze, if the client may still read it.
-    pub(super) fn collection(&self, store: &Store, key: &[u8]) -> Option<Collection> {
+    pub(super) fn collection(&self, trees: &Trees, key: &[u8]) -> Option<Collection> {
         if self.received.covers(key) {
             return self.pinned.get(key).cloned();
         }
-        let live = || store.row(Table::Heads, key).filter(|row| self.includes(row));
+        let live = || trees.table(Table::Heads).get(key).filter(|row| self.includes(row));
         Collection::decode(&self.heads.get(key).or_else(live)?)
     }
 
     /// Reads the rows after the subkey `after`, until the page is full. Always advances by at least one row.
     pub(super) fn row_page(
         &self,
-        store: &Store,
+        trees: &Trees,
         collection: Collection,
         after: Option<&[u8]>,
         buffer: &mut PageBuffer,
@@ -60,8 +85,8 @@ impl Backup {
         let [prefix, start] =
             [None, after].map(|subkey| id.row_key(head.kind.main_index(), subkey.unwrap_or_default()));
         let (mut saved, mut live) =
-            (self.rows.iter_from(&start).peekable(), store.table(Table::Rows).iter_from(&start).peekable());
-        let is_unfrozen = mutated!(store.limits, BackupRowsUnfrozen);
+            (self.rows.iter_from(&start).peekable(), trees.table(Table::Rows).iter_from(&start).peekable());
+        let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
         let mut rows =
             std::iter::from_fn(|| if is_unfrozen { live.next() } else { next_frozen(&mut saved, &mut live) })
                 .map_while(|row| Some((row.key.strip_prefix(&prefix[..])?, row)))
@@ -88,43 +113,4 @@ impl Backup {
 /// The ID in a row of [`Table::Heads`].
 pub(super) fn id_of(head: &Record<'_>) -> Option<CollectionId> {
     Collection::decode(head).map(|collection| collection.id)
-}
-
-impl Store {
-    /// Limits a backup that has just begun to one key, so that it saves nothing else.
-    pub fn restrict_backup(&mut self, id: u64, key: &[u8]) {
-        let Some(at) = self.find_backup(id) else { return };
-        self.pin(at, key);
-        let item = self.item(key, true, self.overlays.backups[at].time);
-        let backup = &mut self.overlays.backups[at];
-        backup.only =
-            Some(Vec::from_iter(item.map(|item| Listed { key: Bytes::copy_from_slice(key), item })));
-        backup.received = Received::All;
-    }
-
-    /// About `limit` bytes of the key's frozen rows, if it held a collection. Returns `None` if the backup has ended.
-    pub fn backup_rows(
-        &self,
-        id: u64,
-        key: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Option<Option<RowPage>> {
-        let backup = &self.overlays.backups[self.find_backup(id)?];
-        Some(
-            backup
-                .collection(self, key)
-                .map(|it| backup.row_page(self, it, after, &mut PageBuffer::new(limit))),
-        )
-    }
-
-    /// Keeps the key's frozen collection until the backup at position `at` ends, even once the key is acknowledged.
-    pub(super) fn pin(&mut self, at: usize, key: &[u8]) {
-        let Some(collection) = self.overlays.backups[at].collection(self, key) else { return };
-        let backup = &mut self.overlays.backups[at];
-        if backup.pinned_ids.insert(collection.id) {
-            backup.extra_bytes += (key.len() + size_of::<Collection>()) as u64;
-            backup.pinned.insert(key.into(), collection);
-        }
-    }
 }

@@ -5,8 +5,8 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Observed, Wanted};
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Selection, Type};
 
-use super::{Collection, PREFETCHED_ROWS};
-use crate::store::Store;
+use super::{Collections, PREFETCHED_ROWS};
+use crate::store::layout::Collection;
 use crate::store::records::Records;
 use crate::store::tables::Table;
 use crate::store::tree::Record;
@@ -196,19 +196,19 @@ fn to_rows(records: &[Record<'_>], prefix: usize) -> Vec<Row> {
     records.iter().map(row).collect()
 }
 
-impl Store {
+impl Collections<'_> {
     /// An excerpt of each collection among `keys`, whose states are `observed`.
     pub(crate) fn excerpts(
-        &self,
+        self,
         keys: &[Wanted],
         observed: &[Observed],
         selections: &[Selection],
         budget: &mut FetchBudget,
     ) -> Vec<Excerpt> {
-        let (rows, mut readings) = (self.table(Table::Rows), Vec::new());
+        let (rows, mut readings) = (self.0.table(Table::Rows), Vec::new());
         for (key, (wanted, observed)) in (0..).zip(keys.iter().zip(observed)) {
             if matches!(observed, Observed::Present(item) if item.value.is_empty())
-                && let Some(collection) = self.collection(&wanted.key)
+                && let Some(collection) = self.get(&wanted.key)
             {
                 budget.first_limit =
                     budget.first_limit.saturating_sub(FRAMING_BYTES + collection.head.encoded_len());
@@ -228,7 +228,7 @@ impl Store {
 
     /// Returns the spans to read ahead, each with the position of its reading.
     fn read_required(
-        &self,
+        self,
         readings: &mut [Reading<'_>],
         selections: &[Selection],
         budget: &mut FetchBudget,

@@ -51,7 +51,7 @@ impl Loader {
     /// Adds a piece of a range. `left` says whether more of the range follows.
     pub(super) fn push<'a>(
         &mut self,
-        records: impl Iterator<Item = Result<(&'a [u8], Version, &'a [u8]), RestoreError>>,
+        records: impl Iterator<Item = Result<(&'a [u8], Version, Contents<'a>), RestoreError>>,
         from: &Bytes,
         until: Option<&Bytes>,
         left: bool,
@@ -67,7 +67,7 @@ impl Loader {
         for record in records {
             let (key, version, value) = record?;
             if until.is_some_and(|until| key >= &**until)
-                || run.push(&mut self.heap, key, version, Contents::Copy(value)).is_err()
+                || run.push(&mut self.heap, key, version, value).is_err()
             {
                 return Err(RestoreError::Malformed("keys not in order"));
             }

@@ -1,7 +1,5 @@
 //! Admission control at the leader.
 
-use haystack_wire::message::client::Refusal;
-
 use super::*;
 
 fn admit(store: &Store, command: &Command) -> Result<Admitted, Refusal> {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use haystack_wire::message::client::{Refusal, SESSION_WINDOW};
+use haystack_wire::message::client::SESSION_WINDOW;
 use haystack_wire::message::snapshot::Part;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
@@ -337,8 +337,8 @@ fn run(seed: u64, entries: u64) {
         }
     }
     model.check(&store, 500);
-    let overlay = store.overlays.snapshot.as_ref().map_or(0, |frozen| Frozen::bytes(frozen));
-    assert_eq!(store.overlay_bytes(), overlay);
+    let overlay = store.keys.rows.overlays.snapshot.as_ref().map_or(0, |frozen| Frozen::bytes(frozen));
+    assert_eq!(store.overlays().bytes(), overlay);
 }
 
 fn check_snapshot(

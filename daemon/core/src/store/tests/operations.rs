@@ -3,6 +3,7 @@
 mod collections;
 mod feeds;
 mod limits;
+
 mod receipts;
 
 use haystack_wire::codec::{decode_whole, encode_whole};
@@ -87,7 +88,7 @@ fn finish(key: &Bytes, lock: Version, value: &str) -> Call {
 }
 
 fn kinds(store: &Store, from: LogIndex) -> Vec<EventKind> {
-    store.changes(&EVERYTHING, from).0.into_iter().map(|event| event.kind).collect()
+    store.watches().changes(&EVERYTHING, from).0.into_iter().map(|event| event.kind).collect()
 }
 
 #[test]
@@ -95,16 +96,19 @@ fn key_expires_once_an_entry_timestamp_reaches_its_deadline_and_a_tick_frees_it(
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(SECOND, &key, set("v", Expiry::After(1000)));
     log.call(2 * SECOND - 1, &Call::Tick { free: 10 });
-    assert_eq!(log.store.item(&key, true, 0).unwrap().ttl_ms, Some(1));
-    assert_eq!(log.store.obstacle(&key, 2 * SECOND), Some(Obstacle::Clock(2 * SECOND)));
-    assert_eq!(log.store.read_page(ALL, 2 * SECOND), Err(Obstacle::Clock(2 * SECOND)));
+    assert_eq!(log.store.keys().item(&key, true, 0).unwrap().ttl_ms, Some(1));
+    assert_eq!(log.store.keys().obstacle(&key, 2 * SECOND), Some(Obstacle::Clock(2 * SECOND)));
+    assert_eq!(log.store.keys().read_page(ALL, 2 * SECOND), Err(Obstacle::Clock(2 * SECOND)));
 
     log.call(2 * SECOND, &Call::Tick { free: 0 });
     log.call(SECOND, &Call::Tick { free: 0 });
-    assert_eq!((log.store.get(&key), log.store.list(ALL).0, log.store.len()), (None, Vec::new(), 1));
+    assert_eq!(
+        (log.store.keys().get(&key), log.store.keys().list(ALL).0, log.store.len()),
+        (None, Vec::new(), 1)
+    );
     log.call(2 * SECOND, &Call::Tick { free: 10 });
-    assert_eq!((log.store.record_bytes(), log.store.table_bytes()), (0, 0));
-    assert!(!log.store.is_timed());
+    assert_eq!((log.store.keys().record_bytes(), log.store.keys().table_bytes()), (0, 0));
+    assert!(!log.store.keys().is_timed());
 }
 
 #[test]
@@ -143,11 +147,11 @@ fn plain_writes_treat_expired_keys_as_absent_clear_deadlines_and_emit_watch_even
     log.call(SECOND, &Call::Tick { free: 0 });
     assert_eq!(log.plain(cas(&key, Expect::Absent, "b")), applied(4, Effect::Written));
     log.run(SECOND, &key, Action::Expire(Expiry::After(1)));
-    assert_eq!(log.store.get(&key), found("b", 4), "a deadline does not change the version");
+    assert_eq!(log.store.keys().get(&key), found("b", 4), "a deadline does not change the version");
     log.plain(cas(&key, Expect::Absent, "mismatch"));
-    assert_eq!(log.store.expiring(), 1);
+    assert_eq!(log.store.keys().expiring(), 1);
     log.plain(put(&key, "c"));
-    assert_eq!(log.store.expiring(), 0);
+    assert_eq!(log.store.keys().expiring(), 0);
     log.plain(Write::Delete { key: key.clone() });
     log.plain(Write::Delete { key });
     let put = |value| EventKind::Put(bytes(value));
@@ -172,22 +176,22 @@ fn key_lock_blocks_reads_writes_and_expiry_and_duplicate_finish_is_not_reapplied
     log.run(1, &key, set("old", Expiry::After(1)));
     let lock = log.prepare(1, &key);
     assert_eq!(log.prepare(1, &key), lock);
-    assert!((5000..5200).contains(&log.store.table_bytes()), "its growth stays reserved");
+    assert!((5000..5200).contains(&log.store.keys().table_bytes()), "its growth stays reserved");
     log.call(10 * SECOND, &Call::Tick { free: 10 });
-    assert_eq!(log.store.obstacle(&key, 0), Some(Obstacle::Lock(key.clone())));
-    assert_eq!(log.store.read_page(ALL, 0), Err(Obstacle::Lock(key.clone())));
+    assert_eq!(log.store.keys().obstacle(&key, 0), Some(Obstacle::Lock(key.clone())));
+    assert_eq!(log.store.keys().read_page(ALL, 0), Err(Obstacle::Lock(key.clone())));
     assert_eq!(log.plain(put(&key, "x")), Outcome::Refused(Refusal::Overloaded));
     assert_eq!(log.run(1, &key, Action::Delete), Outcome::Refused(Refusal::Overloaded));
-    assert_eq!(log.store.get(&key), found("old", 1));
-    assert_eq!(log.store.overdue_transactions(2 * SECOND), [(FOREIGN, vec![key.clone()])].into());
+    assert_eq!(log.store.keys().get(&key), found("old", 1));
+    assert_eq!(log.store.locks().overdue_transactions(2 * SECOND), [(FOREIGN, vec![key.clone()])].into());
 
     log.call(1, &finish(&key, lock, "new"));
-    assert_eq!(log.store.get(&key), None, "it keeps its deadline");
+    assert_eq!(log.store.keys().get(&key), None, "it keeps its deadline");
     log.plain(put(&key, "later"));
-    let later = log.store.get(&key);
+    let later = log.store.keys().get(&key);
     log.prepare(1, &key);
     log.call(1, &finish(&key, lock, "new"));
-    assert_eq!((log.store.get(&key), log.store.locks()), (later, 0));
+    assert_eq!((log.store.keys().get(&key), log.store.locks().count()), (later, 0));
 }
 
 #[test]
@@ -217,7 +221,7 @@ fn committed_decision_blocks_session_expiry_and_recovery_aborts_undecided_transa
         Response::Recovered { id: second, updates: Vec::new() }
     );
     assert_eq!(log.call(1, &numbered(2)), Outcome::NeverApplies);
-    assert_eq!(log.store.get(&own), found("1", 1));
+    assert_eq!(log.store.keys().get(&own), found("1", 1));
 
     log.apply(&Command::ExpireSessions { sessions: vec![id(0)] });
     log.call(1, &Call::EndSession { session: id(0), below: at.index });
@@ -234,17 +238,23 @@ fn full_history_drops_old_changes_and_reports_loss_only_to_affected_watchers() {
     let value = "v".repeat(VALUE_LIMIT);
     for _ in 0..30 {
         log.plain(put(&busy, &value));
-        assert!(log.store.history_bytes() <= 32 << 20);
+        assert!(log.store.watches().history_bytes() <= 32 << 20);
     }
-    assert_eq!(log.store.coverage(&EVERYTHING, late, 1), Coverage::Lost);
-    assert_eq!(log.store.coverage(&quiet, from, 1), Coverage::Complete);
-    let (events, next) = log.store.changes(&EVERYTHING, LogIndex(log.next - 2));
+    assert_eq!(log.store.watches().coverage(&EVERYTHING, late, 1), Coverage::Lost);
+    assert_eq!(log.store.watches().coverage(&quiet, from, 1), Coverage::Complete);
+    let (events, next) = log.store.watches().changes(&EVERYTHING, LogIndex(log.next - 2));
     assert_eq!((events.len(), next), (1, Some(LogIndex(log.next - 1))));
 
     log.call(300 * SECOND, &Call::Tick { free: 100 });
-    assert_eq!(log.store.coverage(&EVERYTHING, LogIndex(log.next - 3), 300 * SECOND), Coverage::Ending);
+    assert_eq!(
+        log.store.watches().coverage(&EVERYTHING, LogIndex(log.next - 3), 300 * SECOND),
+        Coverage::Ending
+    );
     log.call(365 * SECOND, &Call::Tick { free: 100 });
-    assert_eq!((log.store.table_bytes(), log.store.coverage(&quiet, from, 1)), (0, Coverage::Lost));
+    assert_eq!(
+        (log.store.keys().table_bytes(), log.store.watches().coverage(&quiet, from, 1)),
+        (0, Coverage::Lost)
+    );
 }
 
 #[test]
@@ -255,7 +265,8 @@ fn listing_skips_expired_keys_in_bounded_steps() {
     keys[..9].iter().for_each(|key| _ = log.run(1, key, set("v", Expiry::After(1))));
     log.run(1, &keys[9], set("v", Expiry::Never));
     log.call(SECOND, &Call::Tick { free: 0 });
-    let page = |after: &Bytes| log.store.read_page(Listing { after: Some(after), limit: 300, ..ALL }, SECOND);
+    let page =
+        |after: &Bytes| log.store.keys().read_page(Listing { after: Some(after), limit: 300, ..ALL }, SECOND);
     assert_eq!(page(&keys[1]), Ok(Page::Skipped(keys[5].clone())));
     assert!(matches!(page(&keys[5]), Ok(Page::Entries(entries, false)) if entries[0].key == keys[9]));
 }
@@ -284,8 +295,8 @@ fn trimming_history_reports_loss_only_to_watchers_that_need_the_dropped_changes(
     let from = log.subscribe(1, EVERYTHING);
     (0..10).for_each(|_| _ = log.plain(put(&key, &"v".repeat(50_000))));
     log.call(1, &Call::TrimHistory);
-    assert!(!log.store.can_trim_history());
-    let coverage = [from, from + 9].map(|from| log.store.coverage(&EVERYTHING, from, 1));
+    assert!(!log.store.watches().can_trim_history());
+    let coverage = [from, from + 9].map(|from| log.store.watches().coverage(&EVERYTHING, from, 1));
     assert_eq!(coverage, [Coverage::Lost, Coverage::Complete]);
 }
 
@@ -356,17 +367,24 @@ fn tables_survive_snapshots_checkpoints_and_splits_while_they_change() {
     for seed in 0..30 {
         let (mut log, mut rng) = (Log::new(), Rng::from_u64(seed));
         churn(&mut log, &keys, &mut rng);
-        let (at, before) = (LogIndex(log.next), log.store.list(ALL));
+        let (at, before) = (LogIndex(log.next), log.store.keys().list(ALL));
         let id = log.store.freeze(at);
         log.store.begin_checkpoint(at);
         if rng.chance(0.5) {
-            log.store.prepare_split(Slot(8000), GroupId(4), 4096);
+            log.store.rows_mut().prepare_split(Slot(8000), GroupId(4), 4096);
         }
         churn(&mut log, &keys, &mut rng);
-        assert_eq!(restore(&log.store, id, &pull(&log.store, id, &mut rng)).unwrap().list(ALL), before);
-        assert_eq!(read_checkpoint(&mut log, id, |log| churn(log, &keys[..40], &mut rng)).list(ALL), before);
+        assert_eq!(
+            restore(&log.store, id, &pull(&log.store, id, &mut rng)).unwrap().keys().list(ALL),
+            before
+        );
+        assert_eq!(
+            read_checkpoint(&mut log, id, |log| churn(log, &keys[..40], &mut rng)).keys().list(ALL),
+            before
+        );
 
-        let counts = |store: &Store| [store.expiring(), store.locks(), store.history_bytes()];
+        let counts =
+            |store: &Store| [store.keys().expiring(), store.locks().count(), store.watches().history_bytes()];
         let whole = counts(&log.store);
         let half = log.store.divide(LogIndex(log.next), Slot(8000), GroupId(4)).unwrap();
         assert_eq!([0, 1, 2].map(|n| counts(&log.store)[n] + counts(&half)[n]), whole);
@@ -399,7 +417,7 @@ fn the_snapshot_format_with_tables_is_stable() {
 #[test]
 fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
     let (mut log, key, other) = (Log::new(), key(true, 0), key(true, 1));
-    let was_set_since = |store: &Store, key: &Bytes, at| match store.observe(key, false, 0) {
+    let was_set_since = |store: &Store, key: &Bytes, at| match store.keys().observe(key, false, 0) {
         Observed::Absent { unset_from } => unset_from > at,
         Observed::Present(item) => panic!("{item:?}"),
     };
@@ -416,7 +434,7 @@ fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
         assert!(was_set_since(&log.store, &key, before));
         assert!(!was_set_since(&log.store, &other, before));
         assert!(!was_set_since(&log.store, &key, log.store.applied()));
-        assert_eq!(log.store.count(log.store.clock()), 0);
+        assert_eq!(log.store.keys().count(log.store.clock()), 0);
     }
     let before = log.store.applied();
     log.call(log.store.clock(), &Call::Tick { free: 10 });
@@ -427,11 +445,11 @@ fn observe_detects_a_key_that_was_set_and_removed_between_reads() {
 fn a_touch_changes_the_version_and_keeps_the_value() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(SECOND, &key, Action::Touch(Expiry::After(5)));
-    assert_eq!(log.store.get(&key), None);
+    assert_eq!(log.store.keys().get(&key), None);
     log.run(SECOND, &key, set("v", Expiry::Never));
-    let before = log.store.item(&key, true, 0).unwrap();
+    let before = log.store.keys().item(&key, true, 0).unwrap();
     log.run(SECOND, &key, Action::Touch(Expiry::After(5)));
-    let after = log.store.item(&key, true, 0).unwrap();
+    let after = log.store.keys().item(&key, true, 0).unwrap();
     assert_eq!((after.value, after.ttl_ms), (before.value, Some(5)));
     assert_ne!(after.version, before.version);
 }
@@ -445,7 +463,7 @@ fn bytes_rewritten_by_touch_are_limited_per_transaction_and_per_session() {
     }
     let all = Transaction { then: (0..4).map(touch).collect(), ..Transaction::default() };
     log.call(SECOND, &log.execute(all, Vec::new()));
-    assert_eq!(log.store.expiring(), 0);
+    assert_eq!(log.store.keys().expiring(), 0);
 
     let (mut pending, ack_below) = (Pending::default(), log.next);
     let refused = (ack_below..ack_below + 20).position(|seq| {
@@ -468,8 +486,8 @@ fn backup_keeps_deadlines_and_locks_as_of_its_freeze() {
     log.run(SECOND, &expired, set("v", Expiry::After(500)));
     log.run(SECOND, &expiring, set("old", Expiry::After(5000)));
     let lock = log.prepare(2 * SECOND, &absent);
-    log.store.begin_backup(7, LogIndex(log.next), 3 * SECOND);
-    let page = log.store.backup_page(7, None, usize::MAX).unwrap();
+    log.store.backups().begin(7, LogIndex(log.next), 3 * SECOND);
+    let page = log.store.backups().page(7, None, usize::MAX).unwrap();
     let ([entry], [locked]) = (&page.entries[..], &page.locked[..]) else { panic!("{page:?}") };
     assert_eq!((&entry.key, entry.item.ttl_ms), (&expiring, Some(3000)));
     assert_eq!((&locked.lock.key, locked.lock.version, &locked.item), (&absent, lock, &None));
@@ -479,7 +497,7 @@ fn backup_keeps_deadlines_and_locks_as_of_its_freeze() {
         log.run(9 * SECOND, key, set("new", Expiry::Never));
         log.prepare(9 * SECOND, key);
     }
-    assert_eq!(log.store.backup_page(7, None, usize::MAX), Some(page));
+    assert_eq!(log.store.backups().page(7, None, usize::MAX), Some(page));
 }
 
 #[test]
@@ -490,13 +508,13 @@ fn backup_drops_saved_values_once_the_client_acknowledges_their_page() {
     for key in &keys {
         log.run(SECOND, key, set("old", Expiry::Never));
     }
-    log.store.begin_backup(7, LogIndex(log.next), SECOND);
+    log.store.backups().begin(7, LogIndex(log.next), SECOND);
     log.run(SECOND, &keys[0], Action::Delete);
-    assert!(log.store.backup_bytes() > 0);
-    assert_eq!(log.store.backup_page(7, Some(&keys[1]), 1).unwrap().next.as_ref(), Some(&keys[2]));
+    assert!(log.store.overlays().backup_bytes() > 0);
+    assert_eq!(log.store.backups().page(7, Some(&keys[1]), 1).unwrap().next.as_ref(), Some(&keys[2]));
     log.run(SECOND, &keys[1], Action::Delete);
-    assert_eq!((log.store.backup_page(7, None, 1), log.store.backup_bytes()), (None, 0));
-    log.store.acknowledge_backup(7);
+    assert_eq!((log.store.backups().page(7, None, 1), log.store.overlays().backup_bytes()), (None, 0));
+    log.store.backups().acknowledge(7);
     log.run(SECOND, &keys[2], Action::Delete);
-    assert_eq!(log.store.backup_bytes(), 0);
+    assert_eq!(log.store.overlays().backup_bytes(), 0);
 }

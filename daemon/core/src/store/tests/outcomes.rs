@@ -1,7 +1,5 @@
 //! The outcome of each kind of applied command.
 
-use haystack_wire::message::client::Refusal;
-
 use super::*;
 
 #[test]
@@ -14,7 +12,7 @@ fn a_retry_gets_the_original_reply_whatever_happened_since() {
     log.apply(&write(0, 3, 1, put(&key, "two")));
     assert_eq!(log.apply(&first), applied(1, Effect::Written));
     assert_eq!(log.apply(&delete), applied(2, Effect::Deleted { previous: Some(version(1)) }));
-    assert_eq!(log.store.get(&key), found("two", 3));
+    assert_eq!(log.store.keys().get(&key), found("two", 3));
     assert_eq!(log.store.stats().duplicates, 2);
 }
 
@@ -27,7 +25,7 @@ fn a_failed_cas_returns_the_actual_value_and_version_also_when_retried() {
     assert_eq!(log.apply(&failed), mismatch);
     log.apply(&write(0, 3, 1, put(&key, "zero")));
     assert_eq!(log.apply(&failed), mismatch);
-    assert_eq!(log.store.get(&key), found("zero", 3));
+    assert_eq!(log.store.keys().get(&key), found("zero", 3));
 }
 
 #[test]
@@ -61,7 +59,7 @@ fn fenced_write_never_applies() {
     assert_eq!(log.apply(&resolve), Outcome::NeverApplies);
     assert_eq!(log.apply(&write(0, 2, 1, put(&key, "late"))), Outcome::NeverApplies);
     assert_eq!(log.apply(&resolve), Outcome::NeverApplies);
-    assert_eq!(log.store.get(&key), None);
+    assert_eq!(log.store.keys().get(&key), None);
     log.apply(&write(0, 3, 1, put(&key, "other")));
     let resolve = Command::Resolve { session: id(0), seq: 3, key };
     assert_eq!(log.apply(&resolve), applied(4, Effect::Written));
@@ -115,7 +113,7 @@ fn closing_a_session_frees_its_replies_and_is_idempotent() {
     assert_eq!(log.apply(&write(1, 2, 1, put(&key, "late"))), Outcome::SessionExpired);
     let resolve = Command::Resolve { session: id(1), seq: 2, key: key.clone() };
     assert_eq!(log.apply(&resolve), Outcome::SessionExpired);
-    assert_eq!(log.store.get(&key), found("", 5));
+    assert_eq!(log.store.keys().get(&key), found("", 5));
     log.apply(&write(0, 3, 3, Write::Delete { key }));
     log.apply(&Command::CloseSession { session: id(0), ack_below: 4 });
     log.apply(&Command::OpenSession);
@@ -193,7 +191,7 @@ fn a_page_has_at_least_one_pair_and_stops_at_its_limit() {
         let read: Vec<_> = pairs(&log.store, limit).into_iter().map(|pair| pair.key).collect();
         assert_eq!(read, keys);
     }
-    assert_eq!(log.store.scan(None, 1).0.len(), 1);
-    assert!(log.store.scan(None, usize::MAX).0.len() == 40);
-    assert_eq!(log.store.scan(keys.last().map(|key| &**key), 100), (vec![], false));
+    assert_eq!(log.store.keys().scan(None, 1).0.len(), 1);
+    assert!(log.store.keys().scan(None, usize::MAX).0.len() == 40);
+    assert_eq!(log.store.keys().scan(keys.last().map(|key| &**key), 100), (vec![], false));
 }

@@ -35,7 +35,13 @@ fn piece(store: &Store, id: FrozenId, part: &Part, limit: usize) -> (Bytes, Opti
 pub(super) fn pull(store: &Store, id: FrozenId, rng: &mut Rng) -> Vec<Piece> {
     let mut pieces = Vec::new();
     let mut parts = vec![Part::Contents];
-    let mut restore = Restore::new(store.group, store.first, store.last, store.limits, id);
+    let mut restore = Restore::new(
+        store.keys.rows.group,
+        store.keys.rows.first,
+        store.keys.rows.last,
+        store.keys.rows.limits,
+        id,
+    );
     while !parts.is_empty() {
         let part = parts.swap_remove(rng.below(parts.len() as u64) as usize);
         let (bytes, rest) = piece(store, id, &part, 1 + rng.below(700) as usize);
@@ -48,7 +54,8 @@ pub(super) fn pull(store: &Store, id: FrozenId, rng: &mut Rng) -> Vec<Piece> {
 
 /// Restores `pieces` into a store with the group, slots and limits of `like`.
 pub(super) fn restore(like: &Store, id: FrozenId, pieces: &[Piece]) -> Result<Store, RestoreError> {
-    let mut restore = Restore::new(like.group, like.first, like.last, like.limits, id);
+    let mut restore =
+        Restore::new(like.keys.rows.group, like.slots().first, like.slots().last, *like.limits(), id);
     for (part, bytes, left) in pieces {
         restore.push(part, bytes, *left)?;
     }
@@ -94,14 +101,14 @@ fn an_overlay_that_grows_too_large_ends_the_snapshot() {
     log.store.set_limits(Limits { overlay: 10_000, ..Limits::default() });
     let id = log.store.freeze(LogIndex(log.next));
     fill(&mut log, 50, "y", &mut seq);
-    assert!((5_000..10_000).contains(&log.store.overlay_bytes()), "{}", log.store.overlay_bytes());
-    let kept = log.store.overlay_bytes();
+    assert!((5_000..10_000).contains(&log.store.overlays().bytes()), "{}", log.store.overlays().bytes());
+    let kept = log.store.overlays().bytes();
     fill(&mut log, 50, "z", &mut seq);
-    assert_eq!(log.store.overlay_bytes(), kept, "the overlay saves a record only once");
+    assert_eq!(log.store.overlays().bytes(), kept, "the overlay saves a record only once");
     assert!(matches!(log.store.chunk(id, &Part::Contents, 10), Chunk::Bytes { .. }));
     fill(&mut log, 100, "y", &mut seq);
     assert_eq!(log.store.chunk(id, &Part::Contents, 10), Chunk::Gone);
-    assert_eq!((log.store.overlay_bytes(), log.store.stats().overrun), (0, 1));
+    assert_eq!((log.store.overlays().bytes(), log.store.stats().overrun), (0, 1));
 }
 
 #[test]
@@ -249,7 +256,7 @@ fn checkpoint_keeps_old_values_only_for_keys_that_it_has_yet_to_write() {
         part = log.store.checkpoint_piece(&part, 10_000).unwrap().1.unwrap();
     }
     fill(&mut log, 100, "z", &mut seq);
-    let kept = log.store.checkpoint_overlay_bytes();
+    let kept = log.store.overlays().checkpoint_bytes();
     assert!((1..4_000).contains(&kept), "{kept}");
     log.store.end_checkpoint();
     assert!(log.store.take_discarded().is_some(), "the rest is freed incrementally");

@@ -1,6 +1,5 @@
 //! Partition splits lose no data and apply no write twice.
 
-use haystack_wire::message::client::Refusal;
 use haystack_wire::message::snapshot;
 use haystack_wire::rng::Rng;
 use proptest::prelude::*;
@@ -56,7 +55,7 @@ fn split_moves_records_and_replies_by_slot_and_copies_sessions() {
     let mut new = divide(&mut log);
     assert_eq!((log.store.len(), new.store.len()), (1, 1));
     assert_eq!((log.store.sessions(), new.store.sessions()), (1, 1));
-    assert_eq!(new.store.get(&moves), found("m", 2));
+    assert_eq!(new.store.keys().get(&moves), found("m", 2));
     assert_eq!(log.apply(&writes[0]), original[0]);
     assert_eq!(log.apply(&writes[1]), wrong(&moves));
     assert_eq!(
@@ -80,7 +79,7 @@ fn a_write_that_was_refused_by_the_old_group_applies_once_in_the_new_one() {
     let original = Outcome::Applied { at, effect: Effect::Written };
     assert_eq!(new.apply(&late), original);
     assert_eq!(new.apply(&late), original);
-    assert_eq!(new.store.get(&moves).map(|found| found.version), Some(at));
+    assert_eq!(new.store.keys().get(&moves).map(|found| found.version), Some(at));
     assert_eq!(new.store.stats().writes, 1);
 }
 
@@ -182,10 +181,10 @@ fn changing_the_split_point_during_preparation_preserves_the_state() {
     let digest = log.store.digest();
     let held = pairs(&log.store, 1000);
     for (at, budget) in [(MIDDLE, 100), (Slot(MIDDLE.0 + 1000), 80), (MIDDLE, 130), (MIDDLE, 5000)] {
-        log.store.records.gather(at, NEW, budget);
+        log.store.keys.rows.trees.records.gather(at, NEW, budget);
         assert_eq!((log.store.digest(), pairs(&log.store, 1000)), (digest, held.clone()));
     }
-    assert!(log.store.prepare_split(MIDDLE, NEW, 1));
+    assert!(log.store.rows_mut().prepare_split(MIDDLE, NEW, 1));
     let mut new = divide(&mut log);
     let (stays, moves): (Vec<Pair>, Vec<Pair>) =
         held.into_iter().partition(|pair| slot_of(&pair.key) < MIDDLE);
@@ -245,8 +244,8 @@ fn run(seed: u64, entries: u64) {
         if rng.chance(0.1) {
             // Prepare a few records at a time, occasionally for a different split point.
             let slot = if rng.chance(0.8) { *prepared.get_or_insert(slot) } else { slot };
-            if part.store.can_split(slot, NEW) {
-                part.store.records.gather(slot, NEW, 1 + rng.below(12) as usize);
+            if part.store.rows().can_split(slot, NEW) {
+                part.store.keys.rows.trees.records.gather(slot, NEW, 1 + rng.below(12) as usize);
                 part.model.check(&part.store, 300);
             }
         }

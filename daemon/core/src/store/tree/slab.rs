@@ -5,10 +5,11 @@
 
 use bytes::Bytes;
 use haystack_wire::cache::prefetch;
-use haystack_wire::ids::{GroupId, Version};
+use haystack_wire::ids::{GroupId, LogIndex, Version};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::cells::Cells;
-use super::{Contents, Record, packed};
+use super::{COPIED_MAX, Contents, Record, packed};
 
 /// A slab shrinks when it has more holes than `HOLES_MIN` plus one in `CELLS_PER_HOLE` of its cells.
 const CELLS_PER_HOLE: u32 = 64;
@@ -27,6 +28,26 @@ pub(in crate::store) struct Large {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     version: Version,
+    /// The hash of a value beyond [`COPIED_MAX`], and otherwise zeros.
+    hash: [u8; 8],
+}
+
+impl Large {
+    /// A record that shares `value`, for [`Contents::Shared`]. If `known` has the same buffer, its hash is reused.
+    pub(in crate::store) fn new(key: &[u8], value: &Bytes, known: Option<Record<'_>>) -> Self {
+        let hash = match known.and_then(|known| known.large) {
+            _ if value.len() <= COPIED_MAX => [0; 8],
+            Some(known) if core::ptr::eq(&*known.value, &**value) => known.hash,
+            _ => xxh3_64(value).to_le_bytes(),
+        };
+        let version = Version { group: GroupId(0), index: LogIndex::ZERO };
+        Self { key: Bytes::copy_from_slice(key), value: value.clone(), version, hash }
+    }
+
+    #[inline]
+    pub(super) fn fingerprint(&self) -> &[u8] {
+        if self.value.len() > COPIED_MAX { &self.hash } else { &self.value }
+    }
 }
 
 #[derive(Debug)]
@@ -103,11 +124,14 @@ impl Slab {
         match &mut self.array {
             Array::Packed(cells) => packed::write(cells.get_mut(index), key, version, contents.value(), home),
             Array::Large(chunks) => {
-                let (key, value) = match contents {
-                    Contents::Copy(value) => (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)),
-                    Contents::Shared(large) => (large.key.clone(), large.value.clone()),
+                let (key, value, hash) = match contents {
+                    Contents::Copy(value) => {
+                        debug_assert!(value.len() <= COPIED_MAX, "a longer value needs its hash");
+                        (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value), [0; 8])
+                    }
+                    Contents::Shared(large) => (large.key.clone(), large.value.clone(), large.hash),
                 };
-                *large_mut(chunks, index) = Some(Large { key, value, version });
+                *large_mut(chunks, index) = Some(Large { key, value, version, hash });
             }
         }
     }

@@ -71,7 +71,7 @@ impl Selection {
     fn finish_transactions(&mut self) {
         for index in 0..self.replicas.len() {
             let Some(Replica { store, .. }) = &self.replicas[index] else { continue };
-            let unfinished = store.overdue_transactions(u64::MAX).into_keys();
+            let unfinished = store.locks().overdue_transactions(u64::MAX).into_keys();
             let calls: Vec<Call> = unfinished.filter_map(|id| self.finish_call(store, id)).collect();
             let Some(Replica { store, .. }) = &mut self.replicas[index] else { continue };
             for call in calls {
@@ -85,7 +85,7 @@ impl Selection {
     fn finish_call(&self, participant: &Store, id: TransactionId) -> Option<Call> {
         let (_, home) = self.best(id.home.0.into())?;
         let (_, updates) = home.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
-        participant.finish_call(id, updates, Vec::new())
+        participant.locks().finish_call(id, updates, Vec::new())
     }
 
     /// Writes each slot's records from its best replica, and returns the number of records written.
@@ -94,7 +94,7 @@ impl Selection {
         for (index, replica) in self.replicas.iter().enumerate() {
             let Some(Replica { store, .. }) = replica else { continue };
             let list = |after: Option<&[u8]>| {
-                store.list(Listing { prefix: &[], after, limit: usize::MAX, values: true })
+                store.keys().list(Listing { prefix: &[], after, limit: usize::MAX, values: true })
             };
             let (mut page, mut more) = list(None);
             while let Some(last) = page.last() {
@@ -152,8 +152,8 @@ fn note(text: impl std::fmt::Display) {
 
 /// Writes a string as one record, or a collection as one record per part.
 fn write_key(out: &mut impl Write, store: &Store, key: &[u8], item: &Item) -> io::Result<()> {
-    let Some(head) = store.head(key) else { return write_record(out, key, item, None) };
-    let mut rest = store.rows_of(key, head.kind.main_index()).peekable();
+    let Some(head) = store.collections().head(key) else { return write_record(out, key, item, None) };
+    let mut rest = store.collections().rows_of(key, head.kind.main_index()).peekable();
     let (mut offset, mut is_last) = (0, false);
     while !is_last {
         let rows = rest.by_ref().take(PART_ROWS_MAX).collect();

@@ -190,7 +190,7 @@ impl fmt::Display for Source {
         write!(f, ", {} replicas of partitions", self.replicas.len())?;
         self.damage.iter().try_for_each(|error| write!(f, "\n  {error}"))?;
         self.replicas.iter().try_for_each(|Replica { label, store, position, .. }| {
-            let (slots, keys, bytes) = (store.slots(), store.len(), store.record_bytes());
+            let (slots, keys, bytes) = (store.slots(), store.len(), store.keys().record_bytes());
             write!(
                 f,
                 "\n  {label}: slots {}-{}, position {position}, {keys} keys, {bytes} bytes",

@@ -23,9 +23,10 @@ pub(crate) struct Collection {
 
 impl Collection {
     fn stored(store: &Store, key: &[u8]) -> Option<Self> {
-        let head = store.head(key)?;
-        let rows =
-            |index| store.rows_of(key, index).map(move |Row { subkey, value }| ((index, subkey), value));
+        let head = store.collections().head(key)?;
+        let rows = |index| {
+            store.collections().rows_of(key, index).map(move |Row { subkey, value }| ((index, subkey), value))
+        };
         Some(Self {
             kind: head.kind,
             metadata: head.metadata,
@@ -79,10 +80,10 @@ impl Model {
     /// Checks that each of a replica's rows has an owner or is garbage. If the replica has applied the whole log, also
     /// compares its collections with the model's.
     pub(crate) fn check_collections(&self, who: &str, store: &Store, applied: LogIndex) -> Check {
-        if !store.has_collections() && self.collections.is_empty() {
+        if !store.keys().has_collections() && self.collections.is_empty() {
             return Ok(());
         }
-        let (group, soundness) = (self.group, store.check_collections());
+        let (group, soundness) = (self.group, store.collections().check());
         ensure!(
             soundness.is_ok(),
             Apply,

@@ -54,7 +54,7 @@ fn await_records(sim: &mut Cluster, hosts: &Range<usize>) -> Records {
                 .find(|own| is_whole && own.leads() && own.broadcast().unapplied_bytes() == 0)?
                 .store()?;
             assert_eq!(store.slots(), part.slots());
-            let pairs = store.scan(None, usize::MAX).0;
+            let pairs = store.keys().scan(None, usize::MAX).0;
             records.extend(pairs.iter().map(|pair| (pair.key.to_vec(), pair.value.to_vec())));
         }
         Some(records)

@@ -156,7 +156,6 @@ pub(crate) fn a_backup_source_that_dies(mutations: Mutations) -> Check {
 mod tests {
     use bytes::Bytes;
     use haystack_core::group::Group;
-    use haystack_core::store::Store;
     use haystack_wire::message::backup::IDLE_MAX;
     use haystack_wire::message::plan::Order;
 
@@ -190,7 +189,7 @@ mod tests {
         let sim = &mut transfer.sim;
         let end = sim.world.record.observed.borrow().calls.last().map(|call| call.end - start);
         assert!(end.is_some_and(|end| (100 * MILLIS..200 * MILLIS).contains(&end)), "{end:?}");
-        assert!(!is_held(&sim.world) && sim.world.stores().any(|store| store.backup_bytes() > 0));
+        assert!(!is_held(&sim.world) && sim.world.stores().any(|store| store.overlays().backup_bytes() > 0));
         sim.pass(IDLE)?;
         assert!(!has_backups(&sim.world));
         Ok(())
@@ -213,7 +212,11 @@ mod tests {
                     calls::all([op(&key, calls::put(vec![0; 4096]))]),
                 )?;
                 for (at, node) in transfer.sim.world.nodes() {
-                    let bytes: u64 = node.groups().filter_map(Group::store).map(Store::backup_bytes).sum();
+                    let bytes: u64 = node
+                        .groups()
+                        .filter_map(Group::store)
+                        .map(|store| store.overlays().backup_bytes())
+                        .sum();
                     // Each host has a different memory limit.
                     assert!(bytes <= (LIMIT << (at % 3)) / 8, "{bytes}");
                 }

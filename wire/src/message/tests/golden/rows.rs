@@ -26,6 +26,10 @@ fn edits_match_golden_bytes() {
     check(&[(Failure::Empty, "04")]);
     check(&[(Locked { lock: VERSION, item: None }.marked_as_collection(), "c000000080000005 09 00")]);
     check(&[(Part::Range { table: 5, from: text("a"), until: Some(text("b")) }, "05 05 01 'a' 01 01 'b'")]);
+    check(&[(
+        Part::Long { table: Some(5), key: text("a"), offset: 7, until: None },
+        "06 01 05 01 'a' 07 00",
+    )]);
 }
 
 #[test]

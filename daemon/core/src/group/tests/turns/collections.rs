@@ -96,7 +96,7 @@ fn a_full_partition_frees_its_garbage_and_lets_writers_retry_meanwhile() {
         leader.alone.group.reclaim(leader.alone.now, 32);
         leader.settle();
     }
-    assert_eq!(leader.store().record_bytes(), 0);
+    assert_eq!(leader.store().keys().record_bytes(), 0);
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_follower_pauses_in_a_backlog_of_few_entries_that_edit_or_free_many_rows() {
     log.step_down(*now);
     log.decide_all(*now);
     group.pump(*now, sink);
-    assert_eq!(leader.store().collection_rows(), 26_000);
+    assert_eq!(leader.store().collections().row_count(), 26_000);
     leader.pass(50);
-    assert!(!leader.store().has_collections());
+    assert!(!leader.store().keys().has_collections());
 }

@@ -27,7 +27,8 @@ fn counts_wait_for_earlier_locks_but_not_for_later_ones() {
         leader.pass(300);
         assert!(ids.iter().all(|id| leader.waits(*id)));
         let id = transaction_id(seq);
-        let update = Update { key: "a".into(), lock: leader.store().lock_of(id, b"a").unwrap(), change };
+        let update =
+            Update { key: "a".into(), lock: leader.store().locks().lock_of(id, b"a").unwrap(), change };
         // The next transaction locks the key in the same batch of entries.
         leader.inherit(&Call::Finish { id, updates: vec![update], unchanged: Vec::new() });
         leader.inherit(&prepare(seq + 1, "a"));
@@ -55,6 +56,6 @@ fn counts_omit_a_key_only_once_its_expiry_is_decided() {
         leader.alone.now += Duration::from_millis(10);
         let id = leader.send(&query);
         leader.settle();
-        assert_eq!((count(&leader, id), leader.store().get(b"a")), (0, None));
+        assert_eq!((count(&leader, id), leader.store().keys().get(b"a")), (0, None));
     }
 }

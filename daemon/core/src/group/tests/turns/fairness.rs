@@ -56,7 +56,7 @@ fn earlier_waiter_that_returns_does_not_delay_the_holders_commit() {
     assert!(leader.serves(&take(2, "a")));
     assert!(!leader.serves(&leader.put(5, "a")));
     assert_eq!(leader.commit(in_turn(2), &leader.increment(1, "a")), None);
-    assert_eq!(leader.store().get(b"a").unwrap().value, "5");
+    assert_eq!(leader.store().keys().get(b"a").unwrap().value, "5");
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn finish_cancels_the_waiting_prepare_of_its_transaction() {
     let cancelled = leader.send(&prepare(2, "a"));
     leader.send(&finish(2, "a"));
     leader.send(&finish(1, "a"));
-    assert_eq!((leader.refusal(cancelled), leader.store().locks()), (Some(Refusal::Overloaded), 0));
+    assert_eq!((leader.refusal(cancelled), leader.store().locks().count()), (Some(Refusal::Overloaded), 0));
     assert!(leader.serves(&prepare(2, "a")), "an undecided transaction may prepare again");
 }
 
@@ -114,7 +114,8 @@ fn late_prepare_of_a_committed_transaction_does_not_lock_a_contended_key() {
     leader.send(&prepare(1, "a"));
     leader.send(&leader.put(1, "a"));
     let (id, change) = (transaction_id(1), data::Change::Delete);
-    let updates = vec![Update { key: "a".into(), lock: leader.store().lock_of(id, b"a").unwrap(), change }];
+    let updates =
+        vec![Update { key: "a".into(), lock: leader.store().locks().lock_of(id, b"a").unwrap(), change }];
     leader.send(&Call::Finish { id, updates, unchanged: Vec::new() });
     assert_eq!(leader.commit(PLAIN, &prepare(1, "a")), Some(Refusal::Overloaded));
 }

@@ -67,7 +67,7 @@ fn a_call_keeps_its_guard_when_it_meets_a_lock() {
             }
             let request = leader.submit(call.clone());
             leader.settle();
-            let lock = leader.store().lock_of(id, b"a").unwrap();
+            let lock = leader.store().locks().lock_of(id, b"a").unwrap();
             let updates = vec![Update { key: "a".into(), lock, change: data::Change::Delete }];
             leader.send(&Call::Finish { id, updates, unchanged: Vec::new() });
             assert_eq!(leader.refusal(request), Some(expected));

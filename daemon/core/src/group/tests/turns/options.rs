@@ -55,7 +55,7 @@ fn options_hold_whether_a_call_meets_a_lock_at_admission_or_when_applied() {
         leader.send(&watch(Pattern::Key("a".into())));
         assert!(leader.waits(merged));
         leader.send(&finish(1, "a"));
-        assert_eq!((leader.refusal(merged), leader.store().locks()), (Some(Refusal::Forbidden), 0));
+        assert_eq!((leader.refusal(merged), leader.store().locks().count()), (Some(Refusal::Forbidden), 0));
     }
 }
 

@@ -23,7 +23,7 @@ impl Leader {
         assert!(
             self.serves(&self.transact(seq, Transaction::single(key.into(), Action::Edit(Box::new(edit)))))
         );
-        self.store().get(key.as_bytes()).unwrap().version.index
+        self.store().keys().get(key.as_bytes()).unwrap().version.index
     }
 
     fn is_woken(&self, id: u64, positions: &[u32]) -> bool {

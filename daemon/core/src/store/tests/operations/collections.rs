@@ -1,6 +1,7 @@
 //! Collections: native operations on them, garbage, reads, admission and snapshots.
 
 mod backups;
+mod long;
 mod random;
 
 use std::ops::Range;
@@ -61,10 +62,11 @@ fn with_list(rows: u32) -> Log {
 }
 
 fn fetch(store: &Store, key: &Bytes, select: Select, ahead: u32) -> Vec<Found> {
-    let (wanted, observed) = (Wanted { key: key.clone(), needs_value: true }, store.observe(key, true, 0));
+    let (wanted, observed) =
+        (Wanted { key: key.clone(), needs_value: true }, store.keys().observe(key, true, 0));
     let (selection, mut budget) =
         (Selection { key: 0, select, ahead }, FetchBudget::new(TRANSACTION_BYTES_MAX));
-    store.excerpts(&[wanted], &[observed], &[selection], &mut budget).remove(0).found
+    store.collections().excerpts(&[wanted], &[observed], &[selection], &mut budget).remove(0).found
 }
 
 impl Log {
@@ -93,7 +95,7 @@ impl Log {
     }
 
     fn list_len(&self, key: Bytes) -> Option<u64> {
-        self.store.head(&key).map(|head| head.order)
+        self.store.collections().head(&key).map(|head| head.order)
     }
 }
 
@@ -113,15 +115,15 @@ fn every_replacement_frees_a_small_collection_at_once_and_a_large_one_by_ticks()
     ];
     for replace in replacements {
         let [mut small, mut large] = [100, 1000].map(with_list);
-        assert!(!large.store.is_timed());
+        assert!(!large.store.keys().is_timed());
         [&mut small, &mut large].into_iter().for_each(replace);
-        assert_eq!((large.list_len(A), large.store.collection_rows()), (None, 1000));
+        assert_eq!((large.list_len(A), large.store.collections().row_count()), (None, 1000));
         for left in [200, 0] {
-            assert!(large.store.is_timed() && large.store.due(1, 100) == 100);
+            assert!(large.store.keys().is_timed() && large.store.keys().due(1, 100) == 100);
             large.call(1, &Call::Tick { free: 100 });
-            assert_eq!(large.store.collection_rows(), left);
+            assert_eq!(large.store.collections().row_count(), left);
         }
-        assert!(!small.store.has_collections() && !large.store.has_collections());
+        assert!(!small.store.keys().has_collections() && !large.store.keys().has_collections());
     }
 }
 
@@ -130,7 +132,14 @@ fn an_entry_that_deletes_many_small_collections_frees_only_some() {
     let (mut log, keys) = (Log::new(), (0..60).map(|n| key(true, n)));
     log.transact(1, all(keys.clone().map(|key| (key, push(0..100)))), false);
     log.transact(1, all(keys.map(|key| (key, Action::Delete))), false);
-    assert_eq!((log.store.collections(), log.store.garbage(), log.store.collection_rows()), (0, 20, 2000));
+    assert_eq!(
+        (
+            log.store.collections().count(),
+            log.store.collections().garbage(),
+            log.store.collections().row_count()
+        ),
+        (0, 20, 2000)
+    );
 }
 
 #[test]
@@ -138,7 +147,7 @@ fn edits_free_garbage_as_fast_as_they_create_it() {
     let mut log = Log::new();
     for _ in 0..5 {
         log.run(1, &A, edit(Base::Empty, 0..1000, Some(10)));
-        assert_eq!(log.store.collection_rows(), 1000);
+        assert_eq!(log.store.collections().row_count(), 1000);
     }
 }
 
@@ -150,12 +159,12 @@ fn freeing_garbage_pauses_for_frozen_states_and_never_overruns_them() {
     log.store.begin_checkpoint(id.index);
     log.run(1, &A, Action::Delete);
     log.call(1, &Call::Tick { free: 200 });
-    assert!(log.store.next_due().is_none() && !log.store.is_checkpoint_overrun());
+    assert!(log.store.keys().next_due().is_none() && !log.store.is_checkpoint_overrun());
     let copy = restore(&log.store, id, &pull(&log.store, id, &mut Rng::from_u64(1))).unwrap();
-    assert_eq!(copy.rows_of(&A, Index::Order).count(), 2000);
+    assert_eq!(copy.collections().rows_of(&A, Index::Order).count(), 2000);
     log.store.thaw();
     log.store.end_checkpoint();
-    assert!(log.store.next_due().is_some());
+    assert!(log.store.keys().next_due().is_some());
 }
 
 #[test]
@@ -176,14 +185,17 @@ fn value_tests_and_increments_fail_on_a_collection_and_expiry_changes_keep_it() 
             Verdict::Failed(Failure::Empty)
         );
         run(&mut log, all([(A, Action::Expire(Expiry::After(5)))]));
-        assert_eq!(log.store.get(&A), found("", 1));
+        assert_eq!(log.store.keys().get(&A), found("", 1));
 
         let from = log.subscribe(1, EVERYTHING);
         for action in [Action::Touch(Expiry::After(9)), push(3..4)] {
             run(&mut log, all([(A, action)]));
-            assert_eq!(log.store.get(&A), found("", log.next - 1));
+            assert_eq!(log.store.keys().get(&A), found("", log.next - 1));
         }
-        assert_eq!((log.list_len(A), log.store.item(&A, false, 1).unwrap().ttl_ms), (Some(4), Some(9)));
+        assert_eq!(
+            (log.list_len(A), log.store.keys().item(&A, false, 1).unwrap().ttl_ms),
+            (Some(4), Some(9))
+        );
         assert_eq!(kinds(&log.store, from), vec![EventKind::Put(Bytes::new()); 2]);
 
         run(&mut log, all([(A, set("", Expiry::Never)), (A, Action::Touch(Expiry::Never))]));
@@ -203,7 +215,7 @@ fn moves_can_swap_and_chain() {
             assert_eq!(log.refusal_of(transaction.clone(), Vec::new()), None);
             log.transact(1, transaction, is_participant);
             assert_eq!(
-                ([A, B, C].map(|key| log.list_len(key)), log.store.check_collections()),
+                ([A, B, C].map(|key| log.list_len(key)), log.store.collections().check()),
                 (lens, Ok(()))
             );
         }
@@ -225,7 +237,7 @@ fn invalid_edits_are_refused_and_would_leave_a_sound_state() {
         assert!(log.execute(transaction.clone(), Vec::new()).exceeds_level_3());
         assert_eq!(log.refusal_of(transaction.clone(), Vec::new()), Some(Refusal::Malformed));
         log.transact(1, transaction, false);
-        assert_eq!(log.store.check_collections(), Ok(()));
+        assert_eq!(log.store.collections().check(), Ok(()));
     }
     let long = all([(A, edit(Base::Own, 0..1, Some(ROW_BYTES_MAX)))]);
     assert_eq!(Log::new().refusal_of(long, Vec::new()), Some(Refusal::TooLarge { limit: (2 << 20) + 64 }));
@@ -306,10 +318,10 @@ fn one_large_collection_is_copied_in_ranges_and_weighs_on_its_slot() {
     assert!(
         pieces.iter().filter(|piece| matches!(piece, (Part::Range { table: 5, .. }, _, false))).count() > 4
     );
-    assert_eq!(restore(&log.store, id, &pieces).unwrap().check_collections(), Ok(()));
-    let sample = log.store.sample_slots(&mut rng);
+    assert_eq!(restore(&log.store, id, &pieces).unwrap().collections().check(), Ok(()));
+    let sample = log.store.rows().sample_slots(&mut rng);
     assert!(sample.iter().all(|(slot, _)| *slot == slot_of(&A)));
-    assert_eq!(sample.iter().map(|(_, bytes)| bytes).sum::<u64>(), log.store.record_bytes());
+    assert_eq!(sample.iter().map(|(_, bytes)| bytes).sum::<u64>(), log.store.keys().record_bytes());
 }
 
 /// Checkpoints in this format exist on users' disks. Never change the expected hashes: a new encoding needs a new

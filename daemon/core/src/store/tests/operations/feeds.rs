@@ -23,9 +23,10 @@ fn a_post_is_recorded_only_if_its_feed_is_watched_and_its_conditions_hold() {
         assert!(call.exceeds_level_3());
         assert_eq!(log.call(1, &call), log.call(1, &call));
     }
-    let posted: Vec<_> = log.store.changes(&MESSAGES, from).0.into_iter().map(|event| event.kind).collect();
+    let posted: Vec<_> =
+        log.store.watches().changes(&MESSAGES, from).0.into_iter().map(|event| event.kind).collect();
     assert_eq!(posted, [EventKind::Put(vec![1; 3].into())]);
-    assert_eq!((log.store.len(), log.store.history_bytes()), (0, 0));
+    assert_eq!((log.store.len(), log.store.watches().history_bytes()), (0, 0));
 }
 
 #[test]
@@ -34,18 +35,19 @@ fn a_full_feed_delays_long_posts_and_takes_nothing_from_watchers_or_the_memory_l
     let [changes, messages] = [EVERYTHING, MESSAGES].map(|pattern| log.subscribe(1, pattern));
     log.run(1, &key, set("v", Expiry::Never));
     (0..32).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
-    let is_admitted =
-        |log: &Log, bytes| log.store.admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok();
+    let is_admitted = |log: &Log, bytes| {
+        log.store.watches().admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok()
+    };
     log.call(SECOND / 2, &Call::Tick { free: 100 });
     assert!(!is_admitted(&log, 1 << 20) && is_admitted(&log, 100) && log.store.bytes() < 1 << 20);
-    assert_eq!(log.store.coverage(&MESSAGES, messages, 0), Coverage::Complete);
+    assert_eq!(log.store.watches().coverage(&MESSAGES, messages, 0), Coverage::Complete);
 
     log.call(3 * SECOND, &Call::Tick { free: 100 });
-    assert!(is_admitted(&log, 1 << 20) && log.store.feed_bytes() > 0);
-    assert_eq!(log.store.coverage(&MESSAGES, messages, 0), Coverage::Lost);
-    log.call(log.store.next_due().unwrap(), &Call::Tick { free: 100 });
+    assert!(is_admitted(&log, 1 << 20) && log.store.watches().feed_bytes() > 0);
+    assert_eq!(log.store.watches().coverage(&MESSAGES, messages, 0), Coverage::Lost);
+    log.call(log.store.keys().next_due().unwrap(), &Call::Tick { free: 100 });
     assert_eq!(
-        (log.store.feed_bytes(), log.store.coverage(&EVERYTHING, changes, 0)),
+        (log.store.watches().feed_bytes(), log.store.watches().coverage(&EVERYTHING, changes, 0)),
         (0, Coverage::Complete)
     );
 }
@@ -60,7 +62,8 @@ fn feeds_survive_snapshots_checkpoints_and_splits() {
         log.run(1, &key, set("v", Expiry::After(1)));
     }
     log.call(SECOND, &Call::Tick { free: 100 });
-    let lens = |store: &Store| patterns.each_ref().map(|pattern| store.changes(pattern, from).0.len());
+    let lens =
+        |store: &Store| patterns.each_ref().map(|pattern| store.watches().changes(pattern, from).0.len());
     let id = log.store.freeze(LogIndex(log.next));
     log.store.begin_checkpoint(LogIndex(log.next));
     log.run(SECOND, &key(true, 0), post(100));
@@ -69,7 +72,7 @@ fn feeds_survive_snapshots_checkpoints_and_splits() {
 
     let half = log.store.divide(LogIndex(log.next), Slot(8000), GroupId(4)).unwrap();
     assert_eq!([0, 1].map(|feed| lens(&log.store)[feed] + lens(&half)[feed]), [21, 20]);
-    assert_eq!(half.coverage(&MESSAGES, from, 0), Coverage::Complete);
+    assert_eq!(half.watches().coverage(&MESSAGES, from, 0), Coverage::Complete);
 }
 
 #[test]
@@ -78,8 +81,9 @@ fn a_node_with_crowded_feeds_delays_posts_sooner_but_only_for_seconds() {
     log.subscribe(1, MESSAGES);
     (0..6).for_each(|_| drop(log.run(1, &key, post(1 << 20))));
     let admitted = |log: &Log| {
-        [1 << 20, 100]
-            .map(|bytes| log.store.admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok())
+        [1 << 20, 100].map(|bytes| {
+            log.store.watches().admit_post(&Transaction::single(key.clone(), post(bytes)), 0).is_ok()
+        })
     };
     assert_eq!(admitted(&log), [true, true]);
     log.store.set_limits(Limits { are_feeds_crowded: true, ..Limits::default() });

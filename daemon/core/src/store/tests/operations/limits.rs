@@ -72,7 +72,7 @@ fn full_partition_admits_only_transactions_that_leave_its_records_no_larger() {
 fn full_home_partition_needs_no_overdraft_to_delete_keys_of_other_partitions() {
     let (mut log, home, others) = (Log::new(), key(true, 0), keys_in(..FIRST, 500));
     log.plain(put(&home, "value"));
-    let locked = Locked { lock: version(0), item: log.store.item(&home, true, 0) };
+    let locked = Locked { lock: version(0), item: log.store.keys().item(&home, true, 0) };
     for (action, expected) in [(Action::Delete, ALWAYS), (Action::Touch(Expiry::After(9)), WITH_OVERDRAFT)] {
         let remote = others.iter().map(|key| Remote { key: key.clone(), locked: locked.clone() }).collect();
         let ops = others.iter().chain([&home]).map(|key| (key, action.clone()));
@@ -121,7 +121,7 @@ fn long_lists_and_times_to_live_exceed_level_3_but_a_leaders_own_unlock_does_not
         ];
         assert_eq!(calls.each_ref().map(Call::exceeds_level_3), [extra > 0; 5]);
         log.call(1, &calls[0]);
-        assert!(!log.store.finish_call(FOREIGN, Vec::new(), keys).unwrap().exceeds_level_3());
+        assert!(!log.store.locks().finish_call(FOREIGN, Vec::new(), keys).unwrap().exceeds_level_3());
     }
 }
 
@@ -130,12 +130,12 @@ fn longest_time_to_live_is_exact_and_gets_a_timer_only_when_it_is_near() {
     let (mut log, key) = (Log::new(), key(true, 0));
     log.run(SECOND, &key, set("v", Expiry::After(TTL_MAX_MS)));
     assert_eq!(
-        (log.store.item(&key, true, 0).unwrap().ttl_ms, log.store.next_due()),
+        (log.store.keys().item(&key, true, 0).unwrap().ttl_ms, log.store.keys().next_due()),
         (Some(TTL_MAX_MS), None)
     );
     log.run(SECOND, &key, Action::Expire(Expiry::After(LEVEL_3_TTL_MAX_MS)));
     log.call(LEVEL_3_TTL_MAX_MS * 1000, &Call::Tick { free: 1 });
-    assert_eq!(log.store.next_due(), Some(LEVEL_3_TTL_MAX_MS * 1000 + SECOND));
+    assert_eq!(log.store.keys().next_due(), Some(LEVEL_3_TTL_MAX_MS * 1000 + SECOND));
 }
 
 #[test]
@@ -143,8 +143,8 @@ fn observe_detects_keys_set_and_deleted_in_one_transaction_and_few_others_even_a
     let (mut log, keys) = (Log::new(), keys_in(FIRST..=LAST, 1200));
     let (before, (touched, others)) = (log.store.applied(), keys.split_at(200));
     let changed = |store: &Store, keys: &[Bytes]| {
-        let is_changed = |key: &&Bytes| matches!(store.observe(key, false, 0), Observed::Absent { unset_from } if unset_from > before);
-        keys.iter().filter(|key| store.owned_slot(key).is_ok()).filter(is_changed).count()
+        let is_changed = |key: &&Bytes| matches!(store.keys().observe(key, false, 0), Observed::Absent { unset_from } if unset_from > before);
+        keys.iter().filter(|key| store.rows().owned_slot(key).is_ok()).filter(is_changed).count()
     };
     log.call(1, &log.for_all(&keys, &Action::Delete));
     assert_eq!(changed(&log.store, &keys), 0, "deleting an absent key changes nothing");

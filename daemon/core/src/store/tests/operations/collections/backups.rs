@@ -11,20 +11,20 @@ fn frozen(prepare: impl FnOnce(&mut Log)) -> (Log, Vec<Row>) {
     let mut log = Log::new();
     log.transact(1, all([A, B, C].map(|key| (key, push(0..100)))), false);
     prepare(&mut log);
-    log.store.begin_backup(BACKUP, LogIndex(log.next), 1);
-    let rows = log.store.rows_of(&A, Index::Order).collect();
+    log.store.backups().begin(BACKUP, LogIndex(log.next), 1);
+    let rows = log.store.collections().rows_of(&A, Index::Order).collect();
     (log, rows)
 }
 
-fn frozen_rows(log: &Log, key: Bytes) -> Vec<Row> {
-    let page = |after: Option<&[u8]>| log.store.backup_rows(BACKUP, &key, after, 500).unwrap();
+fn frozen_rows(log: &mut Log, key: Bytes) -> Vec<Row> {
+    let mut page = |after: Option<&[u8]>| log.store.backups().rows(BACKUP, &key, after, 500).unwrap();
     std::iter::successors(page(None), |last| page(Some(last.next.as_ref()?))).flat_map(|it| it.rows).collect()
 }
 
 #[test]
 fn a_backup_keeps_rows_that_are_edited_moved_or_deleted_even_if_their_id_is_reused() {
     let (mut log, rows) = frozen(|_| {});
-    let page = log.store.backup_page(BACKUP, None, usize::MAX);
+    let page = log.store.backups().page(BACKUP, None, usize::MAX);
     for transaction in [
         all([(A, pop(0..30)), (B, edit(Base::Own, 50..150, Some(3)))]),
         all([(C, take_from(A)), (A, Action::Delete)]),
@@ -32,34 +32,34 @@ fn a_backup_keeps_rows_that_are_edited_moved_or_deleted_even_if_their_id_is_reus
         all([(B, edit(Base::Own, 90..120, Some(1)))]),
     ] {
         log.transact(1, transaction, false);
-        assert!([A, B, C].into_iter().all(|key| frozen_rows(&log, key) == rows));
-        assert_eq!(log.store.backup_page(BACKUP, None, usize::MAX), page);
+        assert!([A, B, C].into_iter().all(|key| frozen_rows(&mut log, key) == rows));
+        assert_eq!(log.store.backups().page(BACKUP, None, usize::MAX), page);
     }
 }
 
 #[test]
 fn a_backup_stops_saving_the_rows_of_an_acknowledged_key_unless_it_was_locked() {
     let (mut log, rows) = frozen(|log| _ = log.prepare(1, &B));
-    assert_eq!(log.store.backup_page(BACKUP, Some(&A), usize::MAX).unwrap().locked.len(), 1);
+    assert_eq!(log.store.backups().page(BACKUP, Some(&A), usize::MAX).unwrap().locked.len(), 1);
     log.run(1, &A, pop(0..1));
-    let saved = log.store.backup_bytes();
+    let saved = log.store.overlays().backup_bytes();
     log.run(1, &A, pop(1..90));
-    assert_eq!(log.store.backup_bytes(), saved);
+    assert_eq!(log.store.overlays().backup_bytes(), saved);
 
-    log.store.acknowledge_backup(BACKUP);
+    log.store.backups().acknowledge(BACKUP);
     log.transact(1, all([(B, Action::Delete)]), true);
-    assert_eq!((log.list_len(B), frozen_rows(&log, B)), (None, rows));
+    assert_eq!((log.list_len(B), frozen_rows(&mut log, B)), (None, rows));
 }
 
 #[test]
 fn a_backup_of_one_key_saves_nothing_else() {
     let (mut log, rows) = frozen(|_| {});
-    log.store.restrict_backup(BACKUP, &B);
-    let saved = log.store.backup_bytes();
+    log.store.backups().restrict(BACKUP, &B);
+    let saved = log.store.overlays().backup_bytes();
     log.transact(1, all([(A, pop(0..50)), (C, Action::Delete)]), false);
-    assert_eq!(log.store.backup_bytes(), saved);
+    assert_eq!(log.store.overlays().backup_bytes(), saved);
     log.run(1, &B, Action::Delete);
-    let page = log.store.backup_page(BACKUP, None, usize::MAX).unwrap();
+    let page = log.store.backups().page(BACKUP, None, usize::MAX).unwrap();
     assert!(page.collections.into_iter().map(|it| (it.listed.key, it.rows.rows)).eq([(B, rows)]));
 }
 
@@ -69,19 +69,19 @@ fn a_backup_neither_saves_nor_holds_up_garbage_that_is_older_than_it() {
         log.run(1, &B, push(0..1000));
         log.run(1, &B, Action::Delete);
     });
-    assert!(log.store.can_free_garbage());
+    assert!(log.store.collections().can_free_garbage());
     log.call(1, &Call::Tick { free: 200 });
-    assert!(log.store.garbage() == 0 && log.store.backup_bytes() < 100);
+    assert!(log.store.collections().garbage() == 0 && log.store.overlays().backup_bytes() < 100);
 }
 
 #[test]
 fn a_backup_holds_up_only_the_garbage_that_it_may_still_read() {
     for (only, is_needed) in [(None, true), (Some(A), true), (Some(B), false)] {
         let (mut log, rows) = frozen(|log| _ = log.run(1, &A, push(0..1000)));
-        only.inspect(|key| log.store.restrict_backup(BACKUP, key));
+        only.inspect(|key| log.store.backups().restrict(BACKUP, key));
         log.run(1, &A, Action::Delete);
-        assert_eq!(log.store.can_free_garbage(), !is_needed);
+        assert_eq!(log.store.collections().can_free_garbage(), !is_needed);
         log.call(1, &Call::Tick { free: 200 });
-        assert_eq!(frozen_rows(&log, A) == rows, is_needed);
+        assert_eq!(frozen_rows(&mut log, A) == rows, is_needed);
     }
 }

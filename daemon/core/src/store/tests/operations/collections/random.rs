@@ -41,8 +41,8 @@ fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
             log.call(time + SECOND, &Call::Tick { free: rng.below(3) as u32 });
             model.remove(&key);
         }
-        2..=4 => _ = log.store.prepare_split(SPLIT_AT, NEW_GROUP, rng.below(90) as usize),
-        5 => _ = log.store.abandon_split(rng.below(60) as usize),
+        2..=4 => _ = log.store.rows_mut().prepare_split(SPLIT_AT, NEW_GROUP, rng.below(90) as usize),
+        5 => _ = log.store.rows_mut().abandon_split(rng.below(60) as usize),
         choice => {
             let (base, kept) = match choice {
                 6 => (Base::Empty, None),
@@ -70,16 +70,22 @@ fn step(log: &mut Log, model: &mut Model, rng: &mut Rng) {
 }
 
 fn compare(store: &Store, model: &Model, rng: &mut Rng) {
-    assert_eq!(store.check_collections(), Ok(()));
-    let own = model.iter().filter(|(key, _)| store.owned_slot(key).is_ok());
-    let listed = store.list(ALL).0.into_iter().map(|entry| entry.key).filter(|key| store.head(key).is_some());
+    assert_eq!(store.collections().check(), Ok(()));
+    let own = model.iter().filter(|(key, _)| store.rows().owned_slot(key).is_ok());
+    let listed = store
+        .keys()
+        .list(ALL)
+        .0
+        .into_iter()
+        .map(|entry| entry.key)
+        .filter(|key| store.collections().head(key).is_some());
     assert!(listed.eq(own.clone().map(|(key, _)| key.clone())));
     for (key, expected) in own {
         let (index, subkey) = (Index::ALL[rng.below(2) as usize], subkey(rng));
         let rows = expected.iter().filter(|((of, _), _)| *of == index);
         let rows: Vec<_> =
             rows.map(|((_, subkey), value)| Row { subkey: subkey.clone(), value: value.clone() }).collect();
-        assert!(store.rows_of(key, index).eq(rows.iter().cloned()));
+        assert!(store.collections().rows_of(key, index).eq(rows.iter().cloned()));
 
         let state = RowState {
             index,

@@ -1,18 +1,17 @@
 //! Counts the keys of each Redis database.
 
 use core::ops::Range;
-
 use haystack_wire::database::{Database, LEVEL_4_PREFIXES, SCRIPT_PREFIX};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::census::{Census, KeyCounts};
 use haystack_wire::message::client::Refusal;
 
-use super::Store;
+use super::Keyspace;
 use super::expiry::UNCOUNTED_MAX;
-use super::read::remaining_ms;
-use super::records::Records;
-use super::tables::{Table, leading_number};
-use super::tree::Tree;
+use crate::store::layout::remaining_ms;
+use crate::store::records::Records;
+use crate::store::tables::{Table, leading_number};
+use crate::store::tree::Tree;
 
 /// The number of evenly spaced deadlines from which a database's mean time to live is estimated.
 const SAMPLED_DEADLINES: usize = 32;
@@ -35,21 +34,21 @@ fn count(records: &Records, database: Database) -> u64 {
     }
 }
 
-impl Store {
+impl Keyspace {
     /// Counts the keys that exist at `time`, with the same accuracy as [`Self::count`].
     ///
     /// # Errors
     /// If the group does not own `slot`.
     pub fn census(&self, slot: Slot, time: u64) -> Result<Census, Refusal> {
-        self.owned(slot)?;
+        self.rows.owned(slot)?;
         let counts = |database| KeyCounts {
-            keys: count(&self.records, database),
-            expiring: count(self.table(Table::Deadlines), database),
+            keys: count(self.rows.records(), database),
+            expiring: count(self.rows.table(Table::Deadlines), database),
             mean_ttl_ms: self.mean_ttl_ms(database, time),
         };
         let mut databases: Vec<KeyCounts> = Database::all().map(counts).collect();
         let expired =
-            self.table(Table::Schedule).iter(None).take_while(|row| leading_number(row.key) <= time);
+            self.rows.table(Table::Schedule).iter(None).take_while(|row| leading_number(row.key) <= time);
         for row in expired.take(UNCOUNTED_MAX) {
             if let Some(database) = Database::showing(Table::Schedule.user_key(row.key)) {
                 let counts = &mut databases[usize::from(database.number())];
@@ -57,11 +56,11 @@ impl Store {
             }
         }
         while databases.pop_if(|counts| counts.keys == 0).is_some() {}
-        Ok(Census { slots: self.slots(), databases })
+        Ok(Census { slots: self.rows.slots(), databases })
     }
 
     fn mean_ttl_ms(&self, database: Database, time: u64) -> u64 {
-        let rows = self.table(Table::Deadlines).trees().flat_map(|tree| {
+        let rows = self.rows.table(Table::Deadlines).trees().flat_map(|tree| {
             let ranks = ranks(tree, database.prefix());
             let step = (ranks.end - ranks.start) as usize / SAMPLED_DEADLINES + 1;
             ranks.step_by(step).filter_map(|rank| tree.select(rank))

@@ -1,22 +1,16 @@
 //! Reads keys and pages. Each `time` parameter is the leader's estimate of the partition's clock, and is never behind
 //! the clock of the applied state.
 
+use super::Keyspace;
+use crate::mutation::mutated;
+use crate::store::layout::remaining_ms;
+use crate::store::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
+use crate::store::tables::Table;
+use crate::store::tree::Record;
 use bytes::{Bytes, BytesMut};
-use haystack_wire::ids::LogIndex;
+use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
 use haystack_wire::message::data::{Item, Listed, Observed};
-
-use super::Store;
-use super::tables::Table;
-use super::tree::Record;
-use crate::mutation::mutated;
-
-/// Maximum bytes per page, about a millisecond of work. A single larger pair gets its own page.
-pub const PAGE_LIMIT: usize = 1024 * 1024;
-/// Maximum encoded bytes of a pair's lengths and version.
-pub(super) const PAIR_OVERHEAD: usize = 24;
-/// Skipping an expired key costs about as much as returning this many bytes, and is charged accordingly.
-pub(super) const BYTES_PER_SKIP: usize = 64;
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,24 +46,28 @@ pub struct Listing<'a> {
     pub values: bool,
 }
 
-/// The time to live of a key that has not expired, rounded up.
-pub(super) fn remaining_ms(deadline: u64, time: u64) -> u64 {
-    deadline.saturating_sub(time).div_ceil(1000).max(1)
-}
+impl Keyspace {
+    /// Borrows a key's value and version.
+    pub fn view(&self, key: &[u8]) -> Option<(&[u8], Version)> {
+        self.rows
+            .records()
+            .get(key)
+            .filter(|_| !self.deadlines().is_expired(key))
+            .map(|record| (record.value, record.version))
+    }
 
-impl Store {
     /// A key's value and version. Values below about 2 KiB are copied, larger ones shared.
     pub fn get(&self, key: &[u8]) -> Option<Versioned> {
-        let record = self.records.get(key).filter(|_| !self.is_expired(key))?;
+        let record = self.rows.records().get(key).filter(|_| !self.deadlines().is_expired(key))?;
         Some(Versioned { value: record.share(), version: record.version })
     }
 
     /// Like [`Self::get`], but also returns the key's remaining time to live at `time`.
     pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
-        let record = self.records.get(key)?;
-        let deadline = self.deadline(key);
-        let decided = if mutated!(self.limits, ExpiredWithoutTick) { time } else { self.clock };
-        if deadline.is_some_and(|deadline| deadline <= decided && !self.is_locked(key)) {
+        let record = self.rows.records().get(key)?;
+        let deadline = self.deadlines().get(key);
+        let decided = if mutated!(self.rows.limits, ExpiredWithoutTick) { time } else { self.rows.clock };
+        if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
             return None;
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
@@ -79,23 +77,24 @@ impl Store {
     /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.
     pub fn observe(&self, key: &[u8], needs_value: bool, time: u64) -> Observed {
         let absent = || {
-            let expired = self.records.get(key).map(|record| record.version.index + 1);
-            Observed::Absent { unset_from: self.removals.bound(key).max(expired.unwrap_or_default()) }
+            let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
+            Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
         };
         self.item(key, needs_value, time).map_or_else(absent, Observed::Present)
     }
 
     fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {
-        deadline.map(|deadline| remaining_ms(deadline, time.max(self.clock)))
+        deadline.map(|deadline| remaining_ms(deadline, time.max(self.rows.clock)))
     }
 
     /// The reason why a read of `key` at `time` must wait, if any.
     pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
-        if self.is_locked(key) {
-            return (!mutated!(self.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
+        if self.locks().is_locked(key) {
+            return (!mutated!(self.rows.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
         }
-        let is_overdue = self.deadline(key).is_some_and(|deadline| self.clock < deadline && deadline <= time);
-        (is_overdue && !mutated!(self.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
+        let is_overdue =
+            self.deadlines().get(key).is_some_and(|deadline| self.rows.clock < deadline && deadline <= time);
+        (is_overdue && !mutated!(self.rows.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
     }
 
     /// Checks that a count at `time` covers every transaction that had committed when the log was decided up to
@@ -106,14 +105,15 @@ impl Store {
         time: u64,
         is_counted: impl Fn(&[u8]) -> bool,
     ) -> Result<(), Obstacle> {
-        if self.has_overdue(time) {
+        if self.deadlines().has_overdue(time) {
             return Err(Obstacle::Clock(time));
         }
         let lock = self
+            .rows
             .table(Table::Locks)
             .iter(None)
             .find(|row| row.version.index < confirmed && is_counted(row.key));
-        let lock = lock.filter(|_| !mutated!(self.limits, ReadIgnoresLock));
+        let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
         lock.map_or(Ok(()), |row| Err(Obstacle::EarlierLock(row.share_key(), confirmed)))
     }
 
@@ -125,7 +125,7 @@ impl Store {
 
     /// A page of the decided state in key order, regardless of locks, and whether more may follow.
     pub fn list(&self, listing: Listing<'_>) -> (Vec<Listed>, bool) {
-        let (entries, end) = self.page(listing, None, usize::MAX, self.clock);
+        let (entries, end) = self.page(listing, None, usize::MAX, self.rows.clock);
         (entries, end.is_some())
     }
 
@@ -134,11 +134,11 @@ impl Store {
     /// # Errors
     /// If the read must wait.
     pub fn read_page(&self, listing: Listing<'_>, time: u64) -> Result<Page, Obstacle> {
-        if self.has_overdue(time) {
+        if self.deadlines().has_overdue(time) {
             return Err(Obstacle::Clock(time));
         }
-        let lock = self.table(Table::Locks).range(listing.prefix, listing.after).next();
-        let lock = lock.filter(|_| !mutated!(self.limits, ReadIgnoresLock));
+        let lock = self.rows.table(Table::Locks).range(listing.prefix, listing.after).next();
+        let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
         let skips = (listing.limit.min(PAGE_LIMIT) / BYTES_PER_SKIP).max(1);
         let (entries, end) = self.page(listing, lock.map(|row| row.key), skips, time);
         match (end, lock) {
@@ -160,7 +160,7 @@ impl Store {
     ) -> (Vec<Listed>, Option<&[u8]>) {
         let (mut left, mut page) = (listing.limit.min(PAGE_LIMIT), Vec::new());
         let (mut last, mut end) = (None, None);
-        for record in self.records.range(listing.prefix, listing.after) {
+        for record in self.rows.records().range(listing.prefix, listing.after) {
             if until.is_some_and(|until| record.key >= until) {
                 break;
             }
@@ -170,7 +170,7 @@ impl Store {
                 break;
             }
             last = Some(record.key);
-            if self.is_expired(record.key) {
+            if self.deadlines().is_expired(record.key) {
                 skips -= 1;
             } else {
                 left = left.saturating_sub(size);
@@ -191,7 +191,7 @@ impl Store {
                 (true, 0) => (record.share_key(), record.share()),
                 (true, _) => (own(record.key), own(record.value)),
             };
-            let ttl_ms = self.ttl_ms(self.deadline(record.key), time);
+            let ttl_ms = self.ttl_ms(self.deadlines().get(record.key), time);
             Listed { key, item: Item { value, version: record.version, ttl_ms } }
         });
         (entries.collect(), end)

@@ -2,14 +2,19 @@
 //!
 //! Feeds have their own table and limits, so they take room neither from records nor from the history of watched keys.
 
+use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::client::{KEY_LIMIT, Refusal};
+use haystack_wire::message::client::{KEY_LIMIT, Refusal, VALUE_LIMIT};
 use haystack_wire::message::data::{Action, Event, EventKind, Feed, Pattern, Transaction};
 use haystack_wire::slot::slot_of;
 
-use super::tables::{Table, leading_number};
-use super::tree::Record;
-use super::{RECORD_OVERHEAD, Store};
+use super::payloads::Payloads;
+use super::{Recorder, Watches};
+use crate::store::limits::RECORD_OVERHEAD;
+use crate::store::locks::Locks;
+use crate::store::rows::Rows;
+use crate::store::tables::{Table, leading_number};
+use crate::store::tree::Record;
 
 /// Table sizes, each with the microseconds for which entries are kept while the table is no larger.
 const AGES: [(u64, u64); 2] = [(4 << 20, 30_000_000), (24 << 20, 2_000_000)];
@@ -34,37 +39,41 @@ const NUMBER_BYTES: usize = 8;
 /// The longest key that fits into a row's key, after the log index and the feed.
 const KEY_BYTES_MAX: usize = KEY_LIMIT - NUMBER_BYTES - 1;
 
-pub(super) fn feed_of(row: &Record<'_>) -> Option<Feed> {
-    Feed::ALL.get(usize::from(*row.key.get(NUMBER_BYTES)?)).copied()
+pub(super) fn feed_of(row_key: &[u8]) -> Option<Feed> {
+    Feed::ALL.get(usize::from(*row_key.get(NUMBER_BYTES)?)).copied()
 }
 
-pub(super) fn feed_event(row: &Record<'_>) -> Event {
-    let kind = match feed_of(row) {
+pub(super) fn feed_event(row: &Record<'_>, long: Option<Bytes>) -> Event {
+    let kind = match feed_of(row.key) {
         Some(Feed::Expiries) => EventKind::Expired,
-        _ => EventKind::Put(row.share().slice(NUMBER_BYTES.min(row.value.len())..)),
+        _ => EventKind::Put(long.unwrap_or_else(|| row.share().slice(NUMBER_BYTES.min(row.value.len())..))),
     };
     Event { key: Table::Feeds.user_key(row.key).to_vec().into(), version: row.version, kind }
 }
 
-impl Store {
-    /// Bytes of the feeds' entries. The memory limit does not count them.
-    pub fn feed_bytes(&self) -> u64 {
-        self.bytes_of_tables([Table::Feeds])
+impl Watches<'_> {
+    /// Bytes of the feeds' entries, without long values. The memory limit does not count them.
+    pub fn feed_bytes(self) -> u64 {
+        self.rows.bytes_of_tables([Table::Feeds])
     }
 
     /// Whether the feeds are so large that the admission of posts depends on the node's other partitions.
-    pub(crate) fn has_large_feeds(&self) -> bool {
+    pub(crate) fn has_large_feeds(self) -> bool {
         self.feed_bytes() > AGES[0].0
     }
 
     /// The feed of each entry from `from` on.
-    pub fn changed_feeds(&self, from: LogIndex) -> impl Iterator<Item = Feed> {
-        self.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(&row))
+    pub fn changed_feeds(self, from: LogIndex) -> impl Iterator<Item = Feed> {
+        self.rows.table(Table::Feeds).iter_from(&from.0.to_be_bytes()).filter_map(|row| feed_of(row.key))
     }
 
     /// Checks a transaction that has a post, given the bytes of the posts that are appended but not applied.
     /// Returns the bytes of its own post.
-    pub(super) fn admit_post(&self, transaction: &Transaction, pending: u64) -> Result<u32, Refusal> {
+    pub(in crate::store) fn admit_post(
+        self,
+        transaction: &Transaction,
+        pending: u64,
+    ) -> Result<u32, Refusal> {
         let posts = transaction.ops().filter(|op| matches!(op.action, Action::Post { .. })).count();
         let (key, feed, payload) = transaction.post().ok_or(Refusal::Malformed)?;
         let is_at_home = transaction.home().is_some_and(|(_, home)| home == slot_of(key));
@@ -72,55 +81,68 @@ impl Store {
         if posts > 1 || uses > 1 || !is_at_home || feed == Feed::Expiries || key.len() > KEY_BYTES_MAX {
             return Err(Refusal::Malformed);
         }
-        let [long, short] = if self.limits.are_feeds_crowded {
+        let [long, short] = if self.rows.limits.are_feeds_crowded {
             CROWDED_BYTES_MAX
         } else {
             [LONG_POSTS_BYTES_MAX, SHORT_POSTS_BYTES_MAX]
         };
         let limit = if payload.len() <= SHORT_POST_BYTES { short } else { long };
         // A post's key has no place in the queue of writers, so the client must retry if someone has locked that key.
-        if self.feed_bytes() + pending >= limit || self.is_locked(key) {
+        if self.feed_bytes() + pending >= limit || Locks(self.rows).is_locked(key) {
             return Err(Refusal::Overloaded);
         }
         Ok((key.len() + payload.len()) as u32 + RECORD_OVERHEAD as u32)
     }
 
-    /// Adds an entry to a feed, if the feed is watched. One log entry adds at most one per feed and key.
-    pub(super) fn add_to_feed(&mut self, feed: Feed, key: &[u8], payload: &[u8]) {
-        if self.subscriptions.get(&Pattern::Feed(feed)).is_none() || key.len() > KEY_BYTES_MAX {
-            return;
-        }
-        let row_key = [&self.current_version().index.0.to_be_bytes()[..], &[feed as u8], key].concat();
-        self.set_row(Some(Table::Feeds), &row_key, Some(&[&self.clock.to_be_bytes(), payload].concat()));
-        self.drop_due_feed_entries(DROPS_PER_ENTRY);
-        while self.feed_bytes() > TABLE_BYTES_MAX {
-            self.drop_oldest_feed_entry();
-        }
-    }
-
     /// The time at which each entry may be dropped, oldest first.
-    pub(super) fn feed_deadlines(&self) -> impl Iterator<Item = u64> {
+    pub(in crate::store) fn feed_deadlines(self) -> impl Iterator<Item = u64> {
         let age = AGES.iter().find(|(bytes, _)| self.feed_bytes() <= *bytes).map_or(AGE_MIN, |(_, age)| *age);
-        let (step, rows) = (age / AGE_STEPS, self.table(Table::Feeds));
+        let (step, rows) = (age / AGE_STEPS, self.rows.table(Table::Feeds));
         let rows = (rows.len() > 0).then(|| rows.iter(None)).into_iter().flatten();
         rows.map(move |row| (leading_number(row.value) / step + 1).saturating_mul(step).saturating_add(age))
     }
+}
+
+impl Recorder {
+    /// Adds an entry to a feed, if the feed is watched. One log entry adds at most one per feed and key.
+    pub(in crate::store) fn add_to_feed(&mut self, rows: &mut Rows, feed: Feed, key: &[u8], payload: &Bytes) {
+        if self.subscriptions.get(&Pattern::Feed(feed)).is_none() || key.len() > KEY_BYTES_MAX {
+            return;
+        }
+        let row_key = [&rows.current_version().index.0.to_be_bytes()[..], &[feed as u8], key].concat();
+        let is_long = payload.len() > VALUE_LIMIT;
+        let row_value = [&rows.clock.to_be_bytes()[..], if is_long { &[] } else { payload }].concat();
+        rows.set_row(Table::Feeds, &row_key, Some(&row_value));
+        if is_long {
+            self.add_payload(rows, Payloads::POSTS, &row_key, payload);
+        }
+        self.drop_due_feed_entries(rows, DROPS_PER_ENTRY);
+        while self.watches(rows).feed_bytes() > TABLE_BYTES_MAX {
+            self.drop_oldest_feed_entry(rows);
+        }
+    }
 
     /// Returns the unused part of the limit.
-    pub(super) fn drop_due_feed_entries(&mut self, mut limit: usize) -> usize {
-        while limit > 0 && self.feed_deadlines().next().is_some_and(|deadline| deadline <= self.clock) {
-            self.drop_oldest_feed_entry();
+    pub(in crate::store) fn drop_due_feed_entries(&mut self, rows: &mut Rows, mut limit: usize) -> usize {
+        while limit > 0
+            && self.watches(rows).feed_deadlines().next().is_some_and(|deadline| deadline <= rows.clock)
+        {
+            self.drop_oldest_feed_entry(rows);
             limit -= 1;
         }
         limit
     }
 
-    fn drop_oldest_feed_entry(&mut self) {
-        let Some(row) = self.table(Table::Feeds).iter(None).next() else { return };
-        let (feed, row_key) = (feed_of(&row), row.key.to_vec());
-        self.set_row(Some(Table::Feeds), &row_key, None);
-        if let Some(subscription) = feed.and_then(|feed| self.subscriptions.of_feed(feed)) {
-            subscription.since = subscription.since.max(LogIndex(leading_number(&row_key)) + 1);
+    fn drop_oldest_feed_entry(&mut self, rows: &mut Rows) {
+        let Some(row) = rows.table(Table::Feeds).iter(None).next() else { return };
+        let row_key = row.key.to_vec();
+        self.drop_feed_entry(rows, &row_key);
+    }
+
+    pub(super) fn drop_feed_entry(&mut self, rows: &mut Rows, row_key: &[u8]) {
+        Payloads::POSTS.remove_event(rows, row_key);
+        if let Some(subscription) = feed_of(row_key).and_then(|feed| self.subscriptions.of_feed(feed)) {
+            subscription.since = subscription.since.max(LogIndex(leading_number(row_key)) + 1);
         }
     }
 }

@@ -1,16 +1,15 @@
 //! Commits the receipts of forwarded commands with a transaction (docs/internals/forwarding.md#receipts).
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use super::Store;
+use crate::mutation::mutated;
+use crate::store::keyspace::Remotes;
+use crate::store::replies::{Answer, CachedReply};
+use crate::store::sessions::{Window, window};
 use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::data::{Decision, OpResult, Transaction, Verdict};
 use haystack_wire::message::forward::{Number, Receipt, wrap_reply};
-
-use super::Store;
-use super::calls::Remotes;
-use super::sessions::{Answer, CachedReply, Window, window};
-use crate::mutation::mutated;
+use std::collections::{BTreeMap, BTreeSet};
 
 impl Store {
     /// Commits the transaction with the number `own` unless a receipt is unusable, and returns the encoded decision.
@@ -38,19 +37,21 @@ impl Store {
                     && self.is_unused(number, floors[&number.session])
                     && taken.insert((number.session, number.seq))
             });
-        if !unusable.is_empty() && !mutated!(self.limits, ReceiptUnchecked) {
+        if !unusable.is_empty() && !mutated!(self.keys.rows.limits, ReceiptUnchecked) {
             let positions = unusable.into_iter().map(|(position, _)| OpResult::Number(position));
             return encode_whole(&Decision {
                 updates: Vec::new(),
                 verdict: Verdict::Otherwise(positions.collect()),
             });
         }
-        let decision = self.commit(transaction, remotes);
-        let has_succeeded = Decision::is_then(&decision) || mutated!(self.limits, ReceiptStoredOnFailure);
-        if has_succeeded && !mutated!(self.limits, ReceiptNotStored) {
+        let decision = self.keys.commit(transaction, remotes);
+        let has_succeeded =
+            Decision::is_then(&decision) || mutated!(self.keys.rows.limits, ReceiptStoredOnFailure);
+        if has_succeeded && !mutated!(self.keys.rows.limits, ReceiptNotStored) {
             for (_, Receipt { number, reply }) in usable {
                 let Number { session, seq, slot, .. } = *number;
-                let answer = Answer::Executed(Box::new((self.current_version(), wrap_reply(reply))));
+                let answer =
+                    Answer::Executed(Box::new((self.keys.rows.current_version(), wrap_reply(reply))));
                 self.remember(session, floors[&session], CachedReply { seq, slot, answer });
             }
         }
@@ -59,7 +60,7 @@ impl Store {
 
     fn is_unused(&self, number: &Number, ack_below: u64) -> bool {
         // After a split both halves have the session, but a fence reaches only the slot's owner.
-        (self.owned(number.slot).is_ok() || mutated!(self.limits, ReceiptOfForeignSlot))
+        (self.keys.rows.owned(number.slot).is_ok() || mutated!(self.keys.rows.limits, ReceiptOfForeignSlot))
             && self.sessions.get(number.session).is_some_and(|session| {
                 window(ack_below.max(session.ack_below), number.seq) == Window::Inside
                     && session.reply(number.seq).is_none()
