@@ -8,6 +8,7 @@ pub mod client;
 pub mod copies;
 pub mod data;
 pub mod directory;
+pub mod download;
 pub mod election;
 pub(crate) mod format;
 pub mod forward;

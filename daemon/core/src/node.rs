@@ -1,4 +1,4 @@
-//! A whole node: four components and the wiring between them.
+//! A whole node: five components and the wiring between them.
 //!
 //! | component | owns | calls |
 //! |---|---|---|
@@ -6,8 +6,10 @@
 //! | `worker` | the replicas, their timers, snapshot transfers, the memory limit, the journal | nothing |
 //! | `control` | bootstrap, membership, the partition map, the coordinator, admin requests, shutdown | transport, worker |
 //! | `router` | access checks, cached routes, forwarded requests | transport, worker; reads control |
+//! | `downloads` | the long values that clients are fetching | nothing |
 
 mod control;
+mod downloads;
 mod metrics;
 mod router;
 #[cfg(test)]
@@ -20,14 +22,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::codec::DecodeError;
+use haystack_wire::codec::{DecodeError, decode_whole};
 use haystack_wire::ids::{Ballot, ClusterId, GroupId, LinkEnd, NodeId, Slot};
 use haystack_wire::keys::{KeyRing, Rights, Role};
 use haystack_wire::link::{Endpoint, LinkId, Transmit};
 use haystack_wire::message::admin::Status;
-use haystack_wire::message::client::{Refusal, Request, RequestBody};
+use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
+use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::Forwarded;
+use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
 use haystack_wire::message::view::ViewMessage;
@@ -41,11 +45,12 @@ use slog::{Logger, o};
 use crate::config::Config;
 #[cfg(feature = "fault-injection")]
 use crate::faults::{FaultCounters, FaultRates};
-use crate::group::{Group, Handled, Out};
+use crate::group::{Group, Handled, Out, ReplyTo};
 use crate::stats::Stats;
 use crate::storage::{Completion, Job, Journal, Opened, Stored};
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
+use downloads::Downloads;
 pub use metrics::{Metrics, PartCounter, PeerMetrics, ReplicaMetrics};
 pub use router::Latencies;
 use router::{Requester, Router};
@@ -75,6 +80,7 @@ pub struct Node {
     router: Router,
     worker: Worker,
     control: Control,
+    downloads: Downloads,
     /// Reused for the messages of each delivery from a peer.
     batch: Vec<PeerMessage>,
     /// Bytes in the driver's buffers, for the metrics.
@@ -115,6 +121,7 @@ impl Node {
             transport: Transport::new(&config, local, now, rng.fork()),
             control: Control::new(config.clone(), identity, intent, now, &mut rng, log.clone()),
             router: Router::new(rng.fork()),
+            downloads: Downloads::new(local.node, config.memory_limit),
             worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
             batch: Vec::new(),
             driver_bytes: 0,
@@ -136,6 +143,7 @@ impl Node {
     /// Fires the timers that are due. A spurious call does nothing.
     pub fn handle_timeout(&mut self, now: Instant) {
         self.transport.handle_timeout(now);
+        self.downloads.expire(now);
         loop {
             if self.control.poll_timeout() <= now {
                 self.with_control(now, Control::handle_timeout);
@@ -495,15 +503,73 @@ impl Node {
     }
 
     fn on_request(&mut self, now: Instant, from: Requester, rights: Rights, request: &Request) {
+        match &request.body {
+            RequestBody::Command(command) if DownloadRequest::matches(command) => {
+                self.on_download_request(now, from, rights, request, command);
+            }
+            _ => self.serve(now, from, from.reply_to(now), rights, request, request),
+        }
+    }
+
+    /// Serves `request` if a local replica can, and otherwise forwards it in the form in which it was `received`.
+    #[inline]
+    fn serve(
+        &mut self,
+        now: Instant,
+        from: Requester,
+        to: ReplyTo,
+        rights: Rights,
+        request: &Request,
+        received: &Request,
+    ) {
         if self.control.cluster().fences(request) {
-            self.worker.refuse(from.reply_to(now), request, Refusal::NotReady);
+            self.worker.refuse(to, request, Refusal::NotReady);
             return self.drain_worker(now);
         }
-        match self.worker.handle_request(now, from.reply_to(now), rights, request) {
+        match self.worker.handle_request(now, to, rights, request) {
             Handled::Taken => self.drain_worker(now),
             Handled::NotLeader(leader) => {
                 let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
-                self.router.forward(cx, self.control.cluster(), from, rights, request, leader);
+                self.router.forward(cx, self.control.cluster(), from, rights, received, leader);
+            }
+        }
+    }
+
+    #[cold]
+    fn on_download_request(
+        &mut self,
+        now: Instant,
+        from: Requester,
+        rights: Rights,
+        request: &Request,
+        command: &Bytes,
+    ) {
+        let to = from.reply_to(now);
+        // An older node would have checked the rights of a query instead of the wrapped request's.
+        let is_checked = !to.forwarded || self.mode().level >= LEVEL_LARGE;
+        match decode_whole(command, "download request") {
+            Ok(DownloadRequest::Wrapped(body)) if is_checked => {
+                let to = ReplyTo { downloads: true, ..to };
+                self.serve(now, from, to, rights, &Request { body, ..*request }, request);
+            }
+            Ok(DownloadRequest::Piece { token, .. } | DownloadRequest::End(token))
+                if token.node != self.id() =>
+            {
+                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                self.router.forward_to(cx, self.control.cluster(), from, rights, request, Some(token.node));
+            }
+            Ok(DownloadRequest::Piece { token, number }) => {
+                let reply = Reply {
+                    id: request.id,
+                    hint: None,
+                    outcome: self.downloads.piece(now, token, number).into(),
+                };
+                self.router.handle_reply(now, &mut self.transport, to, reply);
+            }
+            Ok(DownloadRequest::End(token)) => self.downloads.end(token),
+            Ok(DownloadRequest::Wrapped(_)) | Err(_) => {
+                self.worker.refuse(to, request, Refusal::Malformed);
+                self.drain_worker(now);
             }
         }
     }
@@ -663,7 +729,10 @@ impl Node {
                 self.transport.queue_heartbeat(to, &heartbeat, urgent)
             }
             Some(Out::Bulk { to, message }) => self.transport.send_bulk(now, to, &message),
-            Some(Out::Reply { reply_to: to, reply }) => {
+            Some(Out::Reply { reply_to: to, mut reply }) => {
+                if to.downloads {
+                    reply.outcome = self.downloads.offer(now, reply.outcome, self.router.rng());
+                }
                 self.router.handle_reply(now, &mut self.transport, to, reply);
                 self.drain_responses(now);
             }

@@ -101,7 +101,12 @@ pub(crate) trait Harness {
     /// Submits a request to the replica on host `at`, with `now` as the arrival time. Bits 40 and up of the request ID
     /// identify the client.
     fn submit(&mut self, at: usize, now: Instant, request: &Request) -> Result<Handled, Violation> {
-        let origin = ReplyTo { handle: [request.id >> 40, 0], forwarded: false, received: Instant::ZERO };
+        let origin = ReplyTo {
+            handle: [request.id >> 40, 0],
+            forwarded: false,
+            downloads: false,
+            received: Instant::ZERO,
+        };
         let mut handled = Handled::NotLeader(None);
         self.iterate(at, |host, _, sink| {
             if let Some(group) = &mut host.group {

@@ -9,6 +9,7 @@ mod config;
 mod coordinator;
 pub mod data;
 mod dispatch;
+mod download;
 mod finish;
 mod forward;
 mod groups;
@@ -39,7 +40,7 @@ use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId, SessionId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::link::{Endpoint, EndpointConfig, LinkEvent, LinkId, LinkStats, Transmit};
 use haystack_wire::message::admin::AdminRequest;
-use haystack_wire::message::client::{COMMAND_LIMIT, Write};
+use haystack_wire::message::client::{COMMAND_LIMIT, VALUE_LIMIT, Write};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
@@ -49,6 +50,7 @@ use haystack_wire::seal::SealError;
 use haystack_wire::time::{earliest, nap};
 
 use crate::error::{Error, Usage};
+use download::Downloads;
 use finish::SavedFinishes;
 use groups::Group;
 use ops::{Key, Op, Ops, State};
@@ -57,6 +59,7 @@ use servers::Server;
 use wheel::Wheel;
 
 pub use config::{Config, Limits, OPERATIONS_LIMIT, Timeouts};
+pub use haystack_wire::message::download::DOWNLOAD_LIMIT;
 pub use operation::{AdminTarget, Answer, Completion, OpId, Operation};
 pub use stats::{AnswerTime, Stats};
 
@@ -88,8 +91,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// # What it promises
 ///
 /// Each submitted operation produces exactly one [`Completion`], no later than its deadline plus a few milliseconds of
-/// timer granularity. A write keeps its session and sequence number across retries and redirects, so that it is applied
-/// at most once. If an operation gets no reply, its [`Error`] says whether it may have been applied.
+/// timer granularity. Only progress with a long value or a large commit extends the deadline. A write keeps its session
+/// and sequence number across retries and redirects, so that it is applied at most once. If an operation gets no reply,
+/// its [`Error`] says whether it may have been applied.
 ///
 /// Concurrent operations may be applied in any order, regardless of the order of submission.
 pub struct Client {
@@ -127,6 +131,7 @@ pub struct Client {
     /// The current try of each transaction that has restarted, by the ID that its caller knows.
     restarted: BTreeMap<OpId, Key>,
     saved_finishes: SavedFinishes,
+    downloads: Downloads,
     /// The operations that fence transactions in the background, by session and sequence number.
     fences: BTreeMap<(SessionId, u64), Key>,
     /// Until this time, transactions send no parallel `Prepare` calls, because some leader does not support them.
@@ -210,6 +215,7 @@ impl Client {
             deferred: VecDeque::new(),
             restarted: BTreeMap::new(),
             saved_finishes: SavedFinishes::default(),
+            downloads: Downloads::new(),
             fences: BTreeMap::new(),
             old_leaders_until: now,
             next_sweep: None,
@@ -354,6 +360,7 @@ impl Client {
                 self.wake(now, key);
             }
         }
+        self.request_pieces();
         self.start_deferred(now);
     }
 
@@ -487,7 +494,7 @@ impl Client {
     }
 
     fn check(&self, operation: &Operation) -> Result<(), Usage> {
-        let limits = &self.config.limits;
+        let limits = &Limits { value: self.config.limits.value.min(VALUE_LIMIT), ..self.config.limits };
         let key = match operation {
             Operation::Scan { after, .. } => after.as_ref(),
             other => other.key(),
@@ -571,6 +578,7 @@ impl Client {
         match op.state {
             State::Sent(since) => self.on_silence(now, key, since),
             State::Blocked(_) => self.on_blocked_too_long(now, key),
+            State::Downloading => self.on_download_stalled(now, key),
             State::Waiting | State::Deferred => {}
             State::BackingOff | State::Idle | State::Parked(_) | State::Queued => self.route_again(now, key),
         }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::admin::SlotRange;
 use super::backup::BackupReply;
 use super::data::Response;
+use super::download::DownloadReply;
 use super::large::LargeReply;
 use crate::codec::Encode as _;
 use crate::ids::{Epoch, GroupId, HistoryId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
@@ -17,9 +18,17 @@ pub use borrowed::{BorrowedChange, BorrowedExpect, BorrowedWrite};
 
 /// Longest key: 64 KiB.
 pub const KEY_LIMIT: usize = 64 * 1024;
-/// Longest value that any configuration allows: 1.5 MiB, so that a CAS with an expected and a new value of this size
+/// Longest value in one message: 1.5 MiB, so that a CAS with an expected and a new value of this size
 /// fits one message of class 1 (4 MiB).
 pub const VALUE_LIMIT: usize = 1536 * 1024;
+/// The default of `value_limit`.
+pub const DEFAULT_VALUE_LIMIT: usize = 16 << 20;
+
+/// The longest value that a node with this `value_limit` accepts below feature level 5, where the default is 1 MiB.
+pub fn value_limit_below_level_5(value_limit: usize) -> usize {
+    if value_limit == DEFAULT_VALUE_LIMIT { 1 << 20 } else { value_limit.min(VALUE_LIMIT) }
+}
+
 /// Maximum size of an encoded command. It holds a CAS with the longest key and two values of [`VALUE_LIMIT`], and fits
 /// in a class 1 message (4 MiB) with its headers.
 pub const COMMAND_LIMIT: usize = 4 * 1024 * 1024 - 64 * 1024;
@@ -272,6 +281,8 @@ pub enum Outcome {
     },
     /// The answer to a query, or to any call other than `Execute`.
     Response(Box<Response>),
+    /// The answer to a [`DownloadRequest`](super::download::DownloadRequest).
+    Download(Box<DownloadReply>),
     /// The answer to a step of a backup.
     Backup(Box<BackupReply>),
     /// The leader's executor still has the forwarded command. Another reply to this request may follow.
@@ -310,6 +321,7 @@ impl Outcome {
             Self::Page { pairs, .. } => pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum(),
             Self::Executed { decision, .. } => decision.len(),
             Self::Response(response) => response.encoded_len(),
+            Self::Download(reply) => reply.encoded_len(),
             Self::Backup(reply) => reply.encoded_len(),
             _ => 0,
         }

@@ -142,7 +142,14 @@ impl Blocked {
         let store =
             cx.replica.store().filter(|_| !cx.replica.is_over()).ok_or(Unserved::Refused(Refusal::NotReady));
         match store.and_then(|store| {
-            evaluate(store, &target, cx.replica.broadcast.applied(), time, &mut self.fetches)
+            evaluate(
+                store,
+                &target,
+                cx.replica.broadcast.applied(),
+                time,
+                reply_to.downloads,
+                &mut self.fetches,
+            )
         }) {
             Ok(outcome) => cx.reply(reply_to, id, outcome),
             Err(Unserved::Refused(refusal)) => {

@@ -7,7 +7,7 @@ use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
-use haystack_wire::message::rows::{Select, Selection};
+use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
 
 use super::blocked::WAIT_MAX;
 use super::reads::Read;
@@ -45,6 +45,7 @@ impl Fetches {
         wanted: &[Wanted],
         keys: Vec<Observed>,
         selections: &[Selection],
+        downloads: bool,
     ) -> Option<Response> {
         let used: usize = keys.iter().map(Observed::encoded_len).sum();
         let is_busy = self.spent >= PERIOD_BYTES;
@@ -55,12 +56,17 @@ impl Fetches {
             _ => false,
         };
         let room = match is_busy {
-            false => TRANSACTION_BYTES_MAX,
+            false => usize::MAX,
             true if self.spent_on_small >= PERIOD_BYTES || selections.iter().any(is_long) => 0,
             true => SMALL_BYTES_MAX,
         };
-        let mut budget = FetchBudget::new(room.min(TRANSACTION_BYTES_MAX.saturating_sub(used)));
+        let left = if downloads { usize::MAX } else { TRANSACTION_BYTES_MAX.saturating_sub(used) };
+        let mut budget = FetchBudget::new(room.min(left));
         let excerpts = store.collections().excerpts(wanted, &keys, selections, &mut budget);
+        // The client must download such a row. An answer without it would make the client ask again forever.
+        if !is_busy && budget.spent == 0 && budget.refused > ROW_BYTES_MAX {
+            return Some(Response::TooLarge);
+        }
         if is_busy {
             self.spent_on_small += budget.spent;
         } else {

@@ -244,7 +244,8 @@ mod tests {
     use super::*;
 
     fn read(id: u64, bytes: usize) -> Read {
-        let reply_to = ReplyTo { handle: [1, 0], forwarded: false, received: Instant::ZERO };
+        let reply_to =
+            ReplyTo { handle: [1, 0], forwarded: false, downloads: false, received: Instant::ZERO };
         Read { reply_to, id, target: Target::Get(Bytes::from(vec![b'k'; bytes])) }
     }
 

@@ -278,7 +278,10 @@ impl Replica {
         Handled::Taken
     }
 
-    pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, outcome: Outcome, sink: &mut Sink) {
+    pub(super) fn reply(&self, reply_to: ReplyTo, id: u64, mut outcome: Outcome, sink: &mut Sink) {
+        if outcome.has_long_value() && !reply_to.downloads {
+            outcome = outcome.too_large();
+        }
         // Only a client that reached the wrong node needs a routing hint.
         let lost = matches!(&outcome, Outcome::Refused(Refusal::NotLeader | Refusal::NotReady));
         let hint = (reply_to.forwarded || lost).then(|| self.hint());

@@ -6,6 +6,7 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::data::{Call, Kind};
+use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::ForwardRequest;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 
@@ -18,6 +19,7 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             // An executor trusts the user that a payload names, and an origin trusts the reply in a receipt.
             Kind::Call if Envelope::has_receipts(bytes) => false,
             Kind::Query if ForwardRequest::matches(bytes) => false,
+            Kind::Query if DownloadRequest::matches(bytes) => permits_download(rights, request, bytes),
             Kind::Call => rights.write && (rights.read || !returns_values(bytes)),
             Kind::Query if TurnRequest::matches(bytes) => {
                 rights.read && rights.write || permits_turn_request(rights, bytes)
@@ -25,6 +27,18 @@ pub(crate) fn is_permitted(rights: Rights, request: &Request) -> bool {
             Kind::Query => rights.read && (rights.admin || !BackupRequest::needs_admin(bytes)),
         },
         RequestBody::Get { .. } | RequestBody::Scan { .. } => rights.read,
+    }
+}
+
+/// A wrapped request needs its own rights. Any other download request proves its right by its token.
+fn permits_download(rights: Rights, request: &Request, bytes: &Bytes) -> bool {
+    match decode_whole(bytes, "download request") {
+        Ok(DownloadRequest::Wrapped(RequestBody::Command(inner))) if DownloadRequest::matches(&inner) => {
+            false
+        }
+        Ok(DownloadRequest::Wrapped(body)) => is_permitted(rights, &Request { body, ..*request }),
+        Ok(DownloadRequest::Piece { .. } | DownloadRequest::End(_)) => true,
+        Err(_) => false,
     }
 }
 

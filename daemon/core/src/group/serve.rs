@@ -39,17 +39,22 @@ fn observe(store: &Store, keys: &[Wanted], time: u64) -> Result<Vec<Observed>, U
     Ok(keys.iter().map(|wanted| store.keys().observe(&wanted.key, wanted.needs_value, time)).collect())
 }
 
-fn bounded(response: Response) -> Outcome {
-    if response.encoded_len() > TRANSACTION_BYTES_MAX { Response::TooLarge } else { response }.into()
-}
-
 pub(super) fn evaluate(
     store: &Store,
     target: &Target,
     at: LogIndex,
     time: u64,
+    downloads: bool,
     fetches: &mut Fetches,
 ) -> Result<Outcome, Unserved> {
+    let bounded = |response: Response| -> Outcome {
+        if !downloads && response.encoded_len() > TRANSACTION_BYTES_MAX {
+            Response::TooLarge
+        } else {
+            response
+        }
+        .into()
+    };
     Ok(match target {
         Target::Get(key) => {
             check_key(store, key, time)?;
@@ -67,7 +72,9 @@ pub(super) fn evaluate(
             bounded(Response::Items { at, items })
         }
         Target::Fetch(keys, selections) if store.keys().has_collections() => bounded(
-            fetches.answer(store, at, keys, observe(store, keys, time)?, selections).ok_or(Unserved::Busy)?,
+            fetches
+                .answer(store, at, keys, observe(store, keys, time)?, selections, downloads)
+                .ok_or(Unserved::Busy)?,
         ),
         Target::Fetch(keys, _) => bounded(Response::Observed { at, keys: observe(store, keys, time)? }),
         Target::Leadership => BackupReply::Done.into(),

@@ -18,7 +18,8 @@ mod read_rounds;
 mod splits;
 mod turns;
 
-const ORIGIN: ReplyTo = ReplyTo { handle: [7, 0], forwarded: false, received: Instant::ZERO };
+const ORIGIN: ReplyTo =
+    ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: Instant::ZERO };
 
 struct Alone {
     group: Group,

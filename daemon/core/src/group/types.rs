@@ -21,6 +21,8 @@ pub struct ReplyTo {
     pub handle: [u64; 2],
     /// Whether the request came through another node. The reply then names the leader.
     pub forwarded: bool,
+    /// Whether the client can download values. If not, the reply must fit one message.
+    pub downloads: bool,
     /// When the request arrived.
     pub received: Instant,
 }

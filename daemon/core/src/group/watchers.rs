@@ -7,8 +7,10 @@ use haystack_wire::Instant;
 use haystack_wire::codec::{Encode as _, encode_whole};
 use haystack_wire::ids::{LogIndex, Slot};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal};
-use haystack_wire::message::data::{Call, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX};
+use haystack_wire::message::client::{COMMAND_LIMIT, Outcome, Refusal, VALUE_LIMIT};
+use haystack_wire::message::data::{
+    Call, Event, EventKind, Pattern, Response, WATCH_WAIT_MAX_MS, WATCHERS_MAX,
+};
 
 use super::context::Context;
 use super::replica::Replica;
@@ -199,8 +201,7 @@ pub(super) fn typed_changes(
     if types.iter().all(Option::is_none) {
         return Ok(Response::Changes { next, events });
     }
-    let response = Response::TypedChanges { next, events, types };
-    Ok(if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response })
+    Ok(bounded(Response::TypedChanges { next, events, types }))
 }
 
 /// The response to a watcher at position `from`. The scan begins at `start`, since no earlier change matches.
@@ -208,12 +209,23 @@ fn changes(replica: &Replica, pattern: &Pattern, from: LogIndex, start: LogIndex
     match replica.store().filter(|store| store.watches().coverage(pattern, from, 0) != Coverage::Lost) {
         Some(store) => {
             let (events, next) = store.watches().changes(pattern, start);
-            let response = Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events };
-            // A transaction that replaces megabytes of expired keys records two changes per key, which can exceed the
-            // message limit.
-            if response.encoded_len() > COMMAND_LIMIT { Response::HistoryLost } else { response }
+            bounded(Response::Changes { next: next.unwrap_or(replica.broadcast.applied()), events })
         }
         None => Response::HistoryLost,
+    }
+}
+
+/// A transaction that replaces megabytes of expired keys records two changes per key, which can exceed the message
+/// limit. A long value is no such loss, since the watcher can download it.
+fn bounded(response: Response) -> Response {
+    let (Response::Changes { events, .. } | Response::TypedChanges { events, .. }) = &response else {
+        return response;
+    };
+    let is_long = |event: &Event| matches!(&event.kind, EventKind::Put(value) if value.len() > VALUE_LIMIT);
+    if response.encoded_len() > COMMAND_LIMIT && !events.iter().any(is_long) {
+        Response::HistoryLost
+    } else {
+        response
     }
 }
 

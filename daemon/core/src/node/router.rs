@@ -15,6 +15,7 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RouteHint};
 use haystack_wire::message::data::Response;
+use haystack_wire::message::download::DownloadReply;
 use haystack_wire::message::{ClientMessage, ForwardToken, PeerMessage, ReplyMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 
@@ -44,8 +45,12 @@ impl Requester {
 
     pub(super) const fn reply_to(self, received: Instant) -> ReplyTo {
         match self {
-            Self::Client(link) => ReplyTo { handle: [link.0, 0], forwarded: false, received },
-            Self::Peer(link, token) => ReplyTo { handle: [link.0, token.0], forwarded: true, received },
+            Self::Client(link) => {
+                ReplyTo { handle: [link.0, 0], forwarded: false, downloads: false, received }
+            }
+            Self::Peer(link, token) => {
+                ReplyTo { handle: [link.0, token.0], forwarded: true, downloads: false, received }
+            }
         }
     }
 
@@ -77,7 +82,8 @@ impl Latencies {
             | Outcome::NeverApplies
             | Outcome::SessionExpired => &mut self.writes,
             Outcome::Refused(_) => &mut self.refused,
-            Outcome::Held | Outcome::Abandoned | Outcome::Large(_) => return,
+            Outcome::Download(reply) if matches!(**reply, DownloadReply::Detached { .. }) => &mut self.reads,
+            Outcome::Download(_) | Outcome::Large(_) | Outcome::Held | Outcome::Abandoned => return,
             Outcome::Response(response) => match **response {
                 Response::Items { .. }
                 | Response::Fetched { .. }
@@ -185,9 +191,25 @@ impl Router {
     }
 
     /// Forwards or refuses a request for a group that this node does not lead. `leader` is the local replica's leader.
+    pub(super) fn forward(
+        &mut self,
+        cx: &mut Context<'_>,
+        cluster: &Cluster,
+        from: Requester,
+        rights: Rights,
+        request: &Request,
+        leader: Option<NodeId>,
+    ) {
+        let group = request.group;
+        let leader =
+            if cx.worker.group(group).is_some() { leader } else { self.guess_leader(cx, cluster, group) };
+        self.forward_to(cx, cluster, from, rights, request, leader);
+    }
+
+    /// Forwards a request towards `leader`, or refuses it.
     ///
     /// A request takes at most two hops, and the second only to a leader that this node reaches.
-    pub(super) fn forward(
+    pub(super) fn forward_to(
         &mut self,
         cx: &mut Context<'_>,
         cluster: &Cluster,
@@ -199,8 +221,6 @@ impl Router {
         let group = request.group;
         let peers = cluster.liveness(cx.now, cx.transport);
         let voters = || cx.worker.voters_of(group);
-        let leader =
-            if cx.worker.group(group).is_some() { leader } else { self.guess_leader(cx, cluster, group) };
         let reachable = leader.filter(|leader| peers.reaches(*leader));
         let next_hop = match from {
             // Another replica may reach a leader that this node cannot.
@@ -308,7 +328,7 @@ impl Router {
         reply: &Reply,
     ) -> bool {
         let Requester::Client(link) = Requester::of(to) else { return false };
-        if link == LOCAL {
+        if link == LOCAL || to.downloads {
             return false;
         }
         self.latencies.record(now, to, &reply.outcome);
@@ -345,6 +365,10 @@ impl Router {
 
     pub(super) fn set_route(&mut self, group: GroupId, leader: NodeId) {
         self.routes.insert(group, leader);
+    }
+
+    pub(super) const fn rng(&mut self) -> &mut Rng {
+        &mut self.rng
     }
 
     pub(super) const fn latencies(&self) -> Latencies {

@@ -8,10 +8,13 @@ use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Effect, Outcome, Refusal, Reply, RouteHint, Versioned};
+use haystack_wire::message::data::Response;
+use haystack_wire::message::download::LONG_VALUE;
 use haystack_wire::message::turn::TurnRequest;
 
 use super::calls::Data;
 use super::dispatch::partition_for;
+use super::download::Wrapping;
 use super::operation::{Operation, Work};
 use super::ops::{Bound, Key, State};
 use super::servers::Suitability;
@@ -46,7 +49,17 @@ impl Client {
             // A reply without a routing hint came directly from the leader, so other operations should go there too.
             self.end_probing(now, op.group, key, if reply.hint.is_some() { op.turns } else { 0 });
         }
-        let Some(op) = self.ops.get_mut(key) else { return self.on_late_reply(now, key, &reply.outcome) };
+        let Some(mut op) = self.ops.get_mut(key) else {
+            return match reply.outcome {
+                Outcome::Download(_) => self.on_unexpected_reply(now, link, &reply.outcome),
+                _ => self.on_late_reply(now, key, &reply.outcome),
+            };
+        };
+        if op.wrapping != Wrapping::Plain {
+            let is_handled = self.on_wrapped_reply(now, link, (key, attempt), &mut reply.outcome);
+            let Some(unanswered) = self.ops.get_mut(key).filter(|_| !is_handled) else { return };
+            op = unanswered;
+        }
         if let Outcome::Refused(refusal) = &reply.outcome {
             // Only the first reply to an attempt shows whether that attempt was appended.
             if op.end_attempt(attempt) {
@@ -71,9 +84,13 @@ impl Client {
         self.on_outcome(now, key, attempt, &mut reply.outcome);
     }
 
-    fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
+    #[inline]
+    pub(super) fn on_outcome(&mut self, now: Instant, key: Key, attempt: u32, outcome: &mut Outcome) {
         let Some(op) = self.ops.get_mut(key) else { return };
         let answer = match (&op.work, outcome) {
+            (Work::Data(_), Outcome::Response(response)) if matches!(**response, Response::TooLarge) => {
+                return self.on_too_large(now, key, attempt);
+            }
             (Work::Data(_), outcome) => return self.on_data_outcome(now, key, attempt, outcome),
             (Work::User(Operation::Resolve(_)), Outcome::Executed { at, decision }) => {
                 return self.on_resolved_transaction(now, key, *at, decision);
@@ -120,6 +137,13 @@ impl Client {
             }
         };
         self.complete(now, key, answer);
+    }
+
+    #[cold]
+    fn on_too_large(&mut self, now: Instant, key: Key, attempt: u32) {
+        if !self.wrap(now, key) {
+            self.on_data_outcome(now, key, attempt, &mut Response::TooLarge.into());
+        }
     }
 
     pub(super) fn on_admin(&mut self, now: Instant, id: u64, reply: AdminReply) {
@@ -183,7 +207,9 @@ impl Client {
                 self.end_refused(now, key, refusal);
             }
             Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden | Refusal::Malformed => {
-                self.end_refused(now, key, refusal);
+                if refusal != LONG_VALUE || !self.wrap(now, key) {
+                    self.end_refused(now, key, refusal);
+                }
             }
         }
     }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
+use haystack_wire::message::client::KEY_LIMIT;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
 /// Configuration of a [`Client`](super::Client).
 #[derive(Clone, Debug)]
@@ -57,7 +58,7 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { operations: 4096, bytes: 64 * 1024 * 1024, key: KEY_LIMIT, value: VALUE_LIMIT }
+        Self { operations: 4096, bytes: 64 * 1024 * 1024, key: KEY_LIMIT, value: LARGE_VALUE_LIMIT }
     }
 }
 

@@ -22,6 +22,7 @@ use bytes::Bytes;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, BackupRequest};
+use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{
     Action, Expiry, KEYS_MAX, OPERATIONS_MAX, Query, Response, TRANSACTION_BYTES_MAX, TTL_MAX_MS, Test,
     Transaction, Verdict,
@@ -213,11 +214,12 @@ pub enum Invalid {
     },
 }
 
-/// Checks a transaction against the limits that the client can know.
+/// Checks a transaction against the limits of one log entry, as far as the client can know them.
 ///
 /// # Errors
 /// Returns the first limit that the transaction exceeds.
 pub fn check(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
+    let limits = &Limits { value: limits.value.min(VALUE_LIMIT), ..*limits };
     let count = transaction.conditions.len() + transaction.then.len() + transaction.otherwise.len();
     if count > OPERATIONS_MAX {
         return Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX });

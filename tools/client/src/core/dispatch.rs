@@ -12,8 +12,10 @@ use haystack_wire::message::ClientMessage;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Command, Refusal, Request, RequestBody, WriteRequest};
 use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::download::DownloadRequest;
 
 use super::calls::Data;
+use super::download::Wrapping;
 use super::operation::{AdminTarget, Control, Operation, Work};
 use super::ops::{Bound, Key, Op, State};
 use super::servers::Suitability;
@@ -34,8 +36,19 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
         }
         Work::User(Operation::Write(write)) => {
             let Some((session, seq)) = op.session else { return Ok(()) };
-            let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };
-            return endpoint.send_batched(link, &request);
+            let ack_below = op.ack_below;
+            if op.wrapping == Wrapping::Plain {
+                return endpoint.send_batched(
+                    link,
+                    &WriteRequest { id, group, history, session, seq, ack_below, write },
+                );
+            }
+            RequestBody::Command(RequestBody::command(&Command::Write {
+                session,
+                seq,
+                ack_below,
+                write: write.clone(),
+            }))
         }
         Work::User(Operation::Get { key, stale }) => RequestBody::Get { key: key.clone(), stale: *stale },
         Work::User(Operation::Scan { slots, after, limit }) => {
@@ -64,6 +77,7 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
             return endpoint.send(now, link, Class::Client, encode_whole(&message));
         }
     };
+    let body = if op.wrapping == Wrapping::Plain { body } else { DownloadRequest::Wrapped(body).to_body() };
     endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
 }
 
@@ -209,7 +223,7 @@ impl Client {
                     unlist_from(&mut server.blocked, key);
                 }
             }
-            State::Idle | State::Sent(_) | State::BackingOff | State::Waiting => {}
+            State::Idle | State::Sent(_) | State::BackingOff | State::Waiting | State::Downloading => {}
         }
     }
 
@@ -487,7 +501,9 @@ impl Client {
             State::Blocked(_) => (Wait::Link, None),
             State::Idle => (Wait::Nothing, None),
             _ if matches!(op.work, Work::Admin { .. }) => (Wait::Daemon, None),
-            State::Sent(_) | State::BackingOff | State::Waiting => (Wait::Answer(op.group), None),
+            State::Sent(_) | State::BackingOff | State::Waiting | State::Downloading => {
+                (Wait::Answer(op.group), None)
+            }
         };
         refusal = op.refusal.clone().or(refusal);
         let error = match (op.session, op.may_be_appended(), refusal) {

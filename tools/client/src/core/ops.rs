@@ -10,6 +10,7 @@ use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Query;
 
 use super::calls::Data;
+use super::download::Wrapping;
 use super::operation::{OpId, Operation, Work};
 use crate::error::{Ticket, Wait};
 
@@ -74,6 +75,8 @@ pub(super) enum State {
     Waiting,
     /// A transaction that has locked nothing yet, because other transactions have too many participants.
     Deferred,
+    /// The operation has its answer, and fetches the long values in it.
+    Downloading,
 }
 
 /// The cluster and partition history in which an operation is valid.
@@ -129,6 +132,9 @@ pub(super) struct Op {
     /// attempts. Set after a `Full` refusal or a transaction's final refusal, or
     /// when a split moves a transaction's keys.
     pub(super) is_fencing: bool,
+    pub(super) wrapping: Wrapping,
+    /// The number of the first wrapped attempt, modulo 64.
+    pub(super) first_wrapped: u8,
     /// The link of the latest attempt.
     pub(super) link: Option<LinkId>,
     /// How long the next attempt waits for its answer.
@@ -162,6 +168,8 @@ impl Op {
             open: 0,
             lost: false,
             is_fencing: false,
+            wrapping: Wrapping::Plain,
+            first_wrapped: 0,
             link: None,
             retry: Duration::ZERO,
             backoff: Duration::ZERO,
@@ -239,6 +247,16 @@ impl Op {
     /// Whether any attempt may have been appended to the log, or may still be appended.
     pub(super) const fn may_be_appended(&self) -> bool {
         self.open != 0 || self.lost
+    }
+
+    /// The number that the next attempt's request ID will have.
+    pub(super) const fn next_attempt(&self) -> u8 {
+        (self.attempts % ATTEMPTS) as u8
+    }
+
+    /// Whether an attempt of a wrapped operation was wrapped itself. Once numbers are reused, all count as wrapped.
+    pub(super) const fn is_wrapped(&self, attempt: u32) -> bool {
+        attempt >= self.first_wrapped as u32 || self.attempts > ATTEMPTS
     }
 
     /// Whether an attempt's number is that of the last one sent.

@@ -109,6 +109,7 @@ tagged!(Outcome {
     12 => Held,
     13 => Abandoned,
     14 => Large(reply: Boxed),
+    15 => Download(reply: Boxed),
 });
 
 tagged!(Effect {

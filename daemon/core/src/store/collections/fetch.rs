@@ -39,12 +39,14 @@ pub(crate) struct FetchBudget {
     pub(crate) spent: usize,
     /// Whether a required row was left out.
     pub(crate) is_exceeded: bool,
+    /// The bytes of the first row that was left out.
+    pub(crate) refused: usize,
 }
 
 impl FetchBudget {
     /// A budget for an answer in which `room` bytes are left for excerpts.
     pub(crate) fn new(room: usize) -> Self {
-        Self { limit: room.min(FETCH_BYTES_MAX), first_limit: room, spent: 0, is_exceeded: false }
+        Self { limit: room.min(FETCH_BYTES_MAX), first_limit: room, spent: 0, is_exceeded: false, refused: 0 }
     }
 
     /// Charges a row if it fits. No further row fits after one that did not.
@@ -53,6 +55,8 @@ impl FetchBudget {
         self.is_exceeded |= spent > if self.spent == 0 { self.first_limit } else { self.limit };
         if !self.is_exceeded {
             self.spent = spent;
+        } else if self.refused == 0 {
+            self.refused = bytes;
         }
         !self.is_exceeded
     }

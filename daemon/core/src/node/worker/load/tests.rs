@@ -47,7 +47,7 @@ fn new_watches_are_delayed_by_pending_subscriptions_but_not_by_other_pending_ent
     let (history, pattern) = (HistoryId(0), Pattern::Key("key".into()));
     let watch = Query::Watch { slots: SLOTS, history, pattern, from: None, wait_ms: 0 };
     let request = Request { id: 1, group: GROUP, history, body: RequestBody::Command(encode_whole(&watch)) };
-    let to = ReplyTo { handle: [7, 0], forwarded: false, received: now };
+    let to = ReplyTo { handle: [7, 0], forwarded: false, downloads: false, received: now };
     for _ in 0..WATCHERS_MAX / 10 * 9 {
         assert!(!worker.watch_awaits_split(now, &request));
         worker.handle_request(now, to, Rights::ALL, &request);
