@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId, NodeId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::client::{DEFAULT_VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::data::WATCHERS_MAX;
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, NodeInfo, REPLICAS_LIMIT,
 };
 use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::large::{LARGE_VALUE_LIMIT, LEVEL_LARGE};
 use haystack_wire::message::maintenance::LEVEL_MAX;
 use thiserror::Error;
 
@@ -162,7 +163,7 @@ pub struct Config {
     pub volatile_disk: bool,
     /// Maximum bytes stored by all replicas on this node. Beyond it, writes that would use more memory are refused.
     pub memory_limit: u64,
-    /// Largest value in bytes, up to 1.5 MiB.
+    /// Largest value in bytes, up to 64 MiB. See also [`Self::value_limit_at`].
     pub value_limit: usize,
     /// Period of election rounds.
     pub round: Duration,
@@ -214,7 +215,7 @@ pub enum ConfigError {
     #[error("read_lease must be 0 (disabled) or {LEASE_MIN} to {LEASE_MAX} milliseconds")]
     ReadLease,
     /// `value_limit` is out of range.
-    #[error("value_limit must be 1 to {VALUE_LIMIT} bytes")]
+    #[error("value_limit must be 1 to {LARGE_VALUE_LIMIT} bytes")]
     ValueLimit,
 }
 
@@ -244,7 +245,7 @@ impl Config {
             storage: StorageLimits::default(),
             volatile_disk: false,
             memory_limit: 4 << 30,
-            value_limit: 1 << 20,
+            value_limit: DEFAULT_VALUE_LIMIT,
             round: Duration::from_millis(100),
             read_lease: Duration::ZERO,
             limits: Limits::default(),
@@ -259,6 +260,11 @@ impl Config {
     /// The number of partitions that a bootstrap creates.
     pub const fn initial_partitions(&self) -> u32 {
         if self.partitions == AUTO_PARTITIONS { 1 } else { self.partitions }
+    }
+
+    /// The longest value that the node accepts at a feature level.
+    pub fn value_limit_at(&self, level: u32) -> usize {
+        if level >= LEVEL_LARGE { self.value_limit } else { value_limit_below_level_5(self.value_limit) }
     }
 
     /// The limits of a new replica. Memory is limited per node, not here.
@@ -319,7 +325,7 @@ impl Config {
             && !(u128::from(LEASE_MIN)..=u128::from(LEASE_MAX)).contains(&self.read_lease.as_millis())
         {
             Err(ConfigError::ReadLease)
-        } else if self.value_limit == 0 || self.value_limit > VALUE_LIMIT {
+        } else if self.value_limit == 0 || self.value_limit > LARGE_VALUE_LIMIT {
             Err(ConfigError::ValueLimit)
         } else {
             Ok(())

@@ -5,7 +5,9 @@ use std::io;
 
 use bytes::Bytes;
 use haystack_wire::ids::{ClusterId, GroupId, HistoryId, SessionId, Slot};
-use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
+use haystack_wire::message::client::{COMMAND_LIMIT, Refusal, VALUE_LIMIT};
+use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use thiserror::Error;
 
 use crate::ClusterConflict;
@@ -145,7 +147,8 @@ pub enum Usage {
         limit: usize,
     },
     /// The value, or the value that a CAS expects, is too long.
-    #[error("the value has {bytes} bytes; the maximum is {limit}: compress it, or split it across keys")]
+    #[error("the value has {bytes} bytes; the maximum is {limit}: compress it, or split it across keys{}",
+        level_advice(*.limit == VALUE_LIMIT))]
     ValueTooLong {
         /// The actual length in bytes.
         bytes: usize,
@@ -201,6 +204,15 @@ impl fmt::Display for Wait {
     }
 }
 
+/// The end of the message for a limit that feature level 5 may lift.
+pub(crate) const fn level_advice(may_help: bool) -> &'static str {
+    if may_help {
+        ". Larger sizes need feature level 5: upgrade all daemons, then run `haystackctl upgrade finalize`"
+    } else {
+        ""
+    }
+}
+
 struct Perhaps(bool);
 
 impl fmt::Display for Perhaps {
@@ -224,13 +236,14 @@ impl fmt::Display for Reason<'_> {
                  status` shows which). For a disk, free up space on it or enlarge it. For memory, delete keys, add \
                  nodes, or raise `memory_limit`. Keys, values, sessions and cached replies count towards the memory limit",
             ),
-            Refusal::TooLarge { limit } if *limit > VALUE_LIMIT as u64 => {
+            Refusal::TooLarge { limit } if (TRANSACTION_BYTES_MAX..=COMMAND_LIMIT).contains(&(*limit as usize)) => {
                 write!(f, "the transaction reads or writes more than {limit} bytes: split it")
             }
             Refusal::TooLarge { limit } => write!(
                 f,
                 "the value exceeds the limit of {limit} bytes: shorten it, or raise `value_limit` in the daemons' \
-                 configuration (to at most {VALUE_LIMIT} bytes) and restart them"
+                 configuration (to at most {LARGE_VALUE_LIMIT} bytes) and restart them{}",
+                level_advice((1 << 20..TRANSACTION_BYTES_MAX as u64).contains(limit))
             ),
             Refusal::OutOfWindow => f.write_str("the operation's sequence number is outside its session's window"),
             Refusal::NotReady => f.write_str("the cluster is not ready: the partition has no leader, as during an election or while a majority of its replicas is down, or a restore is unfinished; see `haystackctl status`"),

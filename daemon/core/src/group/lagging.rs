@@ -9,10 +9,11 @@ use crate::broadcast::Tails;
 use crate::store::Limits;
 
 impl Group {
-    /// Sets the memory budgets for lagging peers, and whether the feature level allows progress messages.
-    pub(crate) fn set_budgets(&mut self, tails: Tails, shares_progress: bool) {
+    /// Sets the memory budgets for lagging peers, the longest value, and whether the feature level allows progress
+    /// messages.
+    pub(crate) fn set_budgets(&mut self, tails: Tails, value_limit: usize, shares_progress: bool) {
         if let Machine::Data(store) = &mut self.replica.machine {
-            store.set_limits(Limits { overlay: tails.transfer, ..*store.limits() });
+            store.set_limits(Limits { overlay: tails.transfer, value: value_limit, ..*store.limits() });
             self.replica.broadcast.set_tails(tails);
             self.replica.shares_progress = shares_progress;
         }

@@ -11,11 +11,11 @@ use haystack_input::units::format_millis;
 use haystack_wire::address::{Address, DEFAULT_PORT};
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::directory::{
     AUTO_PARTITIONS, FOUNDERS_LIMIT, GROUPS_LIMIT, NAME_LIMIT, REPLICAS_LIMIT,
 };
 use haystack_wire::message::election::LEASE_MAX;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
 use super::dns::{self, Answers, is_name};
@@ -176,7 +176,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
             super::memory::default_limit((host.memory)() / instance.map_or(1, |(_, count)| count));
     }
     if let Some(Size(limit)) = settings.value_limit {
-        check.range("value_limit", limit, 1, VALUE_LIMIT as u64, |n| Size(n).to_string());
+        check.range("value_limit", limit, 1, LARGE_VALUE_LIMIT as u64, |n| Size(n).to_string());
         node.value_limit = usize::try_from(limit).unwrap_or(usize::MAX);
     }
     node.links.congestion = check.parsed("congestion", settings.congestion.as_deref());

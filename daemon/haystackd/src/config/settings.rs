@@ -98,7 +98,7 @@ settings! {
     /// refused [default: about half of the RAM or cgroup limit, at most 4GiB]
     #[structopt(long, value_name = "SIZE")]
     memory_limit: Option<Size>,
-    /// Maximum value size [default: 1MiB]
+    /// Maximum value size, up to 64MiB [default: 16MiB]
     #[structopt(long, value_name = "SIZE")]
     value_limit: Option<Size>,
     /// Congestion control between nodes: `cubic` (loss-based, like TCP) or `model` (tolerates random loss) [default:

@@ -355,7 +355,7 @@ fn example_config_is_valid_and_shows_every_key_with_its_default() {
         (resolved.listen, node.advertise, limits, resolved.state_dir.clone(), logs)
     };
     assert_eq!(defaults(&full), defaults(&bare));
-    let most = Size(haystack_wire::message::client::VALUE_LIMIT as u64);
+    let most = Size(haystack_wire::message::large::LARGE_VALUE_LIMIT as u64);
     assert!(example.contains(&format!("up to {most}.")));
 }
 

@@ -15,13 +15,14 @@ use crate::mutation::mutated;
 const SIZE_PER_TAIL: u64 = 64;
 
 impl Worker {
-    /// Adapts every replica's budgets to its current size.
+    /// Adapts every replica's budgets to its current size and the feature level.
     pub(super) fn assign_budgets(&mut self) {
         let total = self.groups.values().map(Group::stored_bytes).sum();
+        let value_limit = self.config.value_limit_at(self.mode.level);
         for group in self.groups.values_mut() {
             let slots = group.slots().map_or(0, |slots| u64::from(slots.last.0 - slots.first.0) + 1);
             let tails = tails(&self.config, self.mode.level, slots, group.stored_bytes(), total);
-            group.set_budgets(tails, self.mode.level >= LEVEL_PROGRESS);
+            group.set_budgets(tails, value_limit, self.mode.level >= LEVEL_PROGRESS);
         }
     }
 

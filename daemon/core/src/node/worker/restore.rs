@@ -11,8 +11,10 @@ use crate::group::Group;
 use crate::store::Store;
 
 impl Worker {
-    pub(in crate::node) const fn set_mode(&mut self, mode: ClusterMode) {
-        self.mode = mode;
+    pub(in crate::node) fn set_mode(&mut self, mode: ClusterMode) {
+        if core::mem::replace(&mut self.mode, mode).level != mode.level {
+            self.assign_budgets();
+        }
     }
 
     /// Why this client's requests must be refused, if they must. During a restore, only the restoring client is served.

@@ -9,7 +9,7 @@ use haystack_core::group::{Image, Machine};
 use haystack_core::storage::{self, Contents, DATA, Disk as _, Error, IDENTITY};
 use haystack_core::store::Store;
 use haystack_wire::ids::{Ballot, ClusterId, HistoryId, LogIndex, NodeId};
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 
 use crate::advice::locate;
 use crate::error::Failure;
@@ -85,7 +85,7 @@ pub(super) fn read_all(
 
 /// A configuration that can replay any node's files.
 pub(super) fn config() -> Config {
-    Config { value_limit: VALUE_LIMIT, ..Config::new("", (Ipv4Addr::LOCALHOST, 0).into(), Vec::new()) }
+    Config { value_limit: LARGE_VALUE_LIMIT, ..Config::new("", (Ipv4Addr::LOCALHOST, 0).into(), Vec::new()) }
 }
 
 fn is_quarantined(name: &str) -> bool {
