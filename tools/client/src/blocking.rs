@@ -30,7 +30,9 @@ pub use answer::{CasOutcome, Deleted, Page, Resolved, StaleRead};
 
 /// A connection to a cluster, for one thread at a time. [`Client`](crate::Client) can be shared, and has more operations.
 ///
-/// Every call returns within [`Options::timeout`]. Each [`Error`] states whether the operation may have been applied.
+/// Every call returns within [`Options::timeout`], unless it is making progress with a long value.
+///
+/// Each [`Error`] states whether the operation may have been applied.
 /// If a write returns [`Error::Unknown`], determine its outcome with [`resolve`](Self::resolve).
 ///
 /// ```no_run

@@ -16,6 +16,7 @@ mod groups;
 mod large;
 mod operation;
 mod ops;
+mod oversized;
 mod participants;
 mod prepare;
 mod probes;
@@ -54,6 +55,7 @@ use download::Downloads;
 use finish::SavedFinishes;
 use groups::Group;
 use ops::{Key, Op, Ops, State};
+use oversized::Oversized;
 use selection::Selection;
 use servers::Server;
 use wheel::Wheel;
@@ -61,6 +63,7 @@ use wheel::Wheel;
 pub use config::{Config, Limits, OPERATIONS_LIMIT, Timeouts};
 pub use haystack_wire::message::download::DOWNLOAD_LIMIT;
 pub use operation::{AdminTarget, Answer, Completion, OpId, Operation};
+pub(crate) use oversized::check_large;
 pub use stats::{AnswerTime, Stats};
 
 use operation::{Control, Work, expected};
@@ -132,6 +135,7 @@ pub struct Client {
     restarted: BTreeMap<OpId, Key>,
     saved_finishes: SavedFinishes,
     downloads: Downloads,
+    oversized: Oversized,
     /// The operations that fence transactions in the background, by session and sequence number.
     fences: BTreeMap<(SessionId, u64), Key>,
     /// Until this time, transactions send no parallel `Prepare` calls, because some leader does not support them.
@@ -216,6 +220,7 @@ impl Client {
             restarted: BTreeMap::new(),
             saved_finishes: SavedFinishes::default(),
             downloads: Downloads::new(),
+            oversized: Oversized::default(),
             fences: BTreeMap::new(),
             old_leaders_until: now,
             next_sweep: None,
@@ -252,7 +257,9 @@ impl Client {
         via: u16,
         deadline: Instant,
     ) -> Result<OpId, Error> {
-        self.check(&operation)?;
+        if let Err(usage) = self.check(&operation) {
+            return self.submit_long_write(now, operation, usage, deadline);
+        }
         let mut op = Op::new(Work::User(operation), deadline, GroupId::DIRECTORY);
         op.turns = via.into();
         self.admit(now, op)
@@ -321,6 +328,9 @@ impl Client {
 
     /// Moves an operation's deadline to `now`. A transaction across partitions keeps its deadline.
     pub fn give_up(&mut self, now: Instant, id: OpId) {
+        for request in self.oversized.give_up(now, id) {
+            self.give_up(now, request);
+        }
         let key = self.restarted.get(&id).copied().unwrap_or(Key::of_id(id));
         if let Some(op) = self.ops.get_mut(key)
             && op.coordinator().is_none_or(|coordinator| coordinator.participants.is_none())
@@ -341,6 +351,7 @@ impl Client {
     pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
         self.endpoint.handle_datagram(now, from, datagram);
         self.handle_events(now);
+        self.advance_jobs(now);
         self.start_deferred(now);
     }
 
@@ -360,6 +371,7 @@ impl Client {
                 self.wake(now, key);
             }
         }
+        self.advance_jobs(now);
         self.request_pieces();
         self.start_deferred(now);
     }
@@ -433,6 +445,7 @@ impl Client {
         self.endpoint.set_keys(now, keys.clone())?;
         self.config.keys = keys;
         self.handle_events(now);
+        self.advance_jobs(now);
         Ok(())
     }
 

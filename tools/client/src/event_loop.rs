@@ -39,7 +39,8 @@ impl EventLoop {
     ) -> Result<Self, Error> {
         let clock = Clock::start();
         let sockets = Sockets::new(send_errors)?;
-        let client = Client::with_id(id, config, clock.now(), seeded_rng()?)?;
+        let mut client = Client::with_id(id, config, clock.now(), seeded_rng()?)?;
+        client.allow_large_writes();
         Ok(Self { client, clock, names, sockets })
     }
 

@@ -23,7 +23,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 
 use crate::blocking::{CasOutcome, Deleted, Page, StaleRead, answer, own};
-use crate::core::{AdminTarget, Answer, Operation, data};
+use crate::core::{AdminTarget, Answer, Operation, check_large, data};
 use crate::error::{Error, Ticket};
 use crate::options::Options;
 use shared::Shared;
@@ -227,10 +227,17 @@ impl Client {
     /// exceeds a limit, and the counter errors of [`incr`](Self::incr). These additional errors leave all keys
     /// unchanged.
     pub async fn txn(&self, txn: Txn) -> Result<TxnOutcome, ClientError> {
-        data::check(&txn.0, &self.shared.limits)?;
-        match self.call(Work::Data(data::Request::Transaction(txn.0))).await? {
-            Output::Data(data::Answer::Executed { at, verdict }) => TxnOutcome::new(at, verdict),
-            other => Err(ClientError::unexpected(other)),
+        let excess = data::check(&txn.0, &self.shared.limits).err();
+        if excess.is_some() {
+            check_large(&txn.0, &self.shared.limits)?;
+        }
+        match (self.call(Work::Data(data::Request::Transaction(txn.0))).await, excess) {
+            (Ok(Output::Data(data::Answer::Executed { at, verdict })), _) => TxnOutcome::new(at, verdict),
+            // The cluster has no large commits.
+            (Err(ClientError::Request(error)), Some(excess)) if error == excess.into_error() => {
+                Err(excess.into())
+            }
+            (other, _) => Err(ClientError::unexpected(other?)),
         }
     }
 

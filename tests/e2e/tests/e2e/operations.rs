@@ -4,6 +4,7 @@ mod api;
 mod examples;
 mod faults;
 mod handle;
+mod long_values;
 mod rights;
 
 use std::time::Duration;

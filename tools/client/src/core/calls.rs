@@ -1,6 +1,5 @@
 //! Routes, encodes and completes the calls and queries of feature level 3.
 
-use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +27,7 @@ use super::forward::{Forward, answer_in};
 use super::large::{LargeStep, Run};
 use super::operation::Work;
 use super::ops::{Bound, Key, Op, State};
+use super::oversized::check_edits;
 use super::participants::{Part, Participants};
 use super::{Client, Limits, OpId};
 use crate::error::{Error, Ticket, Usage};
@@ -321,15 +321,20 @@ impl Client {
     /// # Errors
     /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
     /// errors are reported as [`Error::Io`] of kind `InvalidInput`.
-    pub fn submit_data(&mut self, now: Instant, request: Request, deadline: Instant) -> Result<OpId, Error> {
-        check(&request, &self.config.limits).map_err(|invalid| match invalid {
-            Invalid::Usage(usage) => usage.into(),
-            _ => Error::Io {
-                doing: "invalid request",
-                kind: io::ErrorKind::InvalidInput,
-                reason: invalid.to_string(),
-            },
-        })?;
+    pub fn submit_data(
+        &mut self,
+        now: Instant,
+        mut request: Request,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let checked = check(&request, &self.config.limits);
+        if let Request::Transaction(transaction) = &mut request
+            && self.oversized.is_allowed
+            && let Err(reason) = checked.and_then(|()| check_edits(transaction))
+        {
+            return self.submit_oversized(now, core::mem::take(transaction), false, reason, deadline);
+        }
+        checked.map_err(Invalid::into_error)?;
         let operation = |data| Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
         let commit = |transaction, options| {
             operation(Data::Transaction(Coordinator::new(transaction, options, Absences::new())))
@@ -518,7 +523,9 @@ impl Client {
 
     pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize) {
         self.held_bytes -= bytes;
-        self.data_completions.push_back(completion);
+        if let Some(completion) = self.oversized.intercept(completion) {
+            self.data_completions.push_back(completion);
+        }
     }
 
     /// Resends a group's long polls soon, because its former leader may never answer them. Skips the operation whose

@@ -20,8 +20,8 @@ use haystack_wire::ids::{GroupId, SessionId, Slot, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{
-    Call, Decision, Failure, Observed, Query, Response, Test, Transaction, TransactionId, UNCOMMITTED,
-    Verdict, Wanted,
+    Call, Decision, Failure, Observed, Query, Response, TRANSACTION_BYTES_MAX, Test, Transaction,
+    TransactionId, UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Receipt;
@@ -133,6 +133,21 @@ impl Coordinator {
 
     pub(super) const fn is_reading(&self) -> bool {
         matches!(self.phase, Phase::Reading(_))
+    }
+
+    /// Whether the transaction has changed nothing because its data exceeds a log entry, and has no option that a large
+    /// commit lacks. A read has already tried to download its values.
+    fn may_succeed_as_large(&self, outcome: &Result<Answer, Error>) -> bool {
+        let is_too_large = match outcome {
+            Ok(Answer::Executed { verdict, .. }) => matches!(verdict, Verdict::Failed(Failure::TooLarge)),
+            Err(Error::Refused(Refusal::TooLarge { limit })) => *limit == TRANSACTION_BYTES_MAX as u64,
+            _ => false,
+        };
+        is_too_large
+            && !self.is_reading()
+            && self.receipts.is_none()
+            && self.absences.is_empty()
+            && self.options == CommitOptions::default()
     }
 
     /// The key by which the transaction's ticket is routed to its home partition.
@@ -463,7 +478,7 @@ impl Client {
         mut op: Op,
         mut outcome: Result<Answer, Error>,
     ) {
-        let Op { group, session, bytes, bound, .. } = op;
+        let Op { group, session, bytes, bound, deadline, .. } = op;
         let may_be_appended = op.may_be_appended();
         let Some(coordinator) = op.coordinator() else { return };
         self.participating -= coordinator.participant_count;
@@ -495,7 +510,13 @@ impl Client {
             }
         }
         let is_unknown = matches!(outcome, Err(Error::Unknown(_)));
-        self.hand_back(Completion { op: coordinator.id.unwrap_or(key.id()), outcome, group, session }, bytes);
+        let id = coordinator.id.unwrap_or(key.id());
+        if self.oversized.is_allowed && coordinator.may_succeed_as_large(&outcome) {
+            let transaction = core::mem::take(&mut coordinator.transaction);
+            self.start_job(now, id, transaction, (false, bytes), outcome, deadline);
+        } else {
+            self.hand_back(Completion { op: id, outcome, group, session }, bytes);
+        }
         if let Some((session, seq)) = session {
             self.stats.unknown += u64::from(is_unknown);
             self.settle(now, session, seq, is_unknown);

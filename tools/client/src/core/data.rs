@@ -16,6 +16,7 @@ mod token;
 mod watcher;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,7 +34,7 @@ use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use thiserror::Error;
 
 use super::{Limits, OpId};
-use crate::error::{Error, Ticket, Usage};
+use crate::error::{Error, Ticket, Usage, level_advice};
 
 pub use backup::{Backup, BackupError, BackupOutput};
 pub use lease::{LEASE_TTL_MIN, Lease, LeaseState};
@@ -50,7 +51,8 @@ pub(super) const EXECUTE_OVERHEAD: usize = 64;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Request {
-    /// Runs a transaction at most once, in one partition or across several. Answered by [`Answer::Executed`].
+    /// Runs a transaction at most once, in one partition or across several. Answered by [`Answer::Executed`]. See also
+    /// [`Client::allow_large_writes`](super::Client::allow_large_writes).
     Transaction(Transaction),
     /// Settles a transaction or a plain write whose outcome is unknown. Answered by [`Answer::Executed`],
     /// [`Answer::NeverApplies`] or [`Answer::Expired`]. A forwarded command that applied gives [`Answer::Forwarded`].
@@ -171,7 +173,7 @@ pub enum Invalid {
     #[error(transparent)]
     Usage(#[from] Usage),
     /// The transaction has too many conditions and operations.
-    #[error("the transaction has {count} conditions and operations; the maximum is {limit}")]
+    #[error("the transaction has {count} conditions and operations; the maximum is {limit}{}", level_advice(*.limit <= OPERATIONS_MAX))]
     TooManyOperations {
         /// The number of conditions and operations, counting both branches.
         count: usize,
@@ -179,7 +181,7 @@ pub enum Invalid {
         limit: usize,
     },
     /// The transaction's keys and values are too large together.
-    #[error("the transaction has {bytes} bytes; the maximum is {limit}")]
+    #[error("the transaction has {bytes} bytes; the maximum is {limit}{}", level_advice(*.limit == TRANSACTION_BYTES_MAX - EXECUTE_OVERHEAD))]
     TooLarge {
         /// The transaction's encoded length in bytes.
         bytes: usize,
@@ -205,13 +207,26 @@ pub enum Invalid {
         limit: usize,
     },
     /// A transaction or query has too many distinct keys.
-    #[error("the request has {count} keys; the maximum is {limit}: split it")]
+    #[error("the request has {count} keys; the maximum is {limit}: split it{}", level_advice(true))]
     TooManyKeys {
         /// The number of keys.
         count: usize,
         /// The maximum number of keys.
         limit: usize,
     },
+}
+
+impl Invalid {
+    pub(crate) fn into_error(self) -> Error {
+        match self {
+            Self::Usage(usage) => usage.into(),
+            _ => Error::Io {
+                doing: "invalid request",
+                kind: io::ErrorKind::InvalidInput,
+                reason: self.to_string(),
+            },
+        }
+    }
 }
 
 /// Checks a transaction against the limits of one log entry, as far as the client can know them.

@@ -8,6 +8,7 @@ use haystack_wire::message::data::{Failure, TRANSACTION_BYTES_MAX};
 use haystack_wire::message::rows::Type;
 use thiserror::Error;
 
+use crate::core::DOWNLOAD_LIMIT;
 use crate::core::data::{Invalid, TaskError};
 use crate::error::{Error, Ticket};
 
@@ -52,8 +53,8 @@ pub enum ClientError {
     },
     /// The values that a transaction reads and writes are too large together. Nothing was changed.
     #[error(
-        "the transaction reads and writes more than {TRANSACTION_BYTES_MAX} bytes: split it, or compare versions \
-         instead of values"
+        "the transaction reads more than {DOWNLOAD_LIMIT} bytes, or reads and writes more than \
+         {TRANSACTION_BYTES_MAX} before `haystackctl upgrade finalize`: split it, or compare versions instead of values"
     )]
     TooLarge,
     /// The call's timeout passed while it waited for earlier calls of this client. It was not sent.

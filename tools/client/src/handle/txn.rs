@@ -12,7 +12,9 @@ use super::{ClientError, own};
 /// A transaction: conditions, the operations to run if all of them hold, and those to run otherwise.
 ///
 /// It is atomic and strictly serializable, also across partitions. Each operation sees the earlier ones. A transaction
-/// has at most 100,000 conditions and operations on 32,000 keys, and reads and writes at most 3.5 MiB.
+/// has at most 1,000,000 operations, writes 129 MiB and reads 256 MiB. One with over 100,000 conditions and operations,
+/// 32,000 keys, 3.5 MiB or a value over 1.5 MiB is *large*. It needs feature level 5 and the rights to read and to write,
+/// and [`resolve`](super::Client::resolve) reports it without results.
 ///
 /// ```
 /// use haystack_client::{Condition, Op, Txn};
@@ -246,7 +248,7 @@ pub struct TxnOutcome {
     /// One result per operation of the branch that ran.
     pub results: Vec<OpResult>,
     /// The log position at which the transaction was decided. If all its keys are in one partition, this is also the
-    /// version of the values that it wrote.
+    /// version of the values that it wrote, unless it is [large](Txn) and wrote several.
     pub at: Version,
 }
 

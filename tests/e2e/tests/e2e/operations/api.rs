@@ -90,14 +90,8 @@ fn transaction_runs_the_matching_branch_and_writes_nothing_if_an_operation_fails
         with_write(Op::get([0; 70_000])),
         ClientError::Request(Error::Usage(Usage::KeyTooLong { .. }))
     ));
-    let too_many = client.txn((0..100_001).map(|_| Op::put(d, "lost")).collect()).unwrap_err();
-    assert!(too_many.to_string().contains("the maximum is 100000"), "{too_many}");
-    for key in [a, b, c] {
-        client.put(key, vec![b'x'; 1_000_000]).unwrap();
-    }
-    let too_large = client
-        .txn([Op::put(d, "lost"), Op::get(a), Op::get(b), Op::get(c), Op::get(a)].into_iter().collect());
-    assert_eq!(too_large, Err(ClientError::TooLarge));
+    let too_many = client.txn(std::iter::repeat_n(Op::put(d, "lost"), 1_000_001).collect()).unwrap_err();
+    assert!(too_many.to_string().contains("the maximum is 1000000"), "{too_many}");
     assert_eq!(value(&client, d), None);
     assert!(client.txn(Txn::new()).unwrap().succeeded);
 }

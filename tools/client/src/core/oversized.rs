@@ -1,0 +1,448 @@
+//! Runs writes and transactions that exceed one log entry (docs/internals/large-commits.md#native-writes).
+//!
+//! A large commit can only test versions and apply changes. So the client reads the keys, evaluates the transaction
+//! itself, and commits the changes if no key has changed since. Otherwise it starts again. The commit holds all locks at
+//! once, so the reads need not be from one instant.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::{GroupId, SessionId, Version};
+use haystack_wire::message::client::{Effect, Expect, Refusal, Versioned, Write};
+use haystack_wire::message::data::{
+    self as wire, Action, Change, Condition, Expiry, Item, Observed, Query, Response, Test, Transaction,
+    UNCOMMITTED, Verdict, Wanted,
+};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::download::LONG_VALUE;
+use haystack_wire::message::large::LARGE_ROW_LIMIT;
+use haystack_wire::message::rows::{EDITED_ROWS_MAX, ROW_BYTES_MAX};
+use haystack_wire::slot::slot_of;
+
+use super::calls::Data;
+use super::coordinator::{TOO_LARGE, distinct_keys};
+use super::data::{self, Answer, Completion, Invalid, LargeCommit};
+use super::large::Run;
+use super::operation::{Operation, Work};
+use super::ops::Op;
+use super::{Client, DOWNLOAD_LIMIT, Limits, OpId};
+use crate::error::{Error, Usage};
+
+/// The most conditions of a transaction, and likewise the most operations.
+const OPERATIONS_MAX: usize = 1_000_000;
+/// The most bytes of keys and values in a transaction's operations: 128 MiB, and room for the keys of two longest values.
+const BYTES_MAX: usize = 129 << 20;
+/// The most keys, and the most bytes of keys, in one read. A leader serves nobody else meanwhile.
+const READ_KEYS_MAX: usize = 2048;
+const READ_BYTES_MAX: usize = 256 << 10;
+/// The most reads of one transaction in flight.
+const READS_MAX: usize = 4;
+
+#[derive(Debug, Default)]
+pub(super) struct Oversized {
+    /// See [`Client::allow_large_writes`].
+    pub(super) is_allowed: bool,
+    /// By the ID that the caller knows.
+    jobs: BTreeMap<OpId, Job>,
+    /// The requests in flight, each with its job and the positions of the keys that it reads.
+    requests: BTreeMap<OpId, (OpId, Range<usize>)>,
+    ended: VecDeque<Completion>,
+}
+
+impl Oversized {
+    /// Takes the completion of a job's request, and returns any other.
+    #[inline]
+    pub(super) fn intercept(&mut self, completion: Completion) -> Option<Completion> {
+        if self.requests.is_empty() || !self.requests.contains_key(&completion.op) {
+            return Some(completion);
+        }
+        self.ended.push_back(completion);
+        None
+    }
+
+    /// Keeps a job from sending further requests, and returns those in flight.
+    pub(super) fn give_up(&mut self, now: Instant, id: OpId) -> Vec<OpId> {
+        let Some(job) = self.jobs.get_mut(&id) else { return Vec::new() };
+        (job.deadline, job.patience) = (now, Duration::ZERO);
+        self.requests.iter().filter(|(_, (job, _))| *job == id).map(|(request, _)| *request).collect()
+    }
+}
+
+#[derive(Debug)]
+struct Job {
+    transaction: Transaction,
+    /// Whether the caller has submitted an [`Operation`], which is not answered like a transaction.
+    is_plain: bool,
+    /// The keys to read, in the order of their slots.
+    keys: Vec<Wanted>,
+    /// The job's share of [`Client::held_bytes`].
+    bytes: usize,
+    /// The time for each request.
+    patience: Duration,
+    /// No try begins after this.
+    deadline: Instant,
+    /// The outcome in a cluster without large commits.
+    refusal: Result<Answer, Error>,
+    current: Try,
+}
+
+#[derive(Debug, Default)]
+struct Try {
+    /// The number of keys for which reads were sent.
+    requested: usize,
+    reads: usize,
+    in_flight: usize,
+    items: BTreeMap<Bytes, Item>,
+    collections: BTreeSet<Bytes>,
+    item_bytes: usize,
+    read_at: Option<Version>,
+    /// The verdict, and whether it has changes, once the commit is sent.
+    committing: Option<(Verdict, bool)>,
+    failure: Option<Result<Answer, Error>>,
+    must_repeat: bool,
+    group: Option<GroupId>,
+    session: Option<(SessionId, u64)>,
+}
+
+enum Next {
+    Wait,
+    /// Reads the keys at these positions.
+    Read(Range<usize>),
+    Commit(LargeCommit),
+    End(Result<Answer, Error>),
+}
+
+impl Job {
+    fn next(&mut self, now: Instant, map: Option<&PartitionMap>) -> Next {
+        let current = &mut self.current;
+        let is_reading =
+            current.failure.is_none() && !current.must_repeat && current.requested < self.keys.len();
+        if is_reading && current.in_flight < READS_MAX {
+            let range = current.requested..current.requested + read_len(&self.keys[current.requested..], map);
+            (current.requested, current.reads) = (range.end, current.reads + 1);
+            return Next::Read(range);
+        }
+        if current.in_flight > 0 {
+            Next::Wait
+        } else if let Some(outcome) = current.failure.take() {
+            Next::End(outcome)
+        } else if !current.must_repeat {
+            self.evaluate()
+        } else if now < self.deadline {
+            self.current = Try::default();
+            self.next(now, map)
+        } else {
+            Next::End(Err(Error::Refused(Refusal::Overloaded)))
+        }
+    }
+
+    fn evaluate(&mut self) -> Next {
+        let Try { items, collections, reads, read_at, .. } = &self.current;
+        let (verdict, changes) = self
+            .transaction
+            .evaluate_typed(|key, _| items.get(key).cloned(), |key| collections.contains(key));
+        let mut then: Vec<_> = changes
+            .into_iter()
+            .map(|(key, change)| wire::Op { key: key.clone(), action: action(change) })
+            .collect();
+        if matches!(verdict, Verdict::Then(_)) && self.transaction.post().is_some() {
+            then.extend(self.transaction.then.last().cloned());
+        }
+        // One read is atomic by itself. Several need a commit to show that they held at one instant.
+        if then.is_empty() && *reads <= 1 {
+            return Next::End(Ok(Answer::Executed { at: read_at.unwrap_or(UNCOMMITTED), verdict }));
+        }
+        let unchanged = |Wanted { key, .. }: &Wanted| Condition {
+            key: key.clone(),
+            test: items.get(key).map_or(Test::Absent, |item| Test::Version(item.version)),
+        };
+        let conditions = self.keys.iter().map(unchanged).collect();
+        self.current.committing = Some((verdict, !then.is_empty()));
+        let transaction = Transaction { conditions, then, otherwise: Vec::new() };
+        Next::Commit(LargeCommit { transaction, ..LargeCommit::default() })
+    }
+
+    /// Handles a request's completion. Returns the job's outcome if its commit has been applied.
+    fn handle(&mut self, completion: Completion, range: Range<usize>) -> Option<Answer> {
+        let current = &mut self.current;
+        current.in_flight -= 1;
+        (current.group, current.session) = (Some(completion.group), completion.session);
+        let failure = match (completion.outcome, current.committing.take()) {
+            (Ok(Answer::Executed { at, verdict: Verdict::Then(_) }), Some((verdict, _))) => {
+                return Some(Answer::Executed { at, verdict });
+            }
+            (Ok(Answer::Executed { .. }), Some(_)) | (Err(Error::Usage(Usage::NoPartition { .. })), None) => {
+                current.must_repeat = true;
+                return None;
+            }
+            (Ok(Answer::Response(response)), None) => {
+                current.store(&self.keys[range], completion.group, response).err()?
+            }
+            (Ok(other), _) => Err(Error::Protocol(format!("{other:?}"))),
+            (Err(Error::Refused(Refusal::Malformed)), _) => self.refusal.clone(),
+            // A commit without changes has no effect, whether it applies or not.
+            (Err(error), Some((_, false))) if !error.is_definite() => Err(Error::NeverApplied),
+            // Resolving the ticket would claim that the conditions held.
+            (Err(error @ Error::Unknown(_)), Some((Verdict::Otherwise(_), _))) => Err(Error::Io {
+                doing: "running the `otherwise` operations of a large transaction",
+                kind: io::ErrorKind::TimedOut,
+                reason: error.to_string(),
+            }),
+            // A read has changed nothing.
+            (Err(Error::Timeout(wait)), None) => Err(Error::Unreachable(wait)),
+            (Err(error), _) => Err(error),
+        };
+        current.failure.get_or_insert(failure);
+        None
+    }
+}
+
+impl Try {
+    /// Stores the answer to a read of `wanted`. The error is the job's outcome.
+    fn store(
+        &mut self,
+        wanted: &[Wanted],
+        group: GroupId,
+        response: Response,
+    ) -> Result<(), Result<Answer, Error>> {
+        let (index, keys, excerpts) = match response {
+            Response::Observed { at, keys } if keys.len() == wanted.len() => (at, keys, Vec::new()),
+            Response::Fetched { at, keys, excerpts } if keys.len() == wanted.len() => (at, keys, excerpts),
+            Response::TooLarge => return Err(Ok(TOO_LARGE)),
+            _ => return Err(Err(Error::Protocol("the answer does not match its read".into()))),
+        };
+        self.read_at = Some(Version { group, index });
+        self.collections
+            .extend(excerpts.iter().filter_map(|it| Some(wanted.get(it.key as usize)?.key.clone())));
+        for (Wanted { key, .. }, observed) in wanted.iter().zip(keys) {
+            if let Observed::Present(item) = observed {
+                self.item_bytes += item.value.len();
+                self.items.insert(key.clone(), item);
+            }
+        }
+        if self.item_bytes > DOWNLOAD_LIMIT { Err(Ok(TOO_LARGE)) } else { Ok(()) }
+    }
+}
+
+/// How many of the first keys one read takes. Without a map, only a slot is known to lie in one partition.
+fn read_len(keys: &[Wanted], map: Option<&PartitionMap>) -> usize {
+    let slot = slot_of(&keys[0].key);
+    let last = map.and_then(|map| map.partition_of(slot)).map_or(slot, |partition| partition.slots().last);
+    let mut bytes = 0;
+    let fitting = keys.iter().take(READ_KEYS_MAX).take_while(|wanted| {
+        bytes += wanted.key.len();
+        bytes <= READ_BYTES_MAX && slot_of(&wanted.key) <= last
+    });
+    fitting.count().max(1)
+}
+
+fn action(change: Change) -> Action {
+    match change {
+        Change::Put { value, expiry } => Action::Put { value, expiry },
+        Change::Expire(expiry) => Action::Expire(expiry),
+        Change::Delete => Action::Delete,
+        Change::Edit(edit) => Action::Edit(edit),
+        Change::Touch(expiry) => Action::Touch(expiry),
+    }
+}
+
+fn transaction_of(write: Write) -> Transaction {
+    let put = |key, value| Transaction::single(key, Action::Put { value, expiry: Expiry::Never });
+    match write {
+        Write::Put { key, value } => put(key, value),
+        Write::Delete { key } => Transaction::single(key, Action::Delete),
+        Write::Cas { key, expect, value } => {
+            let test = match expect {
+                Expect::Absent => Test::Absent,
+                Expect::Value(value) => Test::Value(value),
+                Expect::Version(version) => Test::Version(version),
+            };
+            let conditions = vec![Condition { key: key.clone(), test }];
+            let otherwise = vec![wire::Op { key: key.clone(), action: Action::Get }];
+            Transaction { conditions, otherwise, ..put(key, value) }
+        }
+    }
+}
+
+/// The inverse of [`transaction_of`], for answers.
+fn plain_answer(answer: Answer) -> Result<super::Answer, Error> {
+    match answer {
+        Answer::Executed { at, verdict: Verdict::Then(_) } => {
+            Ok(super::Answer::Applied { at, effect: Effect::Written })
+        }
+        Answer::Executed { at, verdict: Verdict::Otherwise(ref results) }
+            if let [wire::OpResult::Got(item)] = &results[..] =>
+        {
+            let actual = item.clone().map(|Item { value, version, .. }| Versioned { value, version });
+            Ok(super::Answer::Applied { at, effect: Effect::Mismatch { actual } })
+        }
+        _ => Err(Error::Refused(LONG_VALUE)),
+    }
+}
+
+fn check_rows(transaction: &Transaction, limit: usize) -> Result<(), Usage> {
+    for op in transaction.ops() {
+        if let Action::Edit(edit) = &op.action
+            && let Some(bytes) = edit.rows.iter().filter_map(|row| Some(row.value.as_ref()?.len())).max()
+            && bytes > limit
+        {
+            return Err(Usage::ValueTooLong { bytes, limit });
+        }
+    }
+    Ok(())
+}
+
+/// Checks that one log entry can hold a transaction's edits.
+pub(super) fn check_edits(transaction: &Transaction) -> Result<(), Invalid> {
+    match transaction.ops().map(|op| op.action.edited_rows()).sum() {
+        0 => Ok(()),
+        count if count > EDITED_ROWS_MAX => Err(Invalid::TooManyOperations { count, limit: EDITED_ROWS_MAX }),
+        _ => Ok(check_rows(transaction, ROW_BYTES_MAX)?),
+    }
+}
+
+/// Checks a transaction against the limits of large commits.
+pub(crate) fn check_large(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
+    data::check_items(transaction, limits)?;
+    check_rows(transaction, LARGE_ROW_LIMIT)?;
+    let count = transaction.conditions.len().max(transaction.then.len() + transaction.otherwise.len());
+    if count > OPERATIONS_MAX {
+        return Err(Invalid::TooManyOperations { count, limit: OPERATIONS_MAX });
+    }
+    let size = |wire::Op { key, action }: &wire::Op| match action {
+        Action::Put { value, .. } => key.len() + value.len(),
+        _ => key.len() + action.encoded_len(),
+    };
+    let bytes = transaction.ops().map(size).sum();
+    if bytes > BYTES_MAX { Err(Invalid::TooLarge { bytes, limit: BYTES_MAX }) } else { Ok(()) }
+}
+
+impl Client {
+    /// Makes writes and [transactions](data::Request::Transaction) that exceed one log entry run as large commits, instead of
+    /// failing. [`Connection`](crate::Connection) and [`Client`](crate::Client) do this.
+    pub const fn allow_large_writes(&mut self) {
+        self.oversized.is_allowed = true;
+    }
+
+    /// Begins an operation that has failed its check, if a large commit can run it.
+    #[cold]
+    pub(super) fn submit_long_write(
+        &mut self,
+        now: Instant,
+        operation: Operation,
+        usage: Usage,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
+            return Err(usage.into());
+        };
+        self.submit_oversized(now, transaction_of(write), true, usage.into(), deadline)
+    }
+
+    /// Begins a transaction that one log entry cannot hold, for the given reason.
+    #[cold]
+    pub(super) fn submit_oversized(
+        &mut self,
+        now: Instant,
+        transaction: Transaction,
+        is_plain: bool,
+        reason: Invalid,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        check_large(&transaction, &self.config.limits).map_err(Invalid::into_error)?;
+        // A placeholder gives the job its ID, and counts it against the limits.
+        let mut placeholder = Op::new(
+            Work::Data(Box::new(Data::Query(Query::Observe { keys: Vec::new() }))),
+            deadline,
+            GroupId::DIRECTORY,
+        );
+        let bytes = transaction.encoded_len();
+        placeholder.bytes = bytes;
+        let key = self.register(placeholder)?;
+        self.take(key);
+        self.start_job(now, key.id(), transaction, (is_plain, bytes), Err(reason.into_error()), deadline);
+        self.advance_jobs(now);
+        Ok(key.id())
+    }
+
+    /// Begins the job for an operation that is counted against the limits, with its size in `bytes`.
+    pub(super) fn start_job(
+        &mut self,
+        now: Instant,
+        id: OpId,
+        transaction: Transaction,
+        (is_plain, bytes): (bool, usize),
+        refusal: Result<Answer, Error>,
+        deadline: Instant,
+    ) {
+        // A plain PUT returns nothing of what it replaces.
+        let is_blind = is_plain && transaction.conditions.is_empty();
+        let mut keys = if is_blind { Vec::new() } else { distinct_keys(&transaction) };
+        keys.sort_by_cached_key(|wanted| slot_of(&wanted.key));
+        let (patience, current) = (deadline.saturating_since(now), Try::default());
+        self.oversized
+            .jobs
+            .insert(id, Job { transaction, is_plain, keys, bytes, patience, deadline, refusal, current });
+        self.drive_job(now, id);
+    }
+
+    /// Passes the completed requests to their jobs. This is not done on completion, which happens in the middle of
+    /// other work.
+    #[inline]
+    pub(super) fn advance_jobs(&mut self, now: Instant) {
+        while !self.oversized.ended.is_empty() {
+            self.advance_job(now);
+        }
+    }
+
+    #[cold]
+    fn advance_job(&mut self, now: Instant) {
+        let Some(completion) = self.oversized.ended.pop_front() else { return };
+        let Some((id, range)) = self.oversized.requests.remove(&completion.op) else { return };
+        match self.oversized.jobs.get_mut(&id).and_then(|job| job.handle(completion, range)) {
+            Some(answer) => self.end_job(id, Ok(answer)),
+            None => self.drive_job(now, id),
+        }
+    }
+
+    fn drive_job(&mut self, now: Instant, id: OpId) {
+        while let Some(job) = self.oversized.jobs.get_mut(&id) {
+            let (data, range) = match job.next(now, self.map.as_ref()) {
+                Next::Wait => return,
+                Next::End(outcome) => return self.end_job(id, outcome),
+                Next::Read(range) => {
+                    (Data::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() }), range)
+                }
+                Next::Commit(commit) => match Run::new(commit, self.part_size, job.patience) {
+                    Ok(run) => (Data::Large(Box::new(run)), 0..0),
+                    Err(error) => return self.end_job(id, Err(error)),
+                },
+            };
+            let deadline = now + job.patience;
+            job.current.in_flight += 1;
+            let mut op = Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
+            // The job has been counted against the limits.
+            op.bytes = 0;
+            let key = self.ops.insert(op);
+            self.oversized.requests.insert(key.id(), (id, range));
+            if deadline <= now { self.expire(now, key) } else { self.route(now, key) }
+        }
+    }
+
+    fn end_job(&mut self, op: OpId, outcome: Result<Answer, Error>) {
+        let Some(Job { is_plain, bytes, current, .. }) = self.oversized.jobs.remove(&op) else { return };
+        let (group, session) = (current.group.unwrap_or(GroupId::DIRECTORY), current.session);
+        if is_plain {
+            self.held_bytes -= bytes;
+            let outcome = outcome.and_then(plain_answer);
+            self.completions.push_back(super::Completion { op, outcome, attempts: 1, group, session });
+        } else {
+            self.hand_back(Completion { op, outcome, group, session }, bytes);
+        }
+    }
+}
