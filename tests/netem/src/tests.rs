@@ -1,8 +1,9 @@
-//! Real daemons on hosts with dead neighbors, several addresses, a firewall or no IPv6. These need network namespaces
-//! but no netem, so they run natively under `cargo test`.
+//! Real daemons on hosts with dead neighbors, several addresses, a firewall, small buffers or no IPv6. These need
+//! network namespaces but no netem, so they run natively under `cargo test`.
 
 mod addresses;
 mod advertised;
+mod buffers;
 mod dead_hosts;
 
 use std::process::Command;

@@ -1,0 +1,36 @@
+//! Bursts of long values, with the kernel's default limits on socket buffers.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
+use std::thread;
+
+use haystack_e2e::{Cluster, poll, ports};
+
+use super::isolated;
+use crate::network::run;
+
+const CONNECTIONS: usize = 50;
+const WRITES: usize = 4;
+
+#[test]
+fn fifty_connections_write_100_kb_values_without_an_error() {
+    isolated(|| {
+        run("ip", &["link", "set", "lo", "up"], "");
+        let (mut cluster, port) = (Cluster::unstarted(3, &["--partitions=4"]), ports::address());
+        cluster.add_flags("n1", &["--resp", &port]);
+        cluster.start_all();
+        cluster.until_logged("n1", "socket buffers are small");
+        let (port, value) = (&port, &"v".repeat(100_000));
+        let write = move |number: usize| {
+            let mut stream = BufReader::new(poll("the Redis port", || TcpStream::connect(port).ok()));
+            let command = format!("*3\r\n$3\r\nSET\r\n$3\r\n{number:03}\r\n${}\r\n{value}\r\n", value.len());
+            for _ in 0..WRITES {
+                stream.get_mut().write_all(command.as_bytes()).unwrap();
+                let mut reply = String::new();
+                stream.read_line(&mut reply).unwrap();
+                assert_eq!(reply, "+OK\r\n");
+            }
+        };
+        thread::scope(|scope| (0..CONNECTIONS).for_each(|number| drop(scope.spawn(move || write(number)))));
+    });
+}
