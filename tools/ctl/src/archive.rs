@@ -8,6 +8,7 @@ use std::io::{self, Read, Write};
 use bytes::{Buf as _, BufMut as _, Bytes};
 use haystack_client::{ClusterId, SlotRange};
 use haystack_wire::ids::{HistoryId, Slot};
+use haystack_wire::message::large::LARGE_ROW_LIMIT;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::SLOTS;
 use thiserror::Error;
@@ -23,12 +24,16 @@ const VERSION: u32 = 1;
 const PREAMBLE_BYTES: usize = MAGIC.len() + 4;
 /// A block of records is closed at this size.
 const BLOCK_BYTES: usize = 256 << 10;
-/// The maximum payload size of a block. It leaves room to append the largest possible record to an almost full block.
+/// The maximum payload size of an ordinary block.
 const PAYLOAD_MAX: usize = 4 << 20;
+/// The same after a [`LONG`] block. It leaves room to append the largest possible record to an almost full block.
+const LONG_PAYLOAD_MAX: usize = PAYLOAD_MAX + LARGE_ROW_LIMIT;
 
 const HEADER: u8 = 1;
 const RECORDS: u8 = 2;
 const TRAILER: u8 = 3;
+/// An empty block that announces a long one. Older releases report it as too new, but the long block as damage.
+const LONG: u8 = 4;
 
 /// Where and when a backup was taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,6 +173,15 @@ impl<W: Write> Writer<W> {
     }
 
     fn write_block(&mut self, kind: u8) -> io::Result<()> {
+        if self.pending.len() > PAYLOAD_MAX {
+            let long = std::mem::take(&mut self.pending);
+            self.write_pending(LONG)?;
+            self.pending = long;
+        }
+        self.write_pending(kind)
+    }
+
+    fn write_pending(&mut self, kind: u8) -> io::Result<()> {
         let mut prefix = [kind; 5];
         prefix[1..].copy_from_slice(&(self.pending.len() as u32).to_le_bytes());
         self.checksum = chain(self.checksum, &prefix, &self.pending);
@@ -300,10 +314,17 @@ impl<R: Read> Blocks<R> {
 
     /// The type and payload of the next block.
     fn next(&mut self) -> Result<(u8, Bytes), Defect> {
+        match self.next_within(PAYLOAD_MAX)? {
+            (LONG, payload) if payload.is_empty() => self.next_within(LONG_PAYLOAD_MAX),
+            block => Ok(block),
+        }
+    }
+
+    fn next_within(&mut self, limit: usize) -> Result<(u8, Bytes), Defect> {
         let start = self.offset;
         let prefix = self.read(5)?;
         let len = (&prefix[1..]).get_u32_le() as usize;
-        if len > PAYLOAD_MAX {
+        if len > limit {
             return Err(Defect::Damaged(start, "a block is too long"));
         }
         let payload = self.read(len)?;

@@ -22,14 +22,17 @@ use haystack_client::Version;
 use haystack_elements::{BASE64, Typed};
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
-use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
+use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::{Listed, TTL_MAX_MS};
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Number;
 
-/// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax.
-pub(crate) const LINE_LIMIT: usize = 6 * (KEY_LIMIT + VALUE_LIMIT) + 1024;
+/// The maximum line length in bytes: the longest key and value with every byte escaped, plus the JSON syntax. Unit
+/// tests have a lower one, which they can reach quickly.
+pub(crate) const LINE_LIMIT: usize =
+    if cfg!(test) { 4 << 20 } else { 6 * (KEY_LIMIT + LARGE_VALUE_LIMIT) + 1024 };
 
 /// Some editors start a file with this mark, which is not part of the first key.
 pub(crate) const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -90,7 +93,7 @@ impl Record {
     pub(crate) fn new(key: Bytes, value: Bytes) -> Result<Self, BadLine> {
         match (key.len(), value.len()) {
             (bytes, _) if bytes > KEY_LIMIT => Err(BadLine::Key(bytes)),
-            (_, bytes) if bytes > VALUE_LIMIT => Err(BadLine::Value(bytes)),
+            (_, bytes) if bytes > LARGE_VALUE_LIMIT => Err(BadLine::Value(bytes)),
             _ => Ok(Self::string(key, value)),
         }
     }
@@ -150,7 +153,7 @@ impl fmt::Display for BadLine {
                 write!(f, "the key has {bytes} bytes; the maximum is {KEY_LIMIT}")
             }
             Self::Value(bytes) => {
-                write!(f, "the value has {bytes} bytes; the maximum is {VALUE_LIMIT}")
+                write!(f, "the value has {bytes} bytes; the maximum is {LARGE_VALUE_LIMIT}")
             }
         }
     }

@@ -7,8 +7,8 @@ use haystack_wire::layout::names;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::{self, Id, Metadata};
-use haystack_wire::message::client::VALUE_LIMIT;
-use haystack_wire::message::rows::{End, ROW_BYTES_MAX, Row, Type};
+use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
+use haystack_wire::message::rows::{End, Row, Type};
 
 /// One element of a collection.
 #[derive(Clone, Debug, PartialEq)]
@@ -97,7 +97,7 @@ pub fn part_of(
                 Row { subkey: id.subkey(), value: stream::row_value(&words) }
             }
         };
-        for (bytes, limit) in [(longest, VALUE_LIMIT), (row.value.len(), ROW_BYTES_MAX)] {
+        for (bytes, limit) in [(longest, LARGE_VALUE_LIMIT), (row.value.len(), LARGE_ROW_LIMIT)] {
             if bytes > limit {
                 return Err(format!("element {} has {bytes} bytes; the maximum is {limit}", position + 1));
             }

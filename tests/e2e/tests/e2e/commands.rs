@@ -5,6 +5,7 @@ mod data;
 mod files;
 mod import;
 mod lock;
+mod long_values;
 mod restore;
 mod tokens;
 mod watch;

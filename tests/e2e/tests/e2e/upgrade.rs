@@ -180,6 +180,50 @@ fn old_programs_refuse_collections_instead_of_omitting_them() {
 
 #[test]
 #[ignore = "needs the earlier releases: run tests/upgrade"]
+fn old_programs_refuse_long_values_instead_of_truncating_them() {
+    let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
+    let (file, long) = (dir.path().join("backup").display().to_string(), "v".repeat(5 << 20));
+    let new = Ctl::new(binary("haystackctl"), &cluster);
+    new.ok("put short 1");
+    // One message could hold the shorter value, but the old programs cannot decode it.
+    for value in [&long[..2 << 20], &long] {
+        new.run("put long -", value, 0);
+        for old in [FIRST, SECOND, THIRD].map(|release| Ctl::new(release.binary("haystackctl"), &cluster)) {
+            for line in ["get long", "cas long --absent v", "dump"] {
+                assert!(!old.run(line, "", 3).contains("vv"), "{line}");
+            }
+            assert_eq!(old.ok("get short").trim(), "1");
+        }
+        let old = Ctl::new(THIRD.binary("haystackctl"), &cluster);
+        old.run("txn", r#"{"then": [{"op": "delete", "key": "short"}, {"op": "get", "key": "long"}]}"#, 3);
+        old.run(&format!("backup {file}"), "", 3);
+    }
+    new.ok(&format!("backup {file}"));
+    Ctl::new(THIRD.binary("haystackctl"), &cluster).run(&format!("backup --verify {file}"), "", 2);
+
+    let mut older = Cluster::bootstrap_keyed(THIRD.binary("haystackd"), 1, THIRD.flags);
+    let new = Ctl::new(binary("haystackctl"), &older);
+    let check_refusals = || {
+        for (line, input) in
+            [("put k -", &long[..(1 << 20) + 1]), ("put k -", &long), (&format!("restore {file}"), "")]
+        {
+            assert!(new.run(&format!("--json {line}"), input, 3).contains("upgrade finalize"), "{line}");
+        }
+    };
+    check_refusals();
+    older.use_haystackd(binary("haystackd"));
+    older.stop("n1");
+    older.start("n1");
+    check_refusals();
+    poll("the upgrade", || new.command("upgrade finalize").output().unwrap().status.success().then_some(()));
+    poll("the level to reach the leader", || {
+        feed(&mut new.command("put k -"), long.as_bytes()).status.success().then_some(())
+    });
+    assert!(new.ok("get k") == long);
+}
+
+#[test]
+#[ignore = "needs the earlier releases: run tests/upgrade"]
 fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;

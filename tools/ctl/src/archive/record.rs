@@ -3,7 +3,8 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::data::TTL_MAX_MS;
-use haystack_wire::message::rows::{METADATA_BYTES_MAX, ROW_BYTES_MAX, Row, SUBKEY_BYTES_MAX, Type};
+use haystack_wire::message::large::LARGE_ROW_LIMIT;
+use haystack_wire::message::rows::{METADATA_BYTES_MAX, Row, SUBKEY_BYTES_MAX, Type};
 
 use super::Defect;
 use crate::lines::Record;
@@ -87,7 +88,7 @@ fn decode_part(kind: Type, mut bytes: Bytes) -> Option<Part> {
     while !bytes.is_empty() {
         let (subkey_len, value_len) = (bytes.try_get_u16_le().ok()?, bytes.try_get_u32_le().ok()?);
         let subkey = take(&mut bytes, subkey_len.into(), SUBKEY_BYTES_MAX)?;
-        rows.push(Row { subkey, value: take(&mut bytes, value_len as usize, ROW_BYTES_MAX)? });
+        rows.push(Row { subkey, value: take(&mut bytes, value_len as usize, LARGE_ROW_LIMIT)? });
     }
     (is_last || !rows.is_empty()).then_some(Part { kind, metadata, offset, rows, is_last })
 }

@@ -150,9 +150,9 @@ fn writer_and_reader_reject_a_backup_that_does_not_cover_every_slot_exactly_once
 }
 
 #[test]
-fn maximum_size_records_round_trip_when_appended_to_an_almost_full_block() {
-    use haystack_wire::message::client::{KEY_LIMIT, VALUE_LIMIT};
-    let largest = record(&vec![1; KEY_LIMIT], &vec![2; VALUE_LIMIT]);
+fn long_records_round_trip_when_appended_to_an_almost_full_block() {
+    use haystack_wire::message::client::KEY_LIMIT;
+    let largest = record(&vec![1; KEY_LIMIT], &vec![2; PAYLOAD_MAX]);
     let records = [record(b"", &vec![0; BLOCK_BYTES - 10]), largest.clone(), largest];
     let (file, summary) = write(&records, ranges(1024)).unwrap();
     assert!(read(&file).unwrap() == (records.to_vec(), summary));

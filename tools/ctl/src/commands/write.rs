@@ -10,8 +10,8 @@ use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
     Resolution, Resolved, Ticket, TxnOutcome, Version, Versioned, Write,
 };
-use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::data::{Pattern, Transaction};
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
@@ -157,15 +157,15 @@ fn argument(value: &OsStr) -> Result<Bytes, Failure> {
     }
     let mut bytes = Vec::new();
     // Read one byte beyond the limit, so that an oversized value is refused instead of truncated.
-    let most = VALUE_LIMIT as u64 + 1;
+    let most = LARGE_VALUE_LIMIT as u64 + 1;
     std::io::stdin()
         .lock()
         .take(most)
         .read_to_end(&mut bytes)
         .map_err(|error| Failure::usage(format!("cannot read standard input: {error}")))?;
-    if bytes.len() > VALUE_LIMIT {
+    if bytes.len() > LARGE_VALUE_LIMIT {
         let message = format!(
-            "standard input exceeds the maximum value size of {VALUE_LIMIT} bytes: compress it, or split it across keys"
+            "standard input exceeds the maximum value size of {LARGE_VALUE_LIMIT} bytes: compress it, or split it across keys"
         );
         return Err(Failure::new(Exit::Refused, message));
     }

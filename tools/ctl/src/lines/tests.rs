@@ -83,8 +83,8 @@ fn malformed_or_ambiguous_lines_are_rejected() {
         assert!(bad(line).contains(word), "{line}: {}", bad(line));
     }
     assert_eq!(parse(&[b'k'; KEY_LIMIT + 1]), Err(BadLine::Key(KEY_LIMIT + 1)));
-    let long = [b"k\t", &vec![b'v'; VALUE_LIMIT + 1][..]].concat();
-    assert_eq!(parse(&long), Err(BadLine::Value(VALUE_LIMIT + 1)));
+    let long = Record::new("k".into(), vec![0; LARGE_VALUE_LIMIT + 1].into());
+    assert_eq!(long.err(), Some(BadLine::Value(LARGE_VALUE_LIMIT + 1)));
 }
 
 #[test]

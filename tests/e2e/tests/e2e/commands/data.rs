@@ -64,7 +64,11 @@ fn txn_help_example_runs_both_branches_and_rejected_transactions_change_nothing(
     let delete = json!({ "op": "delete", "key": "alice" });
     for (then, status, phrase) in [
         (vec![delete.clone(), json!({ "op": "incr", "key": "transfer/7" })], 3, "not a decimal"),
-        (vec![delete.clone(); 100_001], 3, "the maximum is 100000"),
+        (
+            vec![delete.clone(), json!({ "op": "delete", "key": "k".repeat(70_000) })],
+            3,
+            "the maximum is 65536",
+        ),
         (vec![delete, json!({ "op": "get", "kye": "bob" })], 2, "unknown field `kye`"),
     ] {
         let (_, said) = run(cluster, "txn", json!({ "then": then }).to_string(), status);

@@ -189,8 +189,19 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
 }
 
 #[test]
+fn long_values_and_elements_are_copied_and_verified() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    let long = "y".repeat(5 << 20);
+    redis.run(&format!("SET string {long} EX 900; RPUSH list a {long} b; HSET hash f {long}"));
+    import(&cluster, &redis.address, 0);
+    assert!(ok(&cluster, "get string") == long);
+    assert_eq!(ok(&cluster, "dump").matches(&long).count(), 3);
+}
+
+#[test]
 fn whatever_the_cluster_cannot_hold_is_reported() {
-    let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
+    let (cluster, mut redis) =
+        (Cluster::found(1, &["--partitions=4", "--value-limit=1MiB"]), Redis::start(&["--databases", "20"]));
     redis.run(
         "SETRANGE long 2000000 x; SET {haystack.db01.fa}k v; XGROUP CREATE jobs g 0 MKSTREAM; PFADD seen a",
     );

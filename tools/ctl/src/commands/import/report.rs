@@ -57,7 +57,7 @@ impl Cause {
             ),
             Self::TooLarge => (
                 "too_large",
-                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 1.5 MiB, or shorten the value",
+                "NOT copied: a value is too large. Raise `value_limit` on all nodes, to at most 64 MiB (1.5 MiB before `haystackctl upgrade finalize`), or shorten the value",
             ),
             Self::Module => (
                 "module_type",

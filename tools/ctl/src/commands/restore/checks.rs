@@ -96,7 +96,8 @@ impl Sizes {
         let (name, (longest, key)) = (&status.name, &self.longest);
         let limit = counter(status, "limits.value_bytes").filter(|limit| longest > limit)?;
         Some(format!(
-            "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes",
+            "the value of {} has {longest} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes. \
+             Below feature level 5, run `haystackctl upgrade finalize` first",
             output::quoted_key(key)
         ))
     }
