@@ -92,7 +92,7 @@ pub fn store(data: &[u8]) {
         index += 1;
     }
     if let Some(follower) = &follower {
-        assert_eq!(follower.scan(None, usize::MAX), leader.scan(None, usize::MAX));
+        assert_eq!(follower.keys().scan(None, usize::MAX), leader.keys().scan(None, usize::MAX));
         assert_eq!((follower.len(), follower.sessions()), (leader.len(), leader.sessions()));
     }
 }
