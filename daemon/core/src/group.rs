@@ -13,6 +13,7 @@ mod guards;
 mod image;
 mod inputs;
 mod lagging;
+mod large;
 mod machine;
 mod merged;
 mod outputs;
@@ -61,6 +62,7 @@ use crate::store::{Limits, Lookup, Remains, Store};
 use audit::Audit;
 use backups::Backups;
 use clock::Clock;
+use large::LargeCommits;
 use pacer::Pacer;
 use reconfiguration::Reconfiguration;
 use replica::Replica;
@@ -89,6 +91,7 @@ pub struct Group {
     clock: Clock,
     requests: Requests,
     resolver: Resolver,
+    large: LargeCommits,
     reconfiguration: Reconfiguration,
     splitter: Splitter,
     /// An announced view and its designated leader. The replica enters the view once it can do so in one short step.
@@ -158,6 +161,7 @@ impl Group {
             clock: Clock::new(now, None),
             requests: Requests::new(now, config.session_ttl),
             resolver: Resolver::default(),
+            large: LargeCommits::default(),
             reconfiguration: Reconfiguration::new(now),
             splitter: Splitter::new(config.split_step),
             deferred_view: None,

@@ -8,8 +8,9 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
-use haystack_wire::message::data::{Kind, Response};
+use haystack_wire::message::data::Kind;
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
+use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::time::earliest;
 
@@ -114,6 +115,9 @@ impl Group {
                 }
                 self.requests.on_query(cx, reply_to, id, query)
             }
+            RequestBody::Command(command) if LargeCall::matches(command) => {
+                self.large.on_call(cx, &mut self.requests, reply_to, id, command)
+            }
             RequestBody::Command(command) => {
                 self.requests.on_command(cx, reply_to, id, command, forgets_reply)
             }
@@ -148,6 +152,7 @@ impl Group {
     ) -> Handled {
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
         let action = match decode_whole(request, "backup request") {
+            Ok(request) if self.large.delays_backup(cx, &request) => Action::Refuse(Refusal::Overloaded),
             Ok(request) => self.backups.get_or_insert_default().step(cx, &mut self.transfer, &request),
             Err(_) => Action::Refuse(Refusal::Malformed),
         };
@@ -190,8 +195,12 @@ impl Group {
     }
 
     /// Handles another partition's response to an [`Out::Call`](super::Out::Call).
-    pub fn handle_response(&mut self, now: Instant, response: Response) {
-        if let Some(call) = self.resolver.handle_response(&self.replica, response) {
+    pub fn handle_response(&mut self, now: Instant, response: Outcome) {
+        if let Outcome::Large(reply) = response {
+            self.large.handle_reply(now, &reply);
+        } else if let Outcome::Response(response) = response
+            && let Some(call) = self.resolver.handle_response(&self.replica, *response)
+        {
             self.clock.propose_call(now, &mut self.replica, &call);
         }
     }
@@ -309,7 +318,7 @@ impl Group {
         if self.reconfiguration.change_view(
             now,
             &mut self.replica,
-            &self.splitter,
+            |replica| self.splitter.may_stop(now, replica) && self.large.allows_split(replica),
             (&self.transfer, &self.pacer),
             sink,
         ) && self.prepare_to_leave_view(now)
@@ -324,6 +333,9 @@ impl Group {
         }
         self.replica.flush(now);
         self.pump(now, sink);
+        if self.large.has_work(&self.replica) {
+            self.advance_large_commits(now, sink);
+        }
         self.with_requests(now, sink, Requests::expire_waits);
         if self.with_requests(now, sink, Requests::start_read_round) {
             self.pump(now, sink);
@@ -340,6 +352,13 @@ impl Group {
         }
     }
 
+    #[cold]
+    fn advance_large_commits(&mut self, now: Instant, sink: &mut Sink) {
+        self.large.advance(&mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink });
+        self.replica.broadcast.flush(now);
+        self.pump(now, sink);
+    }
+
     /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant, sink: &mut Sink) {
         self.review_backups(now, sink);
@@ -353,6 +372,9 @@ impl Group {
         self.clock.handle_timeout(now, &mut self.replica);
         let cx = &mut Context { now, replica: &mut self.replica, clock: &mut self.clock, sink };
         self.resolver.handle_timeout(cx);
+        if self.large.has_work(cx.replica) {
+            self.large.advance(cx);
+        }
     }
 
     /// When `handle_timeout` is due.
@@ -371,6 +393,7 @@ impl Group {
                     self.requests.poll_timeout(),
                     self.clock.poll_timeout(&self.replica),
                     self.resolver.poll_timeout(&self.replica),
+                    self.large.poll_timeout(&self.replica),
                 ])
             }),
         ]);

@@ -12,7 +12,6 @@ use super::clock::Clock;
 use super::context::Context;
 use super::prefetch::prefetch_entries;
 use super::replica::Applying;
-use super::resolver::Resolver;
 use super::{Group, Machine, Out, Sink, Trouble};
 use crate::broadcast;
 use crate::directory::machine::{DirectoryCommand, Rejection};
@@ -116,7 +115,7 @@ impl Group {
                 self.initial_map_proposed = false;
                 self.clock.handle_role_change();
                 self.backups.iter_mut().for_each(|backups| backups.handle_role_change());
-                self.resolver = Resolver::default();
+                (self.resolver, self.large) = Default::default();
             }
         }
     }

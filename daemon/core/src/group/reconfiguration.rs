@@ -15,7 +15,6 @@ use haystack_wire::time::earliest;
 
 use super::pacer::Pacer;
 use super::replica::Replica;
-use super::splitter::Splitter;
 use super::transfer::Transfer;
 use super::{Out, Sink};
 use crate::broadcast::Broadcast;
@@ -223,7 +222,7 @@ impl Reconfiguration {
         &mut self,
         now: Instant,
         replica: &mut Replica,
-        splitter: &Splitter,
+        may_split: impl FnOnce(&Replica) -> bool,
         copies: Copies<'_>,
         sink: &mut Sink,
     ) -> bool {
@@ -239,9 +238,9 @@ impl Reconfiguration {
         if replica.broadcast.stopped() {
             return true;
         }
-        if let Some(sign) = self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast, || {
-            splitter.may_stop(now, replica)
-        }) {
+        if let Some(sign) =
+            self.poll_stop_sign(now, current, replica.replicas(), &replica.broadcast, || may_split(replica))
+        {
             // This cannot fail: a leader can always append its first stop-sign, even to a full log.
             let _ = replica.broadcast.propose(Entry { kind: EntryKind::StopSign, body: encode_whole(&sign) });
         }

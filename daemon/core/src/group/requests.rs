@@ -11,6 +11,7 @@ use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
+use haystack_wire::message::large::LargeCall;
 use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_MAX_MS, TurnRequest};
 use haystack_wire::time::earliest;
 
@@ -30,6 +31,11 @@ use super::{Handled, Machine, ReplyTo, Sink};
 use crate::broadcast::ProposeError;
 use crate::mutation::mutated;
 use crate::store::{Admission, Admitted, Limits};
+
+/// A draining large commit may announce this many overdrafts of growth beyond the memory limit.
+const STAGING_OVERDRAFTS: u64 = 8;
+/// The bytes by which parts and their locks may exceed the memory limit. Enough to delete a million keys.
+const STAGING_BYTES_MAX: u64 = 256 << 20;
 
 /// Bytes by which a partition may grow. Negative if a node is over its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -463,6 +469,13 @@ impl Requests {
         let (limits, size) = (*store.limits(), store.bytes() + self.proposals.reserved_bytes());
         // Consumers may grow the state by half of the overdraft. The rest is left for transactions that do not grow it.
         let mut allowance = if is_draining { overdraft / 2 } else { 0 };
+        // A large commit stages what it adds before it frees what it removes.
+        if LargeCall::is_stage(command) {
+            if LargeCall::is_draining(command) {
+                allowance = overdraft.saturating_mul(STAGING_OVERDRAFTS).min(STAGING_BYTES_MAX);
+            }
+            overdraft = STAGING_BYTES_MAX;
+        }
         if is_disk_short {
             let grown = size.saturating_sub(*self.size_at_shortage.get_or_insert(size));
             allowance = allowance.saturating_sub(grown);

@@ -111,7 +111,7 @@ pub(super) struct Router {
     routes: BTreeMap<GroupId, NodeId>,
     relays: Relays,
     /// Responses to local groups' calls, queued until the node delivers them.
-    responses: Vec<(GroupId, Response)>,
+    responses: Vec<(GroupId, Outcome)>,
     budget: WorkBudget,
     latencies: Latencies,
     stats: Stats,
@@ -340,8 +340,10 @@ impl Router {
         match to {
             // Refusals are dropped, because the calling group retries on a timer.
             Requester::Client(LOCAL) => {
-                if let (Ok(group), Outcome::Response(response)) = (u32::try_from(reply.id), reply.outcome) {
-                    self.responses.push((GroupId(group), *response));
+                if let (Ok(group), outcome @ (Outcome::Response(_) | Outcome::Large(_))) =
+                    (u32::try_from(reply.id), reply.outcome)
+                {
+                    self.responses.push((GroupId(group), outcome));
                 }
             }
             Requester::Client(link) => transport.reply_to_client(link, &ServerMessage::Reply(reply)),
@@ -359,7 +361,7 @@ impl Router {
     }
 
     /// The next answer to a call of a local group.
-    pub(super) fn poll_response(&mut self) -> Option<(GroupId, Response)> {
+    pub(super) fn poll_response(&mut self) -> Option<(GroupId, Outcome)> {
         self.responses.pop()
     }
 

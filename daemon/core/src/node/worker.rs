@@ -37,10 +37,11 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query, Response};
+use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
+use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_BACKUP, LEVEL_DATA, LEVEL_LIMITS};
 use haystack_wire::message::memory::{MemoryReport, MemoryUsage};
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
@@ -219,7 +220,9 @@ impl Worker {
     /// started has already applied such calls, which proves `LEVEL_DATA` even if this node has not learned of that
     /// level yet.
     fn level_allows(&self, id: GroupId, command: &Bytes) -> bool {
-        if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command) {
+        if self.mode.level < LEVEL_FORWARDING && Envelope::has_receipts(command)
+            || self.mode.level < LEVEL_LARGE && LargeCall::matches(command)
+        {
             return !self.groups.get(&id).is_some_and(Group::leads);
         }
         if self.mode.level >= LEVEL_COLLECTIONS {
@@ -236,7 +239,7 @@ impl Worker {
     }
 
     /// Passes the answer to an [`Out::Call`] to the group that made it.
-    pub(super) fn handle_response(&mut self, now: Instant, id: GroupId, response: Response) {
+    pub(super) fn handle_response(&mut self, now: Instant, id: GroupId, response: Outcome) {
         if let Some(group) = self.groups.get_mut(&id) {
             group.handle_response(now, response);
             self.dirty.insert(id);

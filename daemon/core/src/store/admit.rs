@@ -3,6 +3,7 @@
 mod calls;
 mod claims;
 mod edits;
+mod large;
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
@@ -11,6 +12,7 @@ use haystack_wire::message::client::{
     BorrowedChange, BorrowedExpect, BorrowedWrite, Command, Outcome, Refusal, VALUE_LIMIT,
 };
 use haystack_wire::message::data::Kind;
+use haystack_wire::message::large::LargeCall;
 
 use super::keyspace::Keyspace;
 use super::limits::{Limits, RECORD_OVERHEAD, REPLY_OVERHEAD, SESSION_OVERHEAD};
@@ -80,6 +82,9 @@ impl Admitter<'_> {
         if let Some(write) = BorrowedWrite::of(command) {
             return self.admit_write(&write, pending);
         }
+        if LargeCall::matches(command) {
+            return self.admit_large(command, pending);
+        }
         if Kind::of(command) == Kind::Call {
             return self.admit_call(command, pending);
         }
@@ -97,6 +102,9 @@ impl Admitter<'_> {
                 self.check_sizes(&key, None)?;
                 // Check the slot first: a session opened in the key's new group is unknown here, but has not expired.
                 let slot = Some(self.keys.rows.owned_slot(&key)?);
+                if self.keys.large_commits().is_applying(&key, session, seq) {
+                    return Err(Refusal::Overloaded);
+                }
                 if let Some(outcome) = self.check_fence(session, seq)? {
                     return Ok(Admitted::Answer(outcome));
                 }

@@ -7,7 +7,7 @@
 mod rows;
 
 use super::frozen::{drop_saved, next_frozen};
-use super::layout::{Collection, CollectionId, holder, remaining_ms};
+use super::layout::{Collection, CollectionId, holder, is_large, remaining_ms};
 use super::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD, RECORD_OVERHEAD, REPLY_OVERHEAD};
 use super::records::Records;
 use super::sessions::{Session, Sessions, decisions_of, updates_of};
@@ -281,7 +281,8 @@ impl Backup {
             });
             buffer.spent +=
                 key.len() + item.as_ref().map_or(BYTES_PER_SKIP, |item| PAIR_OVERHEAD + item.value.len());
-            match lock.and_then(|row| Some((holder(&row)?, row.version))) {
+            // No large commit was decided and unfinished at the freeze, so its locks hide nothing.
+            match lock.filter(|row| !is_large(row.value)).and_then(|row| Some((holder(&row)?, row.version))) {
                 Some((transaction, version)) => {
                     page.locked.push(LockedKey {
                         transaction,

@@ -5,6 +5,8 @@ mod commit;
 mod expiry;
 mod participant;
 mod read;
+mod slice;
+mod stage;
 
 use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, Slot, Version};
@@ -13,6 +15,7 @@ use haystack_wire::message::data::{Change, Expiry, Feed, TransactionId};
 
 use super::collections::{Collections, Editor};
 use super::deadlines::{Deadlines, set_expiry};
+use super::large::LargeCommits;
 use super::layout::LockRow;
 use super::limits::RECORD_OVERHEAD;
 use super::locks::{Locker, Locks};
@@ -49,6 +52,10 @@ impl Keyspace {
 
     pub(super) const fn locks(&self) -> Locks<'_> {
         Locks(&self.rows)
+    }
+
+    pub(super) const fn large_commits(&self) -> LargeCommits<'_> {
+        LargeCommits(&self.rows)
     }
 
     pub(super) const fn deadlines(&self) -> Deadlines<'_> {

@@ -3,6 +3,7 @@
 use haystack_wire::codec::{Decode as _, Encode as _, Reader, put_varint, varint_len};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::TransactionId;
+use haystack_wire::message::large::LARGE_SEQ;
 use haystack_wire::message::rows::{Head, Index};
 use haystack_wire::slot::slot_of;
 use smallvec::SmallVec;
@@ -94,7 +95,16 @@ impl LockRow {
 }
 
 pub(super) fn holder(row: &Record<'_>) -> Option<TransactionId> {
-    TransactionId::decode(&mut Reader::new(row.value.get(16..)?)).ok()
+    decode_holder(row.value)
+}
+
+fn decode_holder(lock: &[u8]) -> Option<TransactionId> {
+    TransactionId::decode(&mut Reader::new(lock.get(16..)?)).ok()
+}
+
+/// Whether a large commit holds the lock.
+pub(super) fn is_large(lock: &[u8]) -> bool {
+    decode_holder(lock).is_some_and(|id| id.seq == LARGE_SEQ)
 }
 
 /// Bytes that a locked key's update may add.

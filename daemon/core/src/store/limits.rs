@@ -1,6 +1,7 @@
 //! The limits of admission, and what each element counts towards them.
 
 use haystack_wire::message::client::KEY_LIMIT;
+use haystack_wire::message::large::SLICE_WORK_MAX;
 
 use crate::mutation::Mutations;
 
@@ -42,6 +43,8 @@ pub struct Limits {
     pub overlay: u64,
     /// Whether the feeds of all partitions on the node exceed their budget, which leaves less room for posts.
     pub are_feeds_crowded: bool,
+    /// The size of the slices that this replica asks for as the home of a large commit. Tests use tiny ones.
+    pub slice_work: u32,
     /// Deliberate bugs for mutation testing. Empty in production.
     pub mutations: Mutations,
 }
@@ -57,6 +60,7 @@ impl Default for Limits {
             pinned: PINNED_LIMIT,
             are_feeds_crowded: false,
             overlay: 256 * 1024 * 1024,
+            slice_work: SLICE_WORK_MAX,
             mutations: Mutations::none(),
         }
     }

@@ -5,9 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::data::{Call, LEVEL_3_OPERATIONS_MAX, TransactionId, Update, Wanted};
+use haystack_wire::message::large::LARGE_SEQ;
 
 use super::deadlines::set_scheduled;
-use super::layout::{LockRow, holder, reserved};
+use super::large::LargeCommits;
+use super::layout::{LockRow, holder, is_large, reserved};
 use super::rows::Rows;
 use super::tables::{Table, leading_number};
 use crate::mutation::mutated;
@@ -35,11 +37,12 @@ impl Locks<'_> {
         self.0.row(Table::Locks, key).is_some_and(|row| row.version.index < end)
     }
 
-    /// The transactions whose lock timeout has passed at `time`, with their locked keys.
+    /// The transactions whose lock timeout has passed at `time`, with their locked keys. The home of a large commit
+    /// releases its locks instead, unless it has left some without parts.
     pub fn overdue_transactions(self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
         for row in self.0.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
-            if let Some(id) = holder(&row) {
+            if let Some(id) = holder(&row).filter(|id| !LargeCommits(self.0).has_parts(*id)) {
                 overdue.entry(id).or_default().push(row.share_key());
             }
         }
@@ -87,12 +90,25 @@ impl Locks<'_> {
 pub(super) struct Locker {
     /// The sum of the bytes that the locks reserve for their updates.
     reserved: u64,
+    /// The number of locks that large commits hold.
+    large: u64,
 }
 
 impl Locker {
     /// Takes over the locks of rows that are new, restored or divided.
     pub(super) fn of(rows: &Rows) -> Self {
-        Self { reserved: rows.table(Table::Locks).iter(None).map(|row| reserved(row.value)).sum() }
+        let mut locker = Self { reserved: 0, large: 0 };
+        rows.table(Table::Locks).iter(None).for_each(|row| locker.count(row.value));
+        locker
+    }
+
+    fn count(&mut self, lock: &[u8]) {
+        self.reserved += reserved(lock);
+        self.large += u64::from(is_large(lock));
+    }
+
+    pub(super) const fn large(&self) -> u64 {
+        self.large
     }
 
     pub(super) const fn reserved(&self) -> u64 {
@@ -103,13 +119,14 @@ impl Locker {
     pub(super) fn lock(&mut self, rows: &mut Rows, key: &[u8], lock: &LockRow) {
         set_scheduled(rows, key, false);
         rows.set_row(Table::Locks, key, Some(&lock.0));
-        self.reserved += reserved(&lock.0);
+        self.count(&lock.0);
     }
 
     /// Releases the transaction's lock on a key, and returns the log position at which it was taken.
     pub(super) fn unlock(&mut self, rows: &mut Rows, id: TransactionId, key: &[u8]) -> Option<Version> {
         let lock = Locks(rows).lock_of(id, key)?;
         self.reserved -= rows.row(Table::Locks, key).map_or(0, |row| reserved(row.value));
+        self.large -= u64::from(id.seq == LARGE_SEQ);
         rows.set_row(Table::Locks, key, None);
         set_scheduled(rows, key, true);
         Some(lock)

@@ -2,6 +2,7 @@
 
 mod apply;
 mod calls;
+mod large;
 mod receipts;
 mod snapshots;
 mod split;
@@ -18,6 +19,7 @@ use super::backups::Backups;
 use super::collections::{Collections, Editor};
 use super::digest::Digest;
 use super::keyspace::Keyspace;
+use super::large::LargeCommits;
 use super::limits::Limits;
 use super::locks::Locks;
 use super::overlays::Overlays;
@@ -67,6 +69,11 @@ impl Store {
     /// Reads transactions' locks.
     pub const fn locks(&self) -> Locks<'_> {
         self.keys.locks()
+    }
+
+    /// Reads the records and parts of large commits.
+    pub const fn large_commits(&self) -> LargeCommits<'_> {
+        self.keys.large_commits()
     }
 
     /// Reads collections.

@@ -9,7 +9,7 @@ use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::client::SESSION_WINDOW;
 use haystack_wire::message::data::{Decision, TransactionId, Update};
 use smallvec::SmallVec;
@@ -340,6 +340,15 @@ impl Open<'_> {
             let pinned: u64 = outgoing.map(|reply| reply.answer.pinned()).sum();
             session.pinned -= pinned;
             *self.pinned -= pinned;
+        }
+    }
+
+    /// Changes the position in a transaction's reply, if that is still cached.
+    pub(super) fn move_reply(&mut self, seq: u64, at: Version) {
+        if let Ok(place) = self.session.place(seq)
+            && let Answer::Executed(executed) = &mut self.session.replies[place].answer
+        {
+            executed.0 = at;
         }
     }
 

@@ -22,7 +22,7 @@ use crate::store::limits::{RECORD_OVERHEAD, REPLY_OVERHEAD};
 use crate::store::pending::{Admission, Pending};
 use crate::store::sessions::{Window, window};
 
-/// Maximum locked keys per partition. Prepares that are appended but not yet applied are not counted.
+/// Maximum locked keys per partition. Large commits, and Prepares that are appended but not yet applied, are not counted.
 const LOCKS_MAX: u64 = 2 * KEYS_MAX as u64;
 /// Reading a value copies up to about this many bytes. Longer values are shared.
 const COPY_BYTES: u64 = 2048;
@@ -83,7 +83,7 @@ impl Admitter<'_> {
                 if let Some(key) = self.keys.locks().first_conflict(id, &keys) {
                     return Ok(Admitted::Wait(key.clone()));
                 }
-                if self.keys.locks().count() + keys.len() as u64 > LOCKS_MAX {
+                if self.keys.locks().count() - self.keys.locker.large() + keys.len() as u64 > LOCKS_MAX {
                     return Err(Refusal::Overloaded);
                 }
                 if !self.fits(growth.into(), 0, pending) && !self.may_replace(&keys, growth.into()) {

@@ -69,6 +69,9 @@ impl Keyspace {
         if let Err(refusal) = self.rows.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
             return self.rows.refuse_slot(refusal);
         }
+        if self.large_commits().has_parts(id) {
+            return Outcome::Refused(Refusal::Forbidden);
+        }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
         let mut changes = SmallVec::<[_; 8]>::new();
         for Update { key, lock, change } in updates {

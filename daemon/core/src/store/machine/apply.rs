@@ -53,6 +53,11 @@ impl Store {
         Some(match decode_whole(&Bytes::copy_from_slice(body), "command").ok()? {
             Command::Write { .. } => return None,
             Command::OpenSession => self.open(index),
+            Command::Resolve { session, seq, key }
+                if self.large_commits().is_applying(&key, session, seq) =>
+            {
+                Outcome::Refused(Refusal::Overloaded)
+            }
             Command::Resolve { session, seq, key } => {
                 self.fence(session, seq, self.keys.rows.owned_slot(&key))
             }

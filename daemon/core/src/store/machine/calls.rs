@@ -6,6 +6,7 @@ use haystack_wire::ids::{LogIndex, SessionId, Slot};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
 use haystack_wire::message::data::{Call, Expiry, Kind, Response, Transaction, TransactionId, Update};
 use haystack_wire::message::forward::{Number, Receipt};
+use haystack_wire::message::large::LargeCall;
 
 use super::Store;
 use crate::mutation::mutated;
@@ -26,6 +27,9 @@ impl Store {
             let write = BorrowedWrite::of(body)?;
             self.keys.advance_clock(time);
             return Some(self.write_tracked(index, &write));
+        }
+        if LargeCall::matches(body) {
+            return self.apply_large(time, body);
         }
         // One copy of the entry spares the rows of an edit two allocations each.
         let shared =

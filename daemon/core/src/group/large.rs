@@ -1,0 +1,266 @@
+//! A leader's part in large commits (docs/internals/large-commits.md#progress).
+//!
+//! None of this state is replicated. A new leader starts again from the records and parts in its store, and every call
+//! that it sends may be repeated.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::message::backup::{BackupRequest, Step};
+use haystack_wire::message::client::Refusal;
+use haystack_wire::message::data::TransactionId;
+use haystack_wire::message::large::{FIRST_PLAIN_PART, LargeCall, LargeReply, OPEN_PATIENCE_MS, Share};
+
+use super::context::Context;
+use super::replica::Replica;
+use super::requests::Requests;
+use super::{Handled, Out, ReplyTo};
+use crate::mutation::mutated;
+
+/// How often a leader checks its timers, and repeats unanswered slices.
+const PERIOD: Duration = Duration::from_millis(250);
+const OPEN_PATIENCE: Duration = Duration::from_millis(OPEN_PATIENCE_MS);
+/// How often a partition reports the commits of which it has parts.
+const REPORT_PERIOD: Duration = Duration::from_secs(1);
+/// The pause after a slice. It ends the loop iteration, or a node without peers would apply a whole commit at once.
+const SLICE_PAUSE: Duration = Duration::from_micros(1);
+/// The most slices that a home has in flight. A node may lead all of their partitions.
+const SLICES_MAX: usize = 2;
+/// How long a backup's request keeps new commits from being decided.
+const BACKUP_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Ready,
+    Sent(Instant),
+    /// The slice was repeated. An unavailable partition must not use up the slices in flight.
+    Overdue(Instant),
+}
+
+/// A share of a closed commit whose partitions may still have parts.
+#[derive(Debug)]
+struct Task {
+    id: TransactionId,
+    share: Share,
+    /// The number of answered slices. A repeated slice is answered twice, but must have only one successor.
+    serial: u32,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Homed {
+    Open { renewed: Instant },
+    Closed { slices: u64, forgotten: Option<Instant> },
+}
+
+#[derive(Debug, Default)]
+pub(super) struct LargeCommits {
+    /// The commits whose records this partition has.
+    homed: BTreeMap<TransactionId, Homed>,
+    tasks: VecDeque<Task>,
+    /// The commits with parts here, and when to report each.
+    reports: BTreeMap<TransactionId, Instant>,
+    next_review: Instant,
+    /// When the pause after the last slice ends.
+    next_slice: Option<Instant>,
+    /// Until when no commit is decided, for the sake of a backup.
+    paused_until: Instant,
+    /// The log index after this leader's last entry that may stage a move.
+    moves_end: LogIndex,
+}
+
+impl LargeCommits {
+    /// Whether a backup's request must wait, because the state that it would freeze may hold part of a commit. New commits
+    /// are not decided meanwhile, so that the wait ends.
+    pub(super) fn delays_backup(&mut self, cx: &Context<'_>, request: &BackupRequest) -> bool {
+        let Some(store) = cx.replica.store().filter(|_| request.source.is_none() && cx.replica.leads())
+        else {
+            return false;
+        };
+        let must_wait = !mutated!(cx.replica, BackupDuringCommit)
+            && match &request.step {
+                Step::Probe | Step::Hold => store.large_commits().has_committed(),
+                Step::Freeze { key } => return store.large_commits().holder_of(key).is_some(),
+                _ => return false,
+            };
+        // A hold keeps decisions back by itself.
+        self.paused_until =
+            if must_wait || request.step == Step::Probe { cx.now + BACKUP_PAUSE } else { cx.now };
+        must_wait
+    }
+
+    /// Whether the log has no move that a split could separate from its source.
+    pub(super) fn allows_split(&self, replica: &Replica) -> bool {
+        mutated!(replica, SplitDuringMove)
+            || replica.is_settled()
+                && replica.broadcast.applied() >= self.moves_end
+                && !replica.store().is_some_and(|store| store.large_commits().has_move())
+    }
+
+    pub(super) fn on_call(
+        &mut self,
+        cx: &mut Context<'_>,
+        requests: &mut Requests,
+        reply_to: ReplyTo,
+        request: u64,
+        command: &Bytes,
+    ) -> Handled {
+        let call = LargeCall::of(command);
+        if let Some(LargeCall::Renew { id } | LargeCall::Decide { id, .. }) = &call
+            && let Some(Homed::Open { renewed }) = self.homed.get_mut(id)
+        {
+            *renewed = cx.now;
+        }
+        if let Some(LargeCall::Decide { session, seq, id, .. }) = call {
+            let commits = cx.replica.store().map(|store| store.large_commits());
+            if let Some(at) = commits.and_then(|commits| commits.decided_at(id, session, seq)) {
+                let progress =
+                    if let Some(Homed::Closed { slices, .. }) = self.homed.get(&id) { *slices } else { 0 };
+                cx.reply(reply_to, request, LargeReply::Applying { at, progress }.into());
+                return Handled::Taken;
+            }
+            if cx.now < self.paused_until && self.homed.contains_key(&id) {
+                return cx.refuse(reply_to, request, Refusal::Overloaded);
+            }
+        }
+        let handled = requests.on_command(cx, reply_to, request, command, || false);
+        if matches!(call, Some(LargeCall::Stage { parts, .. }) if parts.iter().any(|part| part.number < FIRST_PLAIN_PART))
+        {
+            self.moves_end = cx.replica.broadcast.len();
+        }
+        handled
+    }
+
+    /// Handles the answer to a slice. A report needs none, since it is repeated while its parts exist.
+    pub(super) fn handle_reply(&mut self, now: Instant, reply: &LargeReply) {
+        let &LargeReply::Sliced { id, slots, has_more, serial } = reply else { return };
+        let is_answered = |task: &Task| {
+            (task.id, task.serial) == (id, serial)
+                && (slots.first..=slots.last).contains(&task.share.slots.first)
+        };
+        let Some(mut task) = self.tasks.iter().position(is_answered).and_then(|at| self.tasks.remove(at))
+        else {
+            return;
+        };
+        if let Some(Homed::Closed { slices, .. }) = self.homed.get_mut(&id) {
+            *slices += 1;
+        }
+        self.next_slice.get_or_insert(now + SLICE_PAUSE);
+        // After a split, the share continues in the next partition.
+        if !has_more {
+            task.share.slots.first = Slot(slots.last.0 + 1);
+        }
+        if task.share.slots.first <= task.share.slots.last {
+            self.tasks.push_back(Task { state: State::Ready, serial: serial.wrapping_add(1), ..task });
+        }
+    }
+
+    #[inline]
+    pub(super) fn has_work(&self, replica: &Replica) -> bool {
+        (!self.homed.is_empty()
+            || !self.reports.is_empty()
+            || replica.store().is_some_and(|it| !it.large_commits().is_empty()))
+            && replica.is_settled()
+    }
+
+    pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
+        self.has_work(replica)
+            .then(|| self.next_slice.map_or(self.next_review, |at| at.min(self.next_review)))
+    }
+
+    /// Follows the store's records, and sends the calls that are due.
+    pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
+        self.follow_records(cx);
+        if self.next_review <= cx.now {
+            self.next_review = cx.now + PERIOD;
+            self.abort_idle(cx);
+            self.report_parts(cx);
+        }
+        self.next_slice.take_if(|at| *at <= cx.now);
+        if self.next_slice.is_none() {
+            self.send_slices(cx);
+        }
+        self.forget_finished(cx);
+    }
+
+    fn follow_records(&mut self, cx: &Context<'_>) {
+        let Some(commits) = cx.replica.store().map(|store| store.large_commits()) else { return };
+        let mut before = std::mem::take(&mut self.homed);
+        for (id, is_open) in commits.homed() {
+            let homed = match before.remove(&id) {
+                None if is_open => Homed::Open { renewed: cx.now },
+                None | Some(Homed::Open { .. }) if !is_open => {
+                    let shares = commits.record(id).into_iter().flat_map(|record| record.shares);
+                    self.tasks.extend(shares.map(|share| Task { id, share, serial: 0, state: State::Ready }));
+                    Homed::Closed { slices: 0, forgotten: None }
+                }
+                known => known.unwrap_or(Homed::Open { renewed: cx.now }),
+            };
+            self.homed.insert(id, homed);
+        }
+        if !before.is_empty() {
+            self.tasks.retain(|task| !before.contains_key(&task.id));
+        }
+    }
+
+    fn abort_idle(&self, cx: &mut Context<'_>) {
+        for (&id, homed) in &self.homed {
+            if matches!(homed, Homed::Open { renewed } if *renewed + OPEN_PATIENCE <= cx.now) {
+                propose(cx, &LargeCall::Abort { id });
+            }
+        }
+    }
+
+    /// A delayed `Stage` can arrive after its commit has been forgotten, and only its partition knows of it.
+    fn report_parts(&mut self, cx: &mut Context<'_>) {
+        let Some(store) = cx.replica.store() else { return };
+        let (slots, before) = (store.slots(), std::mem::take(&mut self.reports));
+        let now = cx.now;
+        let due = |id| (id, before.get(&id).copied().unwrap_or(now + PERIOD));
+        self.reports = store.large_commits().staged().map(due).collect();
+        for (&id, due) in self.reports.iter_mut().filter(|(_, due)| **due <= now) {
+            *due = now + REPORT_PERIOD;
+            send(cx, id.home, &LargeCall::Report { id, slots });
+        }
+    }
+
+    fn send_slices(&mut self, cx: &mut Context<'_>) {
+        let work = cx.replica.store().map_or(0, |store| store.limits().slice_work);
+        let is_in_flight = |task: &&Task| matches!(task.state, State::Sent(at) if cx.now < at + PERIOD);
+        let mut in_flight = self.tasks.iter().filter(is_in_flight).count();
+        for Task { id, share, serial, state } in &mut self.tasks {
+            *state = match *state {
+                State::Ready if in_flight < SLICES_MAX => State::Sent(cx.now),
+                State::Sent(at) | State::Overdue(at) if at + PERIOD <= cx.now => State::Overdue(cx.now),
+                _ => continue,
+            };
+            in_flight += usize::from(*state == State::Sent(cx.now));
+            send(cx, share.slots.first, &LargeCall::Slice { id: *id, share: *share, work, serial: *serial });
+        }
+    }
+
+    fn forget_finished(&mut self, cx: &mut Context<'_>) {
+        for (&id, homed) in &mut self.homed {
+            if let Homed::Closed { slices, forgotten } = homed
+                && forgotten.is_none_or(|at| at + PERIOD <= cx.now)
+                && (self.tasks.iter().all(|task| task.id != id)
+                    || *slices > 0 && mutated!(cx.replica, CommitForgottenEarly))
+            {
+                *forgotten = Some(cx.now);
+                propose(cx, &LargeCall::Forget { id });
+            }
+        }
+    }
+}
+
+fn send(cx: &mut Context<'_>, slot: Slot, call: &LargeCall) {
+    cx.sink.push_back(Out::Call { from: cx.replica.id(), slot, call: call.to_command() });
+}
+
+/// If the log is full, a later review proposes the call again.
+fn propose(cx: &mut Context<'_>, call: &LargeCall) {
+    let _ = cx.clock.propose_stamped(cx.now, cx.replica, &call.to_command());
+}
