@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::MESSAGE_LIMIT;
 use super::backup::BackupReply;
-use super::client::{COMMAND_LIMIT, Effect, Outcome, Refusal, RequestBody, VALUE_LIMIT};
+use super::client::{COMMAND_LIMIT, Outcome, Refusal, RequestBody, VALUE_LIMIT};
 use super::data::{EventKind, Observed, Response};
 use super::format::{Amount, Blob, Fixed, Many, Plain, record, tagged};
 use super::rows::{Found, ROW_BYTES_MAX, Row};
@@ -210,9 +210,7 @@ impl Outcome {
     #[inline]
     fn visit_values(&mut self, visit: &mut impl FnMut(&mut Bytes, usize)) {
         match self {
-            Self::Read { found: Some(found), .. }
-            | Self::Stale { found: Some(found), .. }
-            | Self::Applied { effect: Effect::Mismatch { actual: Some(found) }, .. } => {
+            Self::Read { found: Some(found), .. } | Self::Stale { found: Some(found), .. } => {
                 visit(&mut found.value, VALUE_LIMIT);
             }
             Self::Page { pairs, .. } => pairs.iter_mut().for_each(|pair| visit(&mut pair.value, VALUE_LIMIT)),

@@ -207,7 +207,7 @@ impl Client {
                 self.end_refused(now, key, refusal);
             }
             Refusal::Full | Refusal::TooLarge { .. } | Refusal::Forbidden | Refusal::Malformed => {
-                if refusal != LONG_VALUE || !self.wrap(now, key) {
+                if refusal != LONG_VALUE || !self.wrap(now, key) && !self.compare_in_job(now, key) {
                     self.end_refused(now, key, refusal);
                 }
             }

@@ -36,19 +36,8 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
         }
         Work::User(Operation::Write(write)) => {
             let Some((session, seq)) = op.session else { return Ok(()) };
-            let ack_below = op.ack_below;
-            if op.wrapping == Wrapping::Plain {
-                return endpoint.send_batched(
-                    link,
-                    &WriteRequest { id, group, history, session, seq, ack_below, write },
-                );
-            }
-            RequestBody::Command(RequestBody::command(&Command::Write {
-                session,
-                seq,
-                ack_below,
-                write: write.clone(),
-            }))
+            let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };
+            return endpoint.send_batched(link, &request);
         }
         Work::User(Operation::Get { key, stale }) => RequestBody::Get { key: key.clone(), stale: *stale },
         Work::User(Operation::Scan { slots, after, limit }) => {

@@ -109,8 +109,7 @@ impl Downloads {
                 self.limit
             }
             (_, Some(Data::Transaction(coordinator))) if coordinator.is_reading() => self.limit,
-            // A failed compare-and-swap returns the stored value, also when it is resolved.
-            (Work::User(_), _) | (_, Some(Data::Query(_) | Data::Backup(_) | Data::Resolve(_))) => {
+            (Work::User(Operation::Scan { .. }), _) | (_, Some(Data::Query(_) | Data::Backup(_))) => {
                 DOWNLOAD_LIMIT
             }
             _ => 0,

@@ -29,7 +29,7 @@ use super::coordinator::{TOO_LARGE, distinct_keys};
 use super::data::{self, Answer, Completion, Invalid, LargeCommit};
 use super::large::Run;
 use super::operation::{Operation, Work};
-use super::ops::Op;
+use super::ops::{Key, Op};
 use super::{Client, DOWNLOAD_LIMIT, Limits, OpId};
 use crate::error::{Error, Usage};
 
@@ -368,6 +368,25 @@ impl Client {
         self.start_job(now, key.id(), transaction, (is_plain, bytes), Err(reason.into_error()), deadline);
         self.advance_jobs(now);
         Ok(key.id())
+    }
+
+    /// Runs a compare-and-swap again, after it has failed on a value that its reply could not hold. Returns false for
+    /// any other operation, and while an earlier attempt may still apply.
+    #[cold]
+    pub(super) fn compare_in_job(&mut self, now: Instant, key: Key) -> bool {
+        let Some(op) = self.ops.get(key).filter(|op| self.oversized.is_allowed && !op.may_be_appended())
+        else {
+            return false;
+        };
+        let Work::User(Operation::Write(write @ Write::Cas { .. })) = &op.work else { return false };
+        let transaction = transaction_of(write.clone());
+        let Op { session, bytes, deadline, .. } = *op;
+        self.take(key);
+        if let Some((session, seq)) = session {
+            self.settle(now, session, seq, false);
+        }
+        self.start_job(now, key.id(), transaction, (true, bytes), Err(Error::Refused(LONG_VALUE)), deadline);
+        true
     }
 
     /// Begins the job for an operation that is counted against the limits, with its size in `bytes`.
