@@ -8,9 +8,10 @@ use haystack_wire::keys::Rights;
 use haystack_wire::message::backup::{BackupRequest, Loss};
 use haystack_wire::message::broadcast::{BroadcastMessage, Entry, EntryKind};
 use haystack_wire::message::client::{Outcome, Refusal, Request, RequestBody};
-use haystack_wire::message::data::Kind;
+use haystack_wire::message::data::{Kind, Response};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody, LeaderCheck};
 use haystack_wire::message::large::LargeCall;
+use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::message::{PeerMessage, SnapshotId};
 use haystack_wire::time::earliest;
 
@@ -112,6 +113,11 @@ impl Group {
             RequestBody::Command(query) if Kind::of(query) == Kind::Query => {
                 if BackupRequest::matches(query) {
                     return self.on_backup(now, reply_to, id, query, sink);
+                }
+                if TurnRequest::is_inquiry(query) {
+                    let is_active = self.requests.has_renewable_turn() || self.large.is_active(now);
+                    cx.reply(reply_to, id, Response::Count(is_active.into()).into());
+                    return Handled::Taken;
                 }
                 self.requests.on_query(cx, reply_to, id, query)
             }

@@ -25,6 +25,8 @@ const PERIOD: Duration = Duration::from_millis(250);
 const OPEN_PATIENCE: Duration = Duration::from_millis(OPEN_PATIENCE_MS);
 /// How often a partition reports the commits of which it has parts.
 const REPORT_PERIOD: Duration = Duration::from_secs(1);
+/// How long a call or a reply counts as progress. It outlasts the time between two reports.
+const ACTIVE_TIME: Duration = Duration::from_millis(1500);
 /// The pause after a slice. It ends the loop iteration, or a node without peers would apply a whole commit at once.
 const SLICE_PAUSE: Duration = Duration::from_micros(1);
 /// The most slices that a home has in flight. A node may lead all of their partitions.
@@ -70,9 +72,15 @@ pub(super) struct LargeCommits {
     paused_until: Instant,
     /// The log index after this leader's last entry that may stage a move.
     moves_end: LogIndex,
+    active_until: Instant,
 }
 
 impl LargeCommits {
+    /// Whether a commit is making progress here. A partition that only waits for the others still hears from the home.
+    pub(super) fn is_active(&self, now: Instant) -> bool {
+        now < self.active_until
+    }
+
     /// Whether a backup's request must wait, because the state that it would freeze may hold part of a commit. New commits
     /// are not decided meanwhile, so that the wait ends.
     pub(super) fn delays_backup(&mut self, cx: &Context<'_>, request: &BackupRequest) -> bool {
@@ -108,6 +116,7 @@ impl LargeCommits {
         request: u64,
         command: &Bytes,
     ) -> Handled {
+        self.active_until = cx.now + ACTIVE_TIME;
         let call = LargeCall::of(command);
         if let Some(LargeCall::Renew { id } | LargeCall::Decide { id, .. }) = &call
             && let Some(Homed::Open { renewed }) = self.homed.get_mut(id)
@@ -136,6 +145,7 @@ impl LargeCommits {
 
     /// Handles the answer to a slice. A report needs none, since it is repeated while its parts exist.
     pub(super) fn handle_reply(&mut self, now: Instant, reply: &LargeReply) {
+        self.active_until = now + ACTIVE_TIME;
         let &LargeReply::Sliced { id, slots, has_more, serial } = reply else { return };
         let is_answered = |task: &Task| {
             (task.id, task.serial) == (id, serial)

@@ -12,7 +12,7 @@ use haystack_wire::message::broadcast::{Entry, EntryKind};
 use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Command, Outcome, Refusal, RequestBody};
 use haystack_wire::message::data::{Call, Kind, Query, Response, unstamp};
 use haystack_wire::message::large::LargeCall;
-use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_MAX_MS, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, Guard, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::time::earliest;
 
 use super::blocked::Blocked;
@@ -218,6 +218,10 @@ impl Requests {
         Handled::Taken
     }
 
+    pub(super) fn has_renewable_turn(&self) -> bool {
+        self.turns.as_ref().is_some_and(|turns| turns.has_renewable())
+    }
+
     fn on_turn_request(
         &mut self,
         cx: &mut Context<'_>,
@@ -245,17 +249,17 @@ impl Requests {
             TurnRequest::Take { turn, hold_ms, keys, selections }
                 if self.turns.as_ref().is_none_or(|turns| turns.may_take(turn, &keys)) =>
             {
-                let work = Work::Take {
-                    keys,
-                    selections,
-                    hold: Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()),
-                };
+                let work = Work::Take { keys, selections, hold_ms };
                 self.turns.get_or_insert_default().take(
                     cx,
                     &mut self.reads,
                     turn,
                     Attempt { reply_to, id, work },
                 );
+            }
+            TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections } => {
+                self.turns.iter_mut().for_each(|turns| turns.renew(cx.now, turn, &keys));
+                return self.on_read(cx, reply_to, id, Target::Fetch(keys, selections));
             }
             // A peek at a new leader, and a repeated or late `Take`, are ordinary reads.
             TurnRequest::Fetch { keys, selections, .. } | TurnRequest::Take { keys, selections, .. } => {

@@ -136,9 +136,11 @@ impl Turns {
 
     /// Removes a request's place, if any, and refuses the attempt that waits there.
     fn remove(&mut self, cx: &mut Context<'_>, id: WriterId) {
-        let Some(mut place) = self.ranks.remove(&id).and_then(|rank| self.places.remove(&rank)) else {
+        let Some((rank, mut place)) = self.ranks.remove(&id).and_then(|rank| self.places.remove_entry(&rank))
+        else {
             return;
         };
+        self.claims.remove_added(rank);
         place.drop_claim(&mut self.claims);
         self.keys -= place.writer.keys.len();
         self.bytes -= place.bytes;
@@ -241,6 +243,21 @@ impl Turns {
         self.enqueue(cx, &writer, attempt, is_blocked);
     }
 
+    /// Extends a granted renewable turn, and adds keys to it. They are added without waiting, since a request that waits
+    /// for the turn may already have a claim on one of them.
+    pub(super) fn renew(&mut self, now: Instant, turn: u64, keys: &[Wanted]) {
+        if let Some(&rank) = self.ranks.get(&WriterId::Turn(turn))
+            && self.places.get_mut(&rank).is_some_and(|place| place.renew(now))
+        {
+            self.claims.add(rank, keys.iter().map(|wanted| &wanted.key));
+            self.checked = None;
+        }
+    }
+
+    pub(super) fn has_renewable(&self) -> bool {
+        self.places.values().any(|place| place.renewable_until.is_some())
+    }
+
     /// Notes that the read round of a `Take` has confirmed this leader.
     pub(super) fn confirm(&mut self, turn: u64) {
         if let Some(place) = self.ranks.get(&WriterId::Turn(turn)).and_then(|rank| self.places.get_mut(rank))
@@ -336,10 +353,10 @@ impl Turns {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
                 if place.is_blocked(store, &self.claims) {
                     place.state = State::Waiting;
-                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold } }) =
+                } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold_ms } }) =
                     place.attempt.take()
                 {
-                    place.state = State::Granted { until: cx.now + hold };
+                    place.grant(cx.now, hold_ms);
                     store.stats_mut().turns_granted += 1;
                     let time = cx.clock.time(cx.now, cx.replica);
                     blocked.serve_read(

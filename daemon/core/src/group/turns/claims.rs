@@ -1,10 +1,13 @@
 //! The order in which requests get each key.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use haystack_wire::Instant;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// The most keys that renewals may add to all turns. Each takes about 16 bytes.
+const ADDED_KEYS_MAX: usize = 2_000_000;
 
 /// A position in the queue: the arrival of a request's first attempt, and a serial number that breaks ties.
 pub(super) type Rank = (Instant, u64);
@@ -18,23 +21,39 @@ pub(super) enum Claim {
 
 /// The claims by key hash. Keys with equal hashes share a queue, which only causes needless waiting.
 #[derive(Debug, Default)]
-pub(super) struct Claims(BTreeSet<(u64, Claim)>);
+pub(super) struct Claims {
+    queued: BTreeSet<(u64, Claim)>,
+    /// The keys that renewals have added to each granted turn.
+    added: BTreeMap<Rank, BTreeSet<u64>>,
+}
 
 impl Claims {
     pub(super) fn insert(&mut self, keys: &[Bytes], claim: Claim) {
-        self.0.extend(keys.iter().map(|key| (xxh3_64(key), claim)));
+        self.queued.extend(keys.iter().map(|key| (xxh3_64(key), claim)));
     }
 
     pub(super) fn remove(&mut self, keys: &[Bytes], claim: Claim) {
         for key in keys {
-            self.0.remove(&(xxh3_64(key), claim));
+            self.queued.remove(&(xxh3_64(key), claim));
         }
+    }
+
+    /// Makes a granted turn hold more keys, if there is room. It may share them with other holders.
+    pub(super) fn add<'a>(&mut self, rank: Rank, keys: impl Iterator<Item = &'a Bytes>) {
+        let room = ADDED_KEYS_MAX - self.added.values().map(BTreeSet::len).sum::<usize>();
+        self.added.entry(rank).or_default().extend(keys.take(room).map(|key| xxh3_64(key)));
+    }
+
+    pub(super) fn remove_added(&mut self, rank: Rank) {
+        self.added.remove(&rank);
     }
 
     /// Whether the request at `rank` must leave `key` to a holder or an earlier waiter.
     pub(super) fn blocks(&self, key: &[u8], rank: Rank) -> bool {
         let hash = xxh3_64(key);
-        let mut ahead = self.0.range((hash, Claim::Holds((Instant::ZERO, 0)))..(hash, Claim::Waits(rank)));
+        let mut ahead =
+            self.queued.range((hash, Claim::Holds((Instant::ZERO, 0)))..(hash, Claim::Waits(rank)));
         ahead.next().is_some_and(|(_, claim)| *claim != Claim::Holds(rank))
+            || self.added.iter().any(|(holder, keys)| *holder != rank && keys.contains(&hash))
     }
 }

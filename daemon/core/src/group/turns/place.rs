@@ -9,6 +9,7 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Wanted;
 use haystack_wire::message::rows::Selection;
+use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE};
 
 use super::claims::{Claim, Claims, Rank};
 use super::writer::Writer;
@@ -28,6 +29,10 @@ const ABSENCE_MAX: Duration = Duration::from_secs(1);
 const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// The longest time for which a request keeps its other keys while it waits for an old lock.
 const INSIST_MAX: Duration = Duration::from_secs(1);
+/// How long a renewable turn lasts without a renewal. Its holder cannot send one while it evaluates a command.
+const RENEWED_HOLD: Duration = Duration::from_secs(5);
+/// How long a renewable turn lasts at most.
+const RENEWED_HOLD_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug)]
 pub(in crate::group) enum Work {
@@ -36,7 +41,7 @@ pub(in crate::group) enum Work {
     Take {
         keys: Vec<Wanted>,
         selections: Vec<Selection>,
-        hold: Duration,
+        hold_ms: u32,
     },
 }
 
@@ -85,6 +90,8 @@ pub(super) struct Place {
     pub(super) attempt: Option<Attempt>,
     /// Whether this replica has confirmed its leadership since a `Take` first arrived.
     pub(super) is_confirmed: bool,
+    /// For a granted turn that is renewable, its latest end.
+    pub(super) renewable_until: Option<Instant>,
     /// The bytes charged to the queue's limit.
     pub(super) bytes: usize,
     rank: Rank,
@@ -107,6 +114,7 @@ impl Place {
             state: State::Waiting,
             attempt: None,
             is_confirmed: false,
+            renewable_until: None,
             bytes,
             rank,
             claim: None,
@@ -132,6 +140,20 @@ impl Place {
             replaced.refuse(cx);
         }
         self.attempt = Some(attempt);
+    }
+
+    pub(super) fn grant(&mut self, now: Instant, hold_ms: u32) {
+        self.state = State::Granted { until: now + Duration::from_millis(hold_ms.min(HOLD_MAX_MS).into()) };
+        self.renewable_until = (hold_ms == HOLD_RENEWABLE).then(|| now + RENEWED_HOLD_MAX);
+        self.renew(now);
+    }
+
+    /// Extends the turn if it is granted and renewable, and returns whether it is.
+    pub(super) fn renew(&mut self, now: Instant) -> bool {
+        if let Some(end) = self.renewable_until {
+            self.state = State::Granted { until: end.min(now + RENEWED_HOLD) };
+        }
+        self.renewable_until.is_some()
     }
 
     /// Takes the attempt, and keeps the place for the next one.
