@@ -1,5 +1,8 @@
 //! The only place that reads a clock.
 
+use std::cell::Cell;
+use std::time::Duration;
+
 use haystack_wire::Instant;
 use rustix::time::{ClockId, clock_gettime};
 
@@ -18,6 +21,37 @@ impl Clock {
     /// Now, in whole nanoseconds since the origin (wraps after 584 years).
     pub(crate) fn now(&self) -> Instant {
         Instant::from_nanos(boottime() - self.origin)
+    }
+}
+
+/// The clock of a thread that may compute for long. Such a step counts only up to a limit, because it would otherwise use
+/// up the timeouts of requests that the thread has yet to send, or whose answers it has yet to read.
+#[derive(Debug)]
+pub(crate) struct ThreadClock {
+    clock: Clock,
+    step_max: Option<Duration>,
+    /// The last reading unless the thread has slept since, and the time that was left out so far.
+    last: Cell<Option<Instant>>,
+    skipped: Cell<Duration>,
+}
+
+impl ThreadClock {
+    pub(crate) const fn new(clock: Clock, step_max: Option<Duration>) -> Self {
+        Self { clock, step_max, last: Cell::new(None), skipped: Cell::new(Duration::ZERO) }
+    }
+
+    pub(crate) fn now(&self) -> Instant {
+        let now = self.clock.now();
+        let Some(step_max) = self.step_max else { return now };
+        if let Some(last) = self.last.replace(Some(now)) {
+            self.skipped.set(self.skipped.get() + now.saturating_since(last).saturating_sub(step_max));
+        }
+        now - self.skipped.get()
+    }
+
+    /// Makes all time until the next reading count.
+    pub(crate) fn begin_sleep(&self) {
+        self.last.set(None);
     }
 }
 

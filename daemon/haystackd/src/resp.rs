@@ -21,7 +21,7 @@ use std::time::SystemTime;
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
-use haystack_resp::limits::CONNECTIONS_MAX;
+use haystack_resp::limits::{Bulk, CONNECTIONS_MAX};
 use haystack_resp::{Gateway, Limit, Peer, Pool, Port, Stats, Users};
 use haystack_socket::{Socket, bind_with_fallback};
 use haystack_wire::Instant;
@@ -38,6 +38,7 @@ use socket2::{Domain, Type};
 
 use crate::clock::{Clock, unix_millis};
 use crate::config::Redelivery;
+use crate::config::memory::own_share;
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
@@ -163,10 +164,11 @@ impl Listeners {
             batches: true,
             redelivers: config.redelivery != Redelivery::Off,
             users: config.users.clone(),
+            bulk: Some(Bulk::new(own_share(node.memory_limit) as usize, config.script_timeout)),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
         let (pool, mut threads, mut servers) = (Pool::new(config.threads), Threads::default(), Vec::new());
-        for index in 0..config.threads {
+        for index in 0..=pool.bulk_lane() {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
                 Gateway::in_pool(pool.clone(), index, settings.clone(), client.clone(), clock.now(), rng);
@@ -190,7 +192,8 @@ impl Listeners {
                     crit!(log, "the Redis port failed; restart the daemon to serve it again"; "error" => %error);
                 }
             };
-            thread::Builder::new().name("resp".to_owned()).spawn(run).map_err(failure())?;
+            let name = if index == pool.bulk_lane() { "resp-bulk" } else { "resp" };
+            thread::Builder::new().name(name.to_owned()).spawn(run).map_err(failure())?;
         }
         let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),

@@ -2,6 +2,7 @@
 
 pub(crate) mod audience;
 pub(crate) mod backend;
+pub(crate) mod budget;
 pub(crate) mod census;
 pub(crate) mod cursors;
 mod evaluation;

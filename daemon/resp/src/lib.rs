@@ -18,7 +18,7 @@ mod protocol;
 pub use commands::script;
 pub use commands::table::command_names;
 pub use connections::clients::Interrupt;
-pub use connections::gateway::Gateway;
+pub use connections::gateway::{Gateway, Handover};
 pub use connections::pool::{NodeStats, Pool};
 pub use connections::refusals::Refused;
 pub use connections::shared::{Config, Port};

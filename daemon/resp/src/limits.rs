@@ -11,9 +11,9 @@ use serde::{Deserialize, Serialize};
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// The default time within which a command is answered. It outlasts a 2 s stall, and go-redis resends after 3 s.
 pub const TIMEOUT: Duration = Duration::from_millis(2700);
-/// The most bytes in one request, and in all commands queued in one transaction.
+/// Below feature level 5, the most bytes in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// The most words in one request.
+/// Below feature level 5, the most words in one request.
 pub const ARGUMENTS_MAX: usize = 65_536;
 /// The most bytes in an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -24,6 +24,7 @@ pub const RESULT_BYTES_MAX: usize = 16 << 20;
 /// Bytes that one connection may buffer in each direction. Clients write a whole pipeline before they read.
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
 /// Bytes that all connections may buffer, and separately the values that all running commands may hold.
+/// Large requests and replies have their own [budget](Bulk::budget_bytes).
 pub const BUFFERED_BYTES_MAX: usize = 256 << 20;
 /// The limit on keys per command, transaction or script, and on watches per connection.
 pub const KEYS_MAX: usize = haystack_wire::message::data::KEYS_MAX;
@@ -33,7 +34,7 @@ pub const BLOCKED_BYTES_MAX: usize = 64 << 20;
 pub const BLOCKED_KEY_BYTES: usize = 512;
 /// Blocking pops pause while a gateway has this many bytes of elements to put back, or of claims to clear.
 pub const RETURNED_BYTES_MAX: usize = 64 << 20;
-/// The most commands in one transaction.
+/// Below feature level 5, the most commands in one transaction.
 pub const COMMANDS_MAX: usize = 2 * KEYS_MAX;
 /// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.
 pub const PATTERN_BYTES_MAX: usize = 512;
@@ -69,10 +70,14 @@ pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 pub const BULK_ITEMS_MAX: usize = 1_000_000;
 /// The most bytes that such a unit sends or writes: 128 MiB of values, and room for names.
 pub const BULK_BYTES_MAX: usize = 136 << 20;
+/// A reply or message of this size is not copied for each connection.
+pub const SHARED_BYTES_MIN: usize = 2 << 20;
+/// The most scripts that the bulk lane runs at once.
+pub const BULK_INTERPRETERS_MAX: usize = 8;
 /// The default CPU time limit of a script in the bulk lane.
 pub const SCRIPT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What one command, transaction or script may do in a lane (docs/internals/redis.md#the-bulk-lane).
+/// What one command, transaction or script may do in a lane (docs/internals/bulk-lane.md).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
     /// The most keys that a unit names or writes.
@@ -165,5 +170,88 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self::ONE_ENTRY
+    }
+}
+
+/// What a connection may send.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestLimits {
+    /// The most words in one request.
+    pub words: usize,
+    /// The most bytes in one request, and in all commands queued in one transaction.
+    pub bytes: usize,
+    /// The most commands in one transaction.
+    pub commands: usize,
+    /// The words of a transaction that count only with their length. Each further one adds 32 bytes.
+    pub free_words: usize,
+    /// A request with more words is *large*: it reserves memory before it is read, and runs in the bulk lane.
+    pub small_words: usize,
+    /// A request or transaction with more bytes is large.
+    pub small_bytes: usize,
+}
+
+impl RequestLimits {
+    /// The limits below feature level 5, where no request is large.
+    pub const ONE_ENTRY: Self = Self {
+        words: ARGUMENTS_MAX,
+        bytes: REQUEST_BYTES_MAX,
+        commands: COMMANDS_MAX,
+        free_words: 0,
+        small_words: usize::MAX,
+        small_bytes: usize::MAX,
+    };
+}
+
+/// The limits of a daemon that has a bulk lane. They apply from feature level 5.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bulk {
+    /// The limits of the ordinary lane.
+    pub small: Limits,
+    /// The limits of the bulk lane.
+    pub large: Limits,
+    /// What a connection may send.
+    pub requests: RequestLimits,
+    /// The memory that the daemon may use.
+    pub memory_bytes: usize,
+    /// The memory that large requests, bulk units and large replies share. One of them at a time may exceed it.
+    pub budget_bytes: usize,
+}
+
+impl Bulk {
+    /// The limits for a daemon that may use this much memory.
+    pub fn new(memory_bytes: usize, script_time: Duration) -> Self {
+        Self {
+            small: Limits::SMALL,
+            large: Limits::large(script_time, (memory_bytes / 5).clamp(96 << 20, 1 << 30)),
+            requests: RequestLimits {
+                // A field and a value for each element, and the command's options.
+                words: (memory_bytes / 256).clamp(ARGUMENTS_MAX, 2 * BULK_ITEMS_MAX + 16),
+                bytes: (memory_bytes / 4).clamp(REQUEST_BYTES_MAX, BULK_BYTES_MAX),
+                commands: (memory_bytes / 1024).clamp(COMMANDS_MAX, BULK_ITEMS_MAX),
+                free_words: (memory_bytes / 256).min(5 * BULK_ITEMS_MAX),
+                small_words: 8192,
+                small_bytes: VALUE_LIMIT,
+            },
+            memory_bytes,
+            budget_bytes: (memory_bytes / 8).min(2 << 30),
+        }
+    }
+
+    /// The memory that a job reserves for the answer to a read.
+    pub(crate) fn answer_bytes(&self, value_limit: usize) -> usize {
+        (self.budget_bytes / 16).clamp(value_limit.min(64 << 20), 64 << 20)
+    }
+
+    /// The number of the lane's interpreters. Together they may use two fifths of the memory.
+    pub fn interpreters(&self) -> usize {
+        (self.memory_bytes / 5 * 2 / self.large.script_bytes.max(1)).clamp(2, BULK_INTERPRETERS_MAX)
+    }
+
+    /// The most memory for one bulk unit: what the store, with its overhead, and the shared budget leave.
+    pub(crate) fn unit_bytes(&self, stored_bytes: usize) -> usize {
+        let taken =
+            stored_bytes.saturating_add(stored_bytes / 4 + self.budget_bytes + self.memory_bytes / 16);
+        // A full store must still be able to run the commands that empty it.
+        self.memory_bytes.saturating_sub(taken).max(self.memory_bytes / 4)
     }
 }

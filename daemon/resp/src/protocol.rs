@@ -1,5 +1,6 @@
 //! Layer 1: the RESP encoding of requests and replies.
 
+pub(crate) mod chunks;
 pub(crate) mod limit;
 pub(crate) mod parser;
 pub(crate) mod reply;

@@ -21,6 +21,8 @@ pub(crate) const DEFAULT_CLUSTER_PORT: u16 = 7379;
 const TIMEOUT_MIN_MS: u64 = 100;
 /// The largest `resp_timeout`. Twice this must fit into the time that systemd allows for a stop.
 const TIMEOUT_MAX_MS: u64 = 5000;
+/// The largest `resp_script_timeout`. A script may have to run twice within one turn on its keys.
+const SCRIPT_TIMEOUT_MAX_MS: u64 = 60_000;
 const THREADS_MAX: u64 = 32;
 /// How long before a certificate expires the daemon warns of it.
 const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
@@ -31,6 +33,7 @@ pub(crate) struct Resp {
     pub(crate) addr: Option<SocketAddr>,
     pub(crate) cluster: Option<SocketAddr>,
     pub(crate) timeout: Duration,
+    pub(crate) script_timeout: Duration,
     pub(crate) threads: usize,
     pub(crate) redelivery: Redelivery,
     pub(crate) users: Option<Users>,
@@ -77,6 +80,7 @@ impl fmt::Display for Resp {
         }
         let quote = if self.redelivery == Redelivery::Unread { "\"" } else { "" };
         writeln!(f, "resp_redeliver = {quote}{}{quote}", self.redelivery)?;
+        writeln!(f, "resp_script_timeout = \"{}ms\"", self.script_timeout.as_millis())?;
         writeln!(f, "resp_threads = {}", self.threads)?;
         writeln!(f, "resp_timeout = \"{}ms\"", self.timeout.as_millis())
     }
@@ -151,6 +155,15 @@ impl Check<'_> {
         }
         let millis = settings.resp_timeout.map_or(limits::TIMEOUT.as_millis() as u64, u64::from);
         self.range("resp_timeout", millis, TIMEOUT_MIN_MS, TIMEOUT_MAX_MS, format_millis);
+        let script_millis =
+            settings.resp_script_timeout.map_or(limits::SCRIPT_TIMEOUT.as_millis() as u64, u64::from);
+        self.range(
+            "resp_script_timeout",
+            script_millis,
+            TIMEOUT_MIN_MS,
+            SCRIPT_TIMEOUT_MAX_MS,
+            format_millis,
+        );
         let threads = settings.resp_threads.unwrap_or(1);
         self.range("resp_threads", u64::from(threads), 1, THREADS_MAX, |count| count.to_string());
         let given = [
@@ -164,6 +177,7 @@ impl Check<'_> {
             addr,
             cluster,
             timeout: Duration::from_millis(millis),
+            script_timeout: Duration::from_millis(script_millis),
             threads: threads as usize,
             redelivery: settings.resp_redeliver.unwrap_or(Redelivery::Off),
             users: users.and_then(|path| self.file("resp_users", read_users(path))).map(|(_, users)| users),

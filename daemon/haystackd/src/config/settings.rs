@@ -138,6 +138,11 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     #[serde(deserialize_with = "values::de_millis")]
     resp_timeout: Option<u32>,
+    /// Processor time after which a Lua script is aborted without effect, 100ms to 60s. A bare number is milliseconds
+    /// [default: 5s]
+    #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
+    #[serde(deserialize_with = "values::de_millis")]
+    resp_script_timeout: Option<u32>,
     /// Threads that serve Redis clients, 1 to 32; each connection is served by one of them [default: 1]
     #[structopt(long, value_name = "COUNT")]
     resp_threads: Option<u32>,

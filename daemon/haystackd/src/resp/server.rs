@@ -20,7 +20,7 @@ use super::refusals::Refusals;
 use super::stream::{Lingering, Stream};
 use super::threads::{Accepted, Mailbox, Message, Order};
 use super::workers::{WORKERS_MAX, Workers};
-use crate::clock::{self, Clock};
+use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
 use crate::footprint::process_bytes;
 
@@ -42,10 +42,12 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const DEAL_PAUSE: Duration = Duration::from_millis(1);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
+/// The most time for which one step of the bulk lane counts.
+const BULK_STEP_MAX: Duration = Duration::from_millis(500);
 
 pub(super) struct Server {
     gateway: Gateway,
-    clock: Clock,
+    clock: ThreadClock,
     poll: Poll,
     socket: Socket,
     intake: Intake,
@@ -90,8 +92,11 @@ impl Server {
         for (_, listener) in &mut listeners {
             poll.registry().register(listener, LISTENERS, Interest::READABLE)?;
         }
-        let (waker, workers) =
-            (Waker::new(poll.registry(), WAKER)?, Workers::new(poll.registry().try_clone()?, WORKERS));
+        let (waker, workers) = (
+            Waker::new(poll.registry(), WAKER)?,
+            Workers::new(poll.registry().try_clone()?, WORKERS, gateway.interpreters()),
+        );
+        let clock = ThreadClock::new(clock, gateway.is_bulk_lane().then_some(BULK_STEP_MAX));
         let server = Self {
             gateway,
             measure_at: clock.now(),
@@ -129,6 +134,7 @@ impl Server {
             || self.gateway.has_undelivered()
         {
             let timeout = self.timeout();
+            self.clock.begin_sleep();
             match self.poll.poll(&mut events, timeout) {
                 Err(error) if error.kind() != ErrorKind::Interrupted => return Err(error),
                 _ => {}
@@ -152,6 +158,9 @@ impl Server {
             self.step(now, &mailbox);
             while let Some(interrupt) = self.gateway.poll_interrupt() {
                 mailbox.interrupt(interrupt);
+            }
+            while let Some(handover) = self.gateway.poll_handover() {
+                mailbox.hand_over_unit(handover);
             }
             self.gateway.publish_stats();
         }
@@ -185,6 +194,7 @@ impl Server {
             match message {
                 Message::Order(order) => self.handle_order(now, order),
                 Message::Interrupt(interrupt) => self.gateway.handle_interrupt(interrupt),
+                Message::Handover(handover) => self.gateway.handle_handover(now, handover),
                 Message::Forwarded(units) => {
                     units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
                 }
@@ -380,6 +390,7 @@ impl Server {
 
     fn flush(&mut self, id: ConnectionId) {
         let Some(stream) = self.streams.get_mut(&id) else { return };
+        // The gateway lists the connection again if it has another chunk.
         match stream.write(self.gateway.output(id)) {
             Ok(0) => {}
             Ok(len) => self.gateway.handle_sent(id, len),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use bytes::Bytes;
-use haystack_resp::{Interrupt, Peer, Port, Users};
+use haystack_resp::{Handover, Interrupt, Peer, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
@@ -40,17 +40,20 @@ pub(super) enum Message {
     Order(Order),
     Connection(Accepted),
     Interrupt(Interrupt),
+    Handover(Handover),
     Forwarded(Vec<Forwarded>),
 }
 
 /// The answers to forwarded units, by handle. The node bounds how many it has handed out.
 pub(super) type Reports = Vec<(u64, Option<Bytes>)>;
 
-/// The queues of all Redis threads.
+/// The queues of all Redis threads. The last one is the bulk lane's.
 #[derive(Default)]
 pub(super) struct Threads {
     queues: Vec<(mpsc::Sender<Message>, Waker)>,
     in_transit: AtomicUsize,
+    /// The number of threads that have ended.
+    ended: AtomicUsize,
     /// The way back to the node, once its event loop exists.
     pub(super) reports: OnceLock<(mpsc::Sender<Reports>, Arc<Waker>)>,
 }
@@ -72,15 +75,21 @@ impl Threads {
         inbox
     }
 
+    /// The number of threads that serve connections.
+    const fn serving(&self) -> usize {
+        self.queues.len() - 1
+    }
+
+    /// The bulk lane stops only once no other thread needs it.
     pub(super) fn broadcast(&self, order: &Order) {
-        for index in 0..self.queues.len() {
+        for index in 0..if matches!(order, Order::Stop) { self.serving() } else { self.queues.len() } {
             self.send(index, Message::Order(order.clone()));
         }
     }
 
     /// Gives all units of one partition to the same thread, where they can share commits.
     pub(super) fn execute(&self, mut units: Vec<Forwarded>) {
-        let thread = |unit: &Forwarded| unit.group.0 as usize % self.queues.len();
+        let thread = |unit: &Forwarded| unit.group.0 as usize % self.serving();
         while let Some(index) = units.first().map(thread) {
             self.send(
                 index,
@@ -96,6 +105,14 @@ impl Threads {
         // Waking fails only if the thread has ended.
         let _ = waker.wake();
         unsent
+    }
+}
+
+impl Drop for Mailbox {
+    fn drop(&mut self) {
+        if self.threads.ended.fetch_add(1, Relaxed) + 1 == self.threads.serving() {
+            self.threads.send(self.threads.serving(), Message::Order(Order::Stop));
+        }
     }
 }
 
@@ -116,6 +133,10 @@ impl Mailbox {
         self.threads.send(interrupt.gateway, Message::Interrupt(interrupt));
     }
 
+    pub(super) fn hand_over_unit(&self, handover: Handover) {
+        self.threads.send(handover.gateway, Message::Handover(handover));
+    }
+
     pub(super) fn report(&self, reports: Reports) {
         if let Some((sender, waker)) = self.threads.reports.get() {
             // These fail only if the event loop has ended. The origins then fence their units.
@@ -130,14 +151,14 @@ impl Mailbox {
     /// Gives a connection to each thread in turn. Returns the connection if this thread must handle it.
     pub(super) fn deal(&mut self, accepted: Accepted) -> Option<Accepted> {
         let index = self.next;
-        self.next = (index + 1) % self.threads.queues.len();
+        self.next = (index + 1) % self.threads.serving();
         if index == self.index { Some(accepted) } else { self.hand_over(index, accepted) }
     }
 
     /// Passes on a connection for which this thread has no room. Returns the connection if no thread is left to try.
     pub(super) fn pass_on(&self, mut accepted: Accepted) -> Option<Accepted> {
         accepted.refusals += 1;
-        let count = self.threads.queues.len();
+        let count = self.threads.serving();
         if accepted.refusals == count {
             Some(accepted)
         } else {

@@ -6,6 +6,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use haystack_resp::limits::{BULK_INTERPRETERS_MAX, Limits};
 use haystack_resp::script::BatchId;
 use haystack_resp::{Gateway, Limit, LimitError};
 use haystack_script::Report;
@@ -13,11 +14,13 @@ use haystack_wire::Instant;
 use mio::unix::pipe::{Receiver, Sender};
 use mio::{Interest, Registry, Token};
 
-/// The number of script workers: more than one, so that a looping script blocks no other, but few, since each may use a
-/// core.
-pub(super) const WORKERS_MAX: usize = 2;
-/// The wall-clock timeout for a stalled worker. Workers enforce their own CPU time limit.
+/// The most script workers of one thread.
+pub(super) const WORKERS_MAX: usize = BULK_INTERPRETERS_MAX;
+/// The wall-clock timeout for a stalled worker is at least this, and a multiple of the CPU time limit that it enforces itself.
 const STALL_MAX: Duration = Duration::from_secs(5);
+const STALL_FACTOR: u32 = 8;
+/// An idle worker of the bulk lane ends after this time, which frees its memory.
+const BULK_IDLE_MAX: Duration = Duration::from_secs(2);
 
 struct Worker {
     process: Child,
@@ -26,6 +29,10 @@ struct Worker {
     output: Receiver,
     /// The running batch, and the deadline at which it is aborted.
     batch: Option<(BatchId, Instant)>,
+    /// The limits of the latest batch.
+    limits: Limits,
+    /// When the worker ends if it is idle.
+    retires_at: Option<Instant>,
     /// Whether the batch waits for a supply.
     is_suspended: bool,
     request: Vec<u8>,
@@ -36,7 +43,7 @@ struct Worker {
 pub(super) struct Workers {
     registry: Registry,
     first_token: usize,
-    slots: [Option<Worker>; WORKERS_MAX],
+    slots: Vec<Option<Worker>>,
 }
 
 impl Worker {
@@ -58,6 +65,8 @@ impl Worker {
             input,
             output,
             batch: None,
+            limits: Limits::default(),
+            retires_at: None,
             is_suspended: false,
             request: Vec::new(),
             sent: 0,
@@ -86,7 +95,7 @@ impl Worker {
                 Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
                 Err(error) => return Err(error),
             }
-            if let Some(report) = haystack_script::decode_report(&self.response, &Default::default())? {
+            if let Some(report) = haystack_script::decode_report(&self.response, &self.limits)? {
                 (self.request, self.sent, self.response) = (Vec::new(), 0, Vec::new());
                 return Ok(Some(report));
             }
@@ -98,7 +107,7 @@ impl Worker {
         let status = self.process.kill().and_then(|()| self.process.wait());
         status.map_or_else(
             |error| Limit::Internal.abort(format!("its interpreter is lost: {error}")),
-            |status| haystack_script::explain_exit(status, &Default::default()),
+            |status| haystack_script::explain_exit(status, &self.limits),
         )
     }
 }
@@ -110,12 +119,16 @@ impl Drop for Worker {
 }
 
 impl Workers {
-    pub(super) fn new(registry: Registry, first_token: usize) -> Self {
-        Self { registry, first_token, slots: Default::default() }
+    pub(super) fn new(registry: Registry, first_token: usize, count: usize) -> Self {
+        Self { registry, first_token, slots: (0..count).map(|_| None).collect() }
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        self.slots.iter().flatten().filter_map(|worker| Some(worker.batch?.1)).min()
+        self.slots
+            .iter()
+            .flatten()
+            .filter_map(|worker| worker.batch.map(|(_, at)| at).or(worker.retires_at))
+            .min()
     }
 
     pub(super) fn handle_event(&mut self, now: Instant, at: usize, gateway: &mut Gateway) {
@@ -138,6 +151,7 @@ impl Workers {
             Ok(_) | Err(_) => (Err(worker.end()), true),
         };
         if let Some((id, _)) = worker.batch.take() {
+            worker.retires_at = gateway.is_bulk_lane().then(|| now + BULK_IDLE_MAX);
             gateway.handle_scripts(now, id, outcomes);
         }
         self.slots[at].take_if(|_| has_ended);
@@ -145,7 +159,9 @@ impl Workers {
 
     /// Assigns waiting scripts to idle workers, resumes suspended ones, and kills stalled workers.
     pub(super) fn run(&mut self, now: Instant, gateway: &mut Gateway) {
-        for at in 0..WORKERS_MAX {
+        for at in 0..self.slots.len() {
+            self.slots[at]
+                .take_if(|worker| worker.retires_at.is_some_and(|at| at <= now) && worker.batch.is_none());
             if self.slots[at].as_ref().and_then(|worker| worker.batch).is_some_and(|(_, limit)| limit <= now)
             {
                 self.serve(now, at, true, gateway);
@@ -163,8 +179,11 @@ impl Workers {
                 match self.slots[at].take().map_or_else(start, Ok) {
                     Ok(worker) => {
                         let worker = self.slots[at].insert(worker);
-                        (worker.batch, worker.request) =
-                            (Some((id, now + STALL_MAX)), haystack_script::encode_batch(&batch));
+                        worker.limits = *gateway.limits();
+                        (worker.batch, worker.request) = (
+                            Some((id, now + STALL_MAX.max(worker.limits.script_time * STALL_FACTOR))),
+                            haystack_script::encode_batch(&batch),
+                        );
                         self.serve(now, at, false, gateway);
                     }
                     Err(error) => gateway.handle_scripts(

@@ -45,6 +45,11 @@ impl Arrival {
         is_timeout
     }
 
+    /// Until when a client that has closed its connection may still expect its commands to run.
+    pub(super) fn patience_end(&self) -> Instant {
+        self.sent_at + CLIENT_TIMEOUT_MIN
+    }
+
     /// Whether the client is known to have sent nothing for this long.
     pub(super) fn is_silent_for(&self, time: Duration, now: Instant) -> bool {
         !self.was_paused && !self.has_input && self.sent_at + time <= now

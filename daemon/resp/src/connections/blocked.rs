@@ -84,7 +84,7 @@ pub(super) struct Deliveries {
     /// Each pop, with the offset in the output stream at which its reply ends.
     pending: VecDeque<(u64, Popped)>,
     /// The number of output bytes that the socket has accepted.
-    sent: u64,
+    pub(super) sent: u64,
     /// That number when the client last showed that it had read its replies.
     received: u64,
     pub(super) bytes: usize,

@@ -256,9 +256,9 @@ impl Connection {
                 self.close(None);
             }
             popped => {
-                reply.inspect(|reply| self.reply(reply));
+                reply.into_iter().for_each(|reply| self.reply_of_any_size(shared, reply));
                 let unsent =
-                    if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output().len() };
+                    if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output.len() };
                 popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
             }
         }

@@ -11,13 +11,15 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
+use super::large::Intake;
+use super::output::{KEPT_BYTES, Output};
 use super::pipeline::Run;
 use super::session::{Exec, Session};
 use super::shared::{Port, Shared};
 use super::stats::Stats;
 use super::subscriber::Subscriber;
 use crate::execution::backend::{ConnectionId, Doubt};
-use crate::limits::{ARGUMENTS_MAX, CONNECTION_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::CONNECTION_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::parser::{Parsed, Parser, ProtocolError};
 use crate::protocol::reply::Reply;
@@ -31,8 +33,6 @@ const OUTPUT_PAUSE_BYTES: usize = 1 << 20;
 const READ_AHEAD_BYTES: usize = 256 << 10;
 /// This much output is sent at once, without waiting for the rest of its pipeline.
 const FLUSH_BYTES: usize = 4096;
-/// An empty output buffer keeps this much memory.
-const KEPT_BYTES: usize = 4096;
 /// Connections with less than this are never evicted, since that would free nothing.
 const EVICTABLE_BYTES_MIN: usize = 4 * KEPT_BYTES;
 
@@ -65,9 +65,10 @@ pub(super) struct Connection {
     life: Life,
     /// Whether the client has closed the connection. Input that it sent earlier may still be unread.
     pub(super) has_hung_up: bool,
-    parser: Parser,
+    pub(super) parser: Parser,
+    pub(super) intake: Option<Box<Intake>>,
     /// Whether the input holds no complete request.
-    is_starved: bool,
+    pub(super) is_starved: bool,
     pub(super) held: Option<Request>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
@@ -85,8 +86,7 @@ pub(super) struct Connection {
     pub(super) settles_before_scripts: bool,
     /// Commands that start before this stream offset were queued behind a failed command, and are refused.
     pub(super) refused_below: u64,
-    output: Vec<u8>,
-    sent: usize,
+    pub(super) output: Output,
     /// When the output must be sent, if it waits for the replies to the rest of a pipeline.
     pub(super) flush_at: Option<Instant>,
     /// Whether the driver has stopped reading.
@@ -117,6 +117,7 @@ impl Connection {
             life: Life::Open,
             has_hung_up: false,
             parser: Parser::default(),
+            intake: None,
             is_starved: true,
             held: None,
             run: Run::default(),
@@ -129,8 +130,7 @@ impl Connection {
             doubts: Vec::new(),
             settles_before_scripts: false,
             refused_below: 0,
-            output: Vec::new(),
-            sent: 0,
+            output: Output::default(),
             flush_at: None,
             is_paused: false,
             is_runnable: false,
@@ -159,11 +159,12 @@ impl Connection {
     pub(super) fn wants_input(&self) -> bool {
         // A client that does not read yet may be blocked in writing its pipeline.
         let limit = if self.is_blocked() { self.buffer_limit() } else { READ_AHEAD_BYTES };
-        matches!(self.life, Life::Open) && (self.is_starved || self.parser.buffered() < limit)
+        matches!(self.life, Life::Open)
+            && (self.parser.buffered() < limit || self.is_starved && !self.parser.needs_memory())
     }
 
     fn is_blocked(&self) -> bool {
-        self.output().len() >= OUTPUT_PAUSE_BYTES.min(self.buffer_limit())
+        self.output.len() >= OUTPUT_PAUSE_BYTES.min(self.buffer_limit())
     }
 
     pub(super) fn handle_input(&mut self, bytes: &[u8]) {
@@ -188,7 +189,7 @@ impl Connection {
 
     /// Whether the client has sent more than the requests that were dispatched.
     const fn has_input(&self) -> bool {
-        self.held.is_some() || self.parser.buffered() > 0
+        self.held.is_some() || !self.parser.is_empty()
     }
 
     /// Whether the current command arrived by itself, and not in a pipeline.
@@ -198,7 +199,7 @@ impl Connection {
 
     /// Refuses commands until the input runs out at the end of a command.
     pub(super) const fn refuse_pipeline(&mut self) {
-        self.refused_below = if self.parser.buffered() == 0 { self.parser.position() } else { u64::MAX };
+        self.refused_below = if self.parser.is_empty() { self.parser.position() } else { u64::MAX };
     }
 
     /// Sets the deadline of a command that starts now. The time for which it was held counts, as it does for the client.
@@ -208,27 +209,27 @@ impl Connection {
             self.session.library().deadline(shared.config.timeout, self.arrival.sent_at, self.started);
     }
 
-    pub(super) fn output(&self) -> &[u8] {
-        &self.output[self.sent..]
-    }
-
-    /// The output buffer, for appending.
-    pub(super) const fn output_mut(&mut self) -> &mut Vec<u8> {
-        &mut self.output
+    /// The bytes received and sent so far.
+    pub(super) const fn traffic(&self) -> u64 {
+        self.parser.received() + self.deliveries.sent
     }
 
     pub(super) fn handle_sent(&mut self, bytes: usize) {
-        self.sent += bytes;
+        self.output.advance(bytes);
         self.deliveries.handle_sent(bytes);
         self.flush_at = None;
-        if self.sent > self.output.len() / 2 {
-            self.output.drain(..std::mem::take(&mut self.sent));
-            self.output.shrink_to(KEPT_BYTES.max(2 * self.output.len()));
-        }
         self.is_paused |= !self.wants_input();
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
+        if self.account_for(reply) {
+            reply.encode(self.session.protocol, self.output.buffer());
+        }
+    }
+
+    /// Counts a reply, and returns whether the client gets it.
+    #[inline]
+    pub(super) fn account_for(&mut self, reply: &Reply) -> bool {
         self.arrival.has_replies = true;
         if let Reply::Refused(error) = reply {
             self.note_refusal(error);
@@ -236,9 +237,9 @@ impl Connection {
         self.running.note_reply(&self.command_stats, reply);
         if self.session.muted_replies > 0 {
             self.session.muted_replies -= 1;
-        } else if !self.is_abandoned() {
-            reply.encode(self.session.protocol, &mut self.output);
+            return false;
         }
+        !self.is_abandoned()
     }
 
     /// Starts no further command, and closes the connection once the running command is answered.
@@ -246,19 +247,19 @@ impl Connection {
         if self.is_serving() {
             self.life = Life::Closing(error);
         }
-        (self.parser, self.held) = (Parser::default(), None);
+        (self.parser, self.intake, self.held) = (Parser::default(), None, None);
         self.run.clear();
         self.session.end_transaction();
     }
 
     fn drop_output(&mut self, life: Life) {
         self.close(None);
-        (self.life, self.output, self.sent) = (life, Vec::new(), 0);
+        (self.life, self.output) = (life, Output::default());
     }
 
     /// Closes the connection for `CLIENT KILL`, without waiting for a client that does not read its replies.
     pub(super) fn kill(&mut self) {
-        if self.output().len() < FLUSH_BYTES { self.close(None) } else { self.drop_output(Life::Dropped) }
+        if self.output.len() < FLUSH_BYTES { self.close(None) } else { self.drop_output(Life::Dropped) }
     }
 
     pub(super) fn disconnect(&mut self) {
@@ -272,7 +273,7 @@ impl Connection {
         let error: LimitError = Limit::Connections
             .error("ERR the buffers of this daemon's connections are full; send less at a time");
         // Only dropping the connection frees its output and its undelivered elements at once.
-        if self.output.capacity() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
+        if self.output.memory() + self.output.shared_bytes() + self.deliveries.bytes >= EVICTABLE_BYTES_MIN {
             self.note_refusal(&error);
             self.drop_output(Life::Dropped);
         } else {
@@ -296,7 +297,7 @@ impl Connection {
     pub(super) fn is_finished(&self) -> bool {
         match self.life {
             Life::Open | Life::Ended | Life::Closing(Some(_)) => false,
-            Life::Closing(None) => self.awaited.is_none() && self.output().is_empty(),
+            Life::Closing(None) => self.awaited.is_none() && self.output.is_empty(),
             Life::Dropped | Life::Disconnected => true,
         }
     }
@@ -312,9 +313,9 @@ impl Connection {
 
     const fn freeable_bytes(&self) -> usize {
         self.parser.memory()
-            + self.output.capacity()
+            + self.output.memory()
             + self.subscriber.deferred.capacity()
-            + self.session.bytes()
+            + self.session.bytes(self.intake.is_some())
             + self.run.bytes()
             + self.deliveries.bytes
     }
@@ -336,34 +337,39 @@ impl Connection {
     pub(super) fn needs_turn(&self, shared: &Shared) -> bool {
         let has_work =
             !self.is_starved || self.held.is_some() || !self.run.is_empty() || shared.stop_at.is_some();
-        has_work || !self.output().is_empty() || !matches!(self.life, Life::Open)
+        let is_large = self.intake.is_some() || self.parser.needs_memory();
+        has_work
+            || !self.output.is_empty()
+            || !matches!(self.life, Life::Open)
+            || self.has_hung_up
+            || is_large
     }
 
     /// Whether the output may wait briefly for more replies, so that they share a system call.
     pub(super) fn may_delay_output(&self) -> bool {
         let is_exec = matches!(self.awaited, Some(Awaited::Unit(Form::Exec(_))));
         (is_exec || self.awaited.is_some() && !self.run.is_empty())
-            && (1..FLUSH_BYTES).contains(&self.output().len())
+            && (1..FLUSH_BYTES).contains(&self.output.len())
     }
 
     pub(super) fn has_news(&mut self) -> bool {
         let wants_input = self.wants_input();
         std::mem::replace(&mut self.is_paused, !wants_input) && wants_input
-            || !self.output().is_empty() && !self.may_delay_output()
+            || !self.output.is_empty() && !self.may_delay_output()
             || self.is_finished()
     }
 
-    pub(super) fn next_request(&mut self, stats: &mut Stats) -> Option<Request> {
+    pub(super) fn next_request(&mut self, shared: &mut Shared) -> Option<Request> {
         if self.held.is_some() || self.is_starved {
             return self.held.take();
         }
         let position = self.parser.position();
-        let parsed = self.parser.next(self.session.user.is_none()).transpose();
+        let parsed = self.parser.next_within(self.session.user.is_none(), &shared.requests).transpose();
         self.is_starved = parsed.is_none() || self.parser.buffered() == 0;
-        if self.parser.buffered() == 0 {
+        if self.parser.is_empty() {
             self.refused_below = self.refused_below.min(self.parser.position());
         }
-        stats.commands += u64::from(parsed.is_some());
+        shared.stats.commands += u64::from(parsed.is_some());
         parsed.map(|parsed| Request { parsed, position, is_resumed: false })
     }
 
@@ -381,12 +387,15 @@ impl Connection {
         }
         let has_more = self.begin_commands(shared);
         self.arrival.held_since = None;
+        if !matches!(self.life, Life::Open) || self.has_hung_up || shared.stop_at.is_some() {
+            self.desert(shared);
+        }
         has_more
     }
 
     fn begin_commands(&mut self, shared: &mut Shared) -> bool {
         for _ in 0..COMMANDS_BUDGET {
-            if self.awaited.is_some() {
+            if self.intake.is_some() && !self.review_intake(shared) || self.awaited.is_some() {
                 return false;
             }
             if self.run.is_empty() {
@@ -398,14 +407,16 @@ impl Connection {
             if !self.is_serving() || self.is_blocked() && self.parser.buffered() < self.buffer_limit() {
                 return false;
             }
-            if self.output().len() >= self.buffer_limit() {
+            if self.output.len() - self.output.shared_bytes() >= self.buffer_limit() {
                 self.evict(shared);
             } else if !self.run.is_empty() {
                 self.start_run(shared);
-            } else if let Some(request) = self.next_request(&mut shared.stats) {
+            } else if let Some(request) = self.next_request(shared) {
                 self.handle_request(shared, request);
+            } else if self.parser.needs_memory() {
+                self.reserve(shared);
             } else {
-                let is_idle = self.parser.buffered() == 0 && !self.session.is_in_transaction();
+                let is_idle = self.parser.is_empty() && !self.session.is_in_transaction();
                 if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {
                     self.close(None);
                 }
@@ -419,6 +430,10 @@ impl Connection {
         match parsed {
             Ok(Parsed::Request(words)) => {
                 if !is_resumed {
+                    if self.intake.is_some() {
+                        // The wait for memory has kept the client from sending.
+                        self.arrival.sent_at = shared.now;
+                    }
                     self.start_timeout(shared);
                 }
                 self.running_bytes = size_of_words(&words);
@@ -433,15 +448,19 @@ impl Connection {
             Ok(Parsed::TooManyWords) => {
                 self.session.abort_transaction();
                 self.reply(&Limit::RequestSize.error(format!(
-                    "ERR the request is too large: the maximum is {ARGUMENTS_MAX} arguments; split it"
+                    "ERR the request is too large: the maximum is {} arguments; split it{}",
+                    shared.requests.words,
+                    shared.upgrade_advice()
                 )));
             }
             Ok(Parsed::TooLarge) => {
                 self.session.abort_transaction();
                 self.reply(&Limit::RequestSize.error(format!(
-                    "ERR the request is too large: the maximum is {REQUEST_BYTES_MAX} bytes, \
-                     and {} bytes for a value; split the request or the value",
-                    shared.config.value_limit
+                    "ERR the request is too large: the maximum is {} bytes, \
+                     and {} bytes for a value; split the request or the value{}",
+                    shared.requests.bytes,
+                    shared.config.value_limit,
+                    shared.upgrade_advice()
                 )));
             }
             Err(ProtocolError(problem)) => {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::awaited::{Awaited, Form, Request, Work};
 use super::command_stats::Figure;
 use super::connection::Connection;
+use super::deferred::{self, check_op, deferrable};
 use super::loads::Loads;
 use super::pubsub::sets_event_classes;
 use super::scripts::{self, check_flush_mode};
@@ -19,10 +20,9 @@ use crate::commands::native::{Native, Output};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
 use crate::commands::view::Listing;
-use crate::execution::backend::Failure;
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
-use crate::execution::unit::{Step, Unit};
+use crate::execution::unit::{Cargo, Step, Unit};
 use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
@@ -31,11 +31,6 @@ use crate::protocol::words::size_of_words;
 
 /// The position of a request in the stream, and whether it was [resumed](Request::is_resumed).
 type Origin = (u64, bool);
-
-fn check_op(user: &User, command: &Command, op: &Op) -> Result<(), Reply> {
-    op.channel().map_or(Ok(()), |channel| channel.check(&user.name, &user.prefixes))?;
-    user.check_right((user.rights.write || !op.writes()) && (user.rights.read || !op.reads()), command.name)
-}
 
 fn as_blocking(step: &Step) -> Option<Blocking> {
     if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }
@@ -99,6 +94,9 @@ impl Connection {
             return Ok(());
         }
         let reply = match command.kind {
+            Kind::Data(_) | Kind::Eval { .. } if self.intake.is_some() => {
+                return self.begin_large(shared, command, words, origin.0);
+            }
             Kind::Data(_) | Kind::Eval { .. } => {
                 let step = self.step(shared, command, &words)?;
                 self.begin_run(shared, step, origin.0);
@@ -114,6 +112,9 @@ impl Connection {
                 let work = self.set_event_classes(shared, &words[3])?;
                 self.begin(shared, work, origin.0);
                 return Ok(());
+            }
+            Kind::Local(local) if self.intake.is_some() => {
+                return self.local(shared, local, &words).map(|reply| self.reply_of_any_size(shared, reply));
             }
             Kind::Local(local) => self.local(shared, local, &words)?,
             Kind::Alone(Alone::Auth) => self.auth(shared, &words)?,
@@ -172,7 +173,12 @@ impl Connection {
     }
 
     /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
-    fn queue(&mut self, shared: &Shared, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
+    fn queue(
+        &mut self,
+        shared: &mut Shared,
+        command: &'static Command,
+        words: Vec<Bytes>,
+    ) -> Result<(), Reply> {
         match command.kind {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(alone) if alone.is_listing() => drop(self.listing(command, &words)?),
@@ -182,12 +188,40 @@ impl Connection {
             Kind::PubSub(verb) => self.check_pubsub(command, verb, &words)?,
             Kind::Data(definition) => {
                 if let Ok(op) = Op::parse(definition, &words, self.context(shared)) {
-                    check_op(self.user()?, command, &op)?;
+                    check_op(self.user()?, definition, &op)?;
                 }
             }
             _ => {}
         }
-        self.session.queue(command, words)
+        if self.session.queue(command, words, &shared.requests)? && self.intake.is_none() {
+            self.reserve(shared);
+        }
+        Ok(())
+    }
+
+    /// Starts a large command on keys, or a large script call. It shares its unit with no other.
+    #[cold]
+    fn begin_large(
+        &mut self,
+        shared: &mut Shared,
+        command: &'static Command,
+        words: Vec<Bytes>,
+        position: u64,
+    ) -> Result<(), Reply> {
+        let mut unit = self.unit(Vec::new());
+        if deferrable(command).is_some() {
+            let steps =
+                deferred::defer(Arc::clone(self.user()?), vec![(command, words)], vec![self.context(shared)]);
+            unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
+        } else {
+            unit.steps.push(self.step(shared, command, &words)?);
+        }
+        if let Some(step) = unit.steps.pop_if(|step| as_blocking(step).is_some()) {
+            self.begin_run(shared, step, position);
+        } else {
+            self.begin(shared, Work::Unit(unit, Form::Single), position);
+        }
+        Ok(())
     }
 
     /// Starts a run of pipelined commands with `step`, and adds the commands that follow it in the input.
@@ -203,7 +237,7 @@ impl Connection {
         // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
             && self.knowledge.redirected_slot(shared.now).is_none()
-            && let Some(request) = self.next_request(&mut shared.stats)
+            && let Some(request) = self.next_request(shared)
         {
             match self.following_step(shared, &request).filter(|(step, _)| as_blocking(step).is_none()) {
                 Some((step, bytes)) => self.run.push(step, bytes),
@@ -232,8 +266,7 @@ impl Connection {
         let Kind::Data(definition) = command.kind else {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
-        let op = Op::parse(definition, words, self.context(shared))?;
-        check_op(self.user()?, command, &op).map(|()| Step::Op(op))
+        deferred::parse(self.user()?, definition, words, self.context(shared))
     }
 
     fn listing(&self, command: &Command, words: &[Bytes]) -> Result<Listing, Reply> {
@@ -326,27 +359,31 @@ impl Connection {
     fn exec(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
         self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
         let (multi, watches) = self.session.end_transaction();
-        let Some(Multi { queued, bytes, is_aborted: false }) = multi else {
+        let Some(Multi { queued, bytes, is_aborted: false, .. }) = multi else {
             return Err(Reply::error("EXECABORT Transaction discarded because of previous errors."));
         };
         if watches.is_broken {
             return Ok(Work::Reply(Reply::NilArray));
         }
         self.running_bytes = bytes + watches.bytes;
-        let (mut steps, mut reply_bytes) = (Vec::with_capacity(queued.len()), 0);
-        let mut loads = Loads::default();
-        for (command, words) in queued {
+        let defers = self.intake.is_some();
+        let (mut steps, mut reply_bytes) = (Vec::with_capacity(if defers { 0 } else { queued.len() }), 0);
+        let (mut loads, mut contexts) =
+            (Loads::default(), Vec::from_iter(defers.then(|| self.context(shared))));
+        for (at, (command, words)) in queued.iter().enumerate() {
             self.running.push(command);
             let step = match command.kind {
-                Kind::Local(local) => self.local(shared, local, &words).map(Step::Reply),
-                Kind::PubSub(verb) => self.pubsub(shared, command, verb, &words).map(Step::Reply),
-                Kind::Alone(Alone::Script) => self.script_step(shared, &words, &mut loads, steps.len()),
+                _ if defers && deferrable(command).is_some() => continue,
+                Kind::Local(local) => self.local(shared, local, words).map(Step::Reply),
+                Kind::PubSub(verb) => self.pubsub(shared, command, verb, words).map(Step::Reply),
+                Kind::Alone(Alone::Script) => self.script_step(shared, words, &mut loads, at),
                 Kind::Alone(alone) if alone.is_listing() => {
-                    self.listing(command, &words).map(|listing| Step::Op(Op::List(Box::new(listing))))
+                    self.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
                 }
-                Kind::Eval { .. } => self.eval(shared, command, &words, &mut loads, steps.len()),
-                _ => self.step(shared, command, &words),
+                Kind::Eval { .. } => self.eval(shared, command, words, &mut loads, at),
+                _ => self.step(shared, command, words),
             };
+            contexts.extend(defers.then(|| self.context(shared)));
             let step = step.unwrap_or_else(Step::Reply);
             if let Step::Reply(Reply::Refused(error)) = step {
                 return Err(error.of_whole_unit().into());
@@ -356,14 +393,20 @@ impl Connection {
                 // CLIENT may examine every connection for a short reply, so this bounds its time too.
                 reply_bytes += shared.pool.open_connections() * size_of::<usize>();
             }
-            if reply_bytes > RESULT_BYTES_MAX {
-                return Err(Failure::too_large().reply());
+            if reply_bytes > RESULT_BYTES_MAX + bytes {
+                return Err(Limit::DataSize.error(format!(
+                    "ERR the replies of the transaction's commands without keys exceed {RESULT_BYTES_MAX} bytes; split it"
+                )));
             }
             steps.push(step);
         }
         self.running_bytes += reply_bytes;
         let mut unit = self.unit(steps);
         unit.watches = watches.keys.into_values().collect();
+        if defers {
+            let steps = deferred::defer(Arc::clone(self.user()?), queued, contexts);
+            unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
+        }
         Ok(Work::Unit(unit, Form::Exec(loads)))
     }
 }

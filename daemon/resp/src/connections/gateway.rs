@@ -1,9 +1,10 @@
 //! The gateway's interface to its I/O driver.
 
 mod fan_out;
+mod lanes;
 mod wakeups;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
+use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 use haystack_wire::rng::Rng;
 use haystack_wire::time::earliest;
@@ -33,9 +35,11 @@ use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
 use crate::id_map::IdMap;
-use crate::limits::BUFFERED_BYTES_MAX;
+use crate::limits::{BUFFERED_BYTES_MAX, RequestLimits};
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
+use lanes::Guest;
+pub use lanes::Handover;
 
 /// Connections that one call of [`Gateway::run`] advances.
 const CONNECTIONS_BUDGET: usize = 256;
@@ -53,7 +57,7 @@ const SHARE_CHECK_PERIOD: Duration = Duration::from_millis(50);
 ///    methods;
 /// 2. calls [`run`](Self::run);
 /// 3. sends the client's datagrams, starts the scripts of [`poll_scripts`](Self::poll_scripts), and serves the connections
-///    of [`poll_ready`](Self::poll_ready);
+///    of [`poll_ready`](Self::poll_ready), and passes on the messages of [`poll_handover`](Self::poll_handover);
 /// 4. sleeps until [`poll_timeout`](Self::poll_timeout).
 pub struct Gateway {
     shared: Shared,
@@ -69,6 +73,8 @@ pub struct Gateway {
     primaries_epoch: Option<Epoch>,
     /// How often the peers have been set. All gateways of a pool get the same sequence of peers.
     peers_version: u64,
+    /// In the bulk lane, the units of the other gateways, by their owners here.
+    guests: BTreeMap<ConnectionId, Guest>,
 }
 
 impl Gateway {
@@ -95,7 +101,10 @@ impl Gateway {
     ) -> Result<Self, Error> {
         // The per-connection limits already bound the client's operations and bytes.
         client.limits = Limits { operations: OPERATIONS_LIMIT, bytes: usize::MAX, ..client.limits };
+        let lane = config.bulk.filter(|_| index == pool.bulk_lane());
         let mut shared = Shared {
+            requests: RequestLimits::ONE_ENTRY,
+            holders: Default::default(),
             pubsub: PubSub::new(now, config.timeout, index == 0),
             blocked: BlockedClients::new(config.redelivers, index, &mut rng),
             config,
@@ -127,7 +136,8 @@ impl Gateway {
         };
         shared.backend.redelivers = shared.config.redelivers;
         shared.backend.audience.shared = shared.pool.audience.clone();
-        Ok(Self {
+        shared.backend.timeout = shared.config.timeout;
+        let mut gateway = Self {
             shared,
             connections: IdMap::default(),
             runnable: VecDeque::new(),
@@ -137,7 +147,13 @@ impl Gateway {
             map_request_at: now,
             primaries_epoch: None,
             peers_version: 0,
-        })
+            guests: BTreeMap::new(),
+        };
+        match lane {
+            Some(bulk) => gateway.become_bulk_lane(&bulk),
+            None => gateway.use_bulk_lane(false),
+        }
+        Ok(gateway)
     }
 
     /// The native client, for its datagrams and keys. The gateway fires its timers and takes its completions.
@@ -159,7 +175,9 @@ impl Gateway {
             conflicts,
             forwarded,
             scripts_aborted,
-            job_bytes,
+            job_bytes: if self.is_bulk_lane() { 0 } else { job_bytes },
+            bulk_units: self.shared.executor.escalations.count,
+            extensions: self.shared.executor.activity.extensions,
             users,
             lookups: self.shared.executor.lookups(),
             requeued: self.shared.blocked.returns.requeued,
@@ -201,8 +219,13 @@ impl Gateway {
         self.node_epoch = epoch;
     }
 
-    /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes the highest.
-    pub const fn set_level(&mut self, level: u32) {
+    /// Sets the cluster's feature level, as far as the node knows it. Until then, the gateway assumes level 4.
+    pub fn set_level(&mut self, level: u32) {
+        // The lane gets units only from gateways that know of the level that it needs.
+        if self.is_bulk_lane() {
+            return;
+        }
+        self.use_bulk_lane(level >= LEVEL_LARGE);
         self.shared.node_level = level;
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
         self.shared.backend.forwards = level >= LEVEL_FORWARDING;
@@ -355,9 +378,9 @@ impl Gateway {
         self.update(id, |connection, _| connection.has_hung_up = true);
     }
 
-    /// The bytes that wait to be sent on a connection.
+    /// The next bytes to send on a connection. More may follow once these are [sent](Self::handle_sent).
     pub fn output(&self, id: ConnectionId) -> &[u8] {
-        self.connections.get(&id).map_or(&[], |connection| connection.output())
+        self.connections.get(&id).map_or(&[], |connection| connection.output.front())
     }
 
     /// Records that the driver has sent the first `bytes` of the [output](Self::output).
@@ -419,6 +442,7 @@ impl Gateway {
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.next_map_request(),
+            self.shared.holders.poll_timeout(),
             self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
         ])
     }
@@ -438,6 +462,9 @@ impl Gateway {
         shared.executor.handle_timeout(now, &mut shared.backend);
         self.deliver(now);
         self.run_wakeups(now);
+        if self.shared.holders.poll_timeout().is_some_and(|at| at <= now) {
+            self.check_holders(now);
+        }
         for _ in 0..self.runnable.len().min(CONNECTIONS_BUDGET) {
             let Some(id) = self.runnable.pop_front() else { break };
             if let Some(connection) = self.connections.get_mut(&id) {
@@ -499,6 +526,9 @@ impl Gateway {
                     Some((Owner::PubSub(request), outcome)) => {
                         pubsub.handle_answer(now, backend, request, outcome)
                     }
+                    Some((Owner::Inquiry(group), outcome)) => {
+                        executor.activity.handle_answer(now, group, &outcome)
+                    }
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
                     Some((Owner::Sweep(slots), outcome)) => {
                         if let Some(orphans) = &mut blocked.orphans {
@@ -528,6 +558,7 @@ impl Gateway {
         if connection.is_gone() {
             self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
+            self.shared.executor.escalations.desert(id, None);
             self.shared.stats.connections = self.connections.len() as u64;
         } else if connection.needs_turn(&self.shared) && !std::mem::replace(&mut connection.is_runnable, true)
         {

@@ -13,6 +13,7 @@ use crate::cache::Cache;
 use crate::commands::script::Hash;
 use crate::execution::audience::SharedAudience;
 use crate::execution::backend::{ConnectionId, Doubts};
+use crate::execution::budget::Budget;
 use crate::execution::cursors::Cursors;
 use crate::locked::Locked;
 use crate::protocol::limit::Limit;
@@ -20,7 +21,9 @@ use crate::protocol::limit::Limit;
 /// The state that all gateways of one daemon share. Clones refer to the same state.
 #[derive(Clone)]
 pub struct Pool {
+    /// The number of gateways, apart from the bulk lane.
     pub(super) gateways: usize,
+    pub(super) budget: Budget,
     /// Script sources by SHA-1 hash.
     pub(super) scripts: Locked<Cache<Hash, Bytes>>,
     pub(super) cursors: Locked<Cursors>,
@@ -64,7 +67,8 @@ struct Connections {
 impl Pool {
     /// The counters and gauges of all gateways together.
     pub fn stats(&self) -> Stats {
-        self.stats.read().iter().fold(Stats::default(), Stats::plus)
+        let (bulk_bytes, bulk_waiting) = self.budget.usage();
+        self.stats.read().iter().fold(Stats { bulk_bytes, bulk_waiting, ..Stats::default() }, Stats::plus)
     }
 
     /// How many requests each limit has refused.
@@ -74,15 +78,21 @@ impl Pool {
         })
     }
 
-    /// A pool for this many gateways.
+    /// The index of the gateway that is the bulk lane, if [`Config::bulk`](crate::Config::bulk) is set.
+    pub const fn bulk_lane(&self) -> usize {
+        self.gateways
+    }
+
+    /// A pool for this many gateways, and for a bulk lane.
     pub fn new(gateways: usize) -> Self {
         let stats = Locked::<Vec<Stats>>::default();
-        stats.write().resize(gateways, Stats::default());
+        stats.write().resize(gateways + 1, Stats::default());
         let (scripts, cursors, doubts, primaries, connections) = Default::default();
         let (clients, settings, baseline, node) = Default::default();
         let commands = (0..gateways).map(|_| Arc::new(CommandStats::new())).collect();
         Self {
             gateways,
+            budget: Budget::default(),
             audience: SharedAudience::default(),
             scripts,
             cursors,

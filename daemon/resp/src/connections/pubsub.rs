@@ -157,7 +157,7 @@ impl Connection {
         }
         // Confirmations are pushes, which `CLIENT REPLY` does not silence.
         if self.session.muted_replies > 0 {
-            self.output_mut().append(&mut confirmations);
+            self.output.buffer().append(&mut confirmations);
         }
         Ok(Reply::Encoded(confirmations.into()))
     }
@@ -209,19 +209,22 @@ impl Connection {
     }
 
     /// Queues a message for the client. Returns false if the client has too many unread bytes for that.
-    pub(super) fn push(&mut self, frame: &[u8]) -> bool {
-        let has_room =
-            self.output().len() + self.subscriber.deferred.len() + frame.len() <= SUBSCRIBER_BYTES_MAX;
-        let (protocol, is_busy) =
-            (self.session.protocol, matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))));
-        if has_room {
-            put_push(
-                if is_busy { &mut self.subscriber.deferred } else { self.output_mut() },
-                protocol,
-                frame,
-            );
+    pub(super) fn push(&mut self, frame: &Bytes, is_shared: bool) -> bool {
+        // A shared message may be longer than the limit.
+        let unread =
+            self.output.len() + self.subscriber.deferred.len() + if is_shared { 0 } else { frame.len() };
+        let protocol = self.session.protocol;
+        if unread > SUBSCRIBER_BYTES_MAX {
+            return false;
+        } else if matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
+            put_push(&mut self.subscriber.deferred, protocol, frame);
+        } else if is_shared {
+            put_push(self.output.buffer(), protocol, &frame[..1]);
+            self.output.share(frame.slice(1..));
+        } else {
+            put_push(self.output.buffer(), protocol, frame);
         }
-        has_room
+        true
     }
 
     /// Does what the end of a command, or of the connection, means for its subscriptions.
@@ -241,7 +244,7 @@ impl Connection {
                 )));
             } else {
                 let deferred = std::mem::take(&mut self.subscriber.deferred);
-                self.output_mut().extend(deferred);
+                self.output.buffer().extend(deferred);
             }
         }
         if !self.is_serving() {

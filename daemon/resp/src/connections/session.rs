@@ -10,10 +10,13 @@ use super::library::Library;
 use super::users::User;
 use crate::commands::table::Command;
 use crate::execution::unit::Watch;
-use crate::limits::{COMMANDS_MAX, KEYS_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{KEYS_MAX, REQUEST_BYTES_MAX, RequestLimits};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Protocol, Reply};
 use crate::protocol::words::size_of_words;
+
+/// The memory of a queued command, in addition to that of its words.
+const COMMAND_BYTES: usize = 128;
 
 #[derive(Debug, Default)]
 pub(super) struct Session {
@@ -34,6 +37,7 @@ pub(super) struct Session {
 pub(super) struct Multi {
     pub(super) queued: Vec<(&'static Command, Vec<Bytes>)>,
     pub(super) bytes: usize,
+    words: usize,
     /// Whether a command was refused while queuing, which makes `EXEC` fail.
     pub(super) is_aborted: bool,
 }
@@ -60,8 +64,14 @@ impl Session {
         Self { user, ..Self::default() }
     }
 
-    pub(super) const fn bytes(&self) -> usize {
-        self.watches.bytes + if let Some(multi) = &self.multi { multi.bytes } else { 0 }
+    /// The memory of the watches, and of the queued commands unless a reservation covers them.
+    pub(super) const fn bytes(&self, is_reserved: bool) -> usize {
+        self.watches.bytes
+            + if let (Some(multi), false) = (&self.multi, is_reserved) { multi.bytes } else { 0 }
+    }
+
+    pub(super) fn queued_memory(&self) -> usize {
+        self.multi.as_ref().map_or(0, |multi| multi.bytes + multi.queued.len() * COMMAND_BYTES)
     }
 
     pub(super) const fn is_in_transaction(&self) -> bool {
@@ -92,16 +102,26 @@ impl Session {
         self.multi = Some(Multi::default());
     }
 
-    pub(super) fn queue(&mut self, command: &'static Command, words: Vec<Bytes>) -> Result<(), Reply> {
-        let Some(multi) = self.multi.as_mut().filter(|multi| !multi.is_aborted) else { return Ok(()) };
+    /// Returns whether the transaction is large.
+    pub(super) fn queue(
+        &mut self,
+        command: &'static Command,
+        words: Vec<Bytes>,
+        limits: &RequestLimits,
+    ) -> Result<bool, Reply> {
+        let Some(multi) = self.multi.as_mut().filter(|multi| !multi.is_aborted) else { return Ok(false) };
         multi.bytes += size_of_words(&words);
+        multi.words += words.len();
         multi.queued.push((command, words));
-        if multi.bytes > REQUEST_BYTES_MAX || multi.queued.len() > COMMANDS_MAX {
+        let RequestLimits { bytes, commands, free_words, .. } = *limits;
+        if multi.bytes - multi.words.min(free_words) * size_of::<Bytes>() > bytes
+            || multi.queued.len() > commands
+        {
             return Err(Limit::RequestSize.error(format!(
-                "ERR the transaction is too large: the maximum is {COMMANDS_MAX} commands and {REQUEST_BYTES_MAX} bytes"
+                "ERR the transaction is too large: the maximum is {commands} commands and {bytes} bytes; split it"
             )));
         }
-        Ok(())
+        Ok(multi.bytes > limits.small_bytes)
     }
 
     /// Makes `EXEC` fail.

@@ -7,7 +7,7 @@ use super::connection::Connection;
 use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::glob;
-use crate::limits::{PATTERN_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -75,7 +75,7 @@ impl Connection {
             ("maxmemory", config.memory_limit.to_string()),
             ("maxmemory-policy", "noeviction".to_owned()),
             ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
-            ("proto-max-bulk-len", REQUEST_BYTES_MAX.to_string()),
+            ("proto-max-bulk-len", shared.requests.bytes.to_string()),
             ("save", String::new()),
             ("slowlog-log-slower-than", "-1".to_owned()),
             ("timeout", "0".to_owned()),

@@ -12,6 +12,7 @@ use haystack_wire::message::large::LEVEL_LARGE;
 
 use super::blocked::BlockedClients;
 use super::clients::Interrupt;
+use super::holders::Holders;
 use super::pool::Pool;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
@@ -21,7 +22,7 @@ use crate::execution::backend::Backend;
 use crate::execution::census::KeyCounter;
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
-use crate::limits::{self, CONNECTIONS_MAX};
+use crate::limits::{self, Bulk, CONNECTIONS_MAX, RequestLimits};
 
 /// The settings of a gateway.
 #[derive(Clone, Debug)]
@@ -42,6 +43,8 @@ pub struct Config {
     pub redelivers: bool,
     /// Without users, every connection may do everything.
     pub users: Option<Users>,
+    /// If set, the driver must run a [bulk lane](Pool::bulk_lane). Without one, each unit must fit one log entry.
+    pub bulk: Option<Bulk>,
 }
 
 impl Default for Config {
@@ -55,6 +58,7 @@ impl Default for Config {
             batches: true,
             redelivers: false,
             users: None,
+            bulk: None,
         }
     }
 }
@@ -71,6 +75,8 @@ pub enum Port {
 /// State shared by all connections of one gateway.
 pub(super) struct Shared {
     pub(super) config: Config,
+    pub(super) requests: RequestLimits,
+    pub(super) holders: Holders,
     pub(super) backend: Backend,
     pub(super) executor: Executor,
     pub(super) pubsub: PubSub,
@@ -119,6 +125,15 @@ impl Shared {
 
     pub(super) fn topology(&self) -> Option<Topology<'_>> {
         self.backend.client.map().map(|map| Topology { map, peers: &self.peers, live: &self.live })
+    }
+
+    /// What to add to an error about a limit that a higher feature level would raise.
+    pub(super) const fn upgrade_advice(&self) -> &'static str {
+        if self.config.bulk.is_some() && !self.backend.limits.escalates {
+            ". The limits rise once all daemons are upgraded and `haystackctl upgrade finalize` has run"
+        } else {
+            ""
+        }
     }
 
     /// Whether the gateway refuses all further commands.

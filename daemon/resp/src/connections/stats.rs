@@ -28,6 +28,11 @@ pub struct Stats {
     pub(super) uncertain: u64,
     pub(super) conflicts: u64,
     pub(super) forwarded: u64,
+    pub(super) bulk_units: u64,
+    pub(super) extensions: u64,
+    /// The reserved part of the bulk lane's budget, and the number of holders that wait for more.
+    pub(super) bulk_bytes: usize,
+    pub(super) bulk_waiting: usize,
     pub(super) blocked: u64,
     pub(super) requeued: u64,
     pub(super) scripts_aborted: u64,
@@ -66,6 +71,10 @@ impl Stats {
             subscribers_interrupted: self.subscribers_interrupted + other.subscribers_interrupted,
             messages_published: self.messages_published + other.messages_published,
             messages_delivered: self.messages_delivered + other.messages_delivered,
+            bulk_units: self.bulk_units + other.bulk_units,
+            extensions: self.extensions + other.extensions,
+            bulk_bytes: self.bulk_bytes + other.bulk_bytes,
+            bulk_waiting: self.bulk_waiting + other.bulk_waiting,
             users: self.users.max(other.users),
         }
     }
@@ -103,6 +112,12 @@ impl Stats {
                 self.subscribers_interrupted,
             ),
             ("forwarded", "Commands, transactions and scripts sent to a leader's daemon.", self.forwarded),
+            ("bulk_units", "Commands, transactions and scripts sent to the bulk lane.", self.bulk_units),
+            (
+                "timeouts_extended",
+                "Timeouts that restarted because bulk work held the keys.",
+                self.extensions,
+            ),
             ("conflicts", "Optimistic commits that were repeated because a key had changed.", self.conflicts),
             (
                 "scripts_aborted",
@@ -115,7 +130,7 @@ impl Stats {
     }
 
     /// The gauges, for export as metrics.
-    pub const fn gauges(&self) -> [Counter; 5] {
+    pub const fn gauges(&self) -> [Counter; 7] {
         [
             Counter { name: "connections", about: "Open Redis connections.", count: self.connections },
             Counter {
@@ -132,6 +147,16 @@ impl Stats {
                 name: "subscribers",
                 about: "Redis connections with subscriptions.",
                 count: self.subscribers,
+            },
+            Counter {
+                name: "bulk_bytes",
+                about: "Memory reserved for large requests and replies.",
+                count: self.bulk_bytes as u64,
+            },
+            Counter {
+                name: "bulk_waiting",
+                about: "Large requests that wait for memory.",
+                count: self.bulk_waiting as u64,
             },
             Counter { name: "users", about: "Users that the Redis port has loaded.", count: self.users },
         ]

@@ -47,6 +47,7 @@ impl Connection {
 
     const fn is_too_costly(&self, shared: &Shared) -> bool {
         self.running_bytes > SMALL_BYTES_MAX
+            && self.intake.is_none()
             && shared.stats.running_bytes + shared.others.running_bytes > BUFFERED_BYTES_MAX as u64
     }
 
@@ -85,6 +86,8 @@ impl Connection {
     pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
         let group = |key: &Bytes| shared.backend.partition(key);
         self.doubts.iter().find(|doubt| match work {
+            // The keys of deferred commands are not known yet.
+            Work::Unit(unit, _) if unit.cargo.is_some() => true,
             Work::Unit(unit, _) => {
                 let (home, mut is_shared) = (group(&doubt.ticket.key), false);
                 unit.for_each_place(|key| is_shared |= group(key) == home);
@@ -116,6 +119,9 @@ impl Connection {
                 unit.is_solo = !shared.config.batches;
                 if !self.doubts.is_empty() {
                     unit.doubted = self.doubts.iter().flat_map(Doubt::keys).cloned().collect();
+                }
+                if self.intake.is_some() {
+                    self.load(&mut unit, &form);
                 }
                 shared.executor.submit(now, &mut shared.backend, unit);
                 Awaited::Unit(form)
@@ -207,6 +213,15 @@ impl Connection {
         }
     }
 
+    /// Makes the changes to the session last that a successful `EXEC` has made.
+    fn finish_transaction(&mut self) {
+        self.subscriber.is_provisional = false;
+        if let Some(exec) = self.exec.filter(|exec| exec.database != self.session.database) {
+            self.session.database = exec.database;
+            self.publish_profile();
+        }
+    }
+
     /// Handles the result of a unit.
     pub(super) fn handle_done(&mut self, shared: &mut Shared, done: Result<Done, Failure>) {
         let form = match self.awaited.take() {
@@ -230,12 +245,17 @@ impl Connection {
                 Setting::handle_stored(&shared.backend.audience, classes);
                 self.reply(&OK);
             }
-            (Form::Exec(loads), Ok(Done::Replies(replies))) => {
-                self.subscriber.is_provisional = false;
-                if let Some(exec) = self.exec.filter(|exec| exec.database != self.session.database) {
-                    self.session.database = exec.database;
-                    self.publish_profile();
+            (form, Ok(Done::Encoded(chunks))) => {
+                match form {
+                    Form::Exec(_) => self.finish_transaction(),
+                    Form::Run(count) => self.run.remove(count),
+                    _ => {}
                 }
+                shared.holders.add(shared.now, self.id, false);
+                self.reply_in_chunks(chunks);
+            }
+            (Form::Exec(loads), Ok(Done::Replies(replies))) => {
+                self.finish_transaction();
                 self.reply(&Reply::Array(loads.finish(shared, replies)))
             }
             (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Absences, Answer, Request};
@@ -13,10 +14,9 @@ use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Refusal, Versioned};
 use haystack_wire::message::data::{
-    Action, Expiry, Feed, Item, Op, OpResult, TRANSACTION_BYTES_MAX, Transaction, UNCOMMITTED, Verdict,
+    Action, Expiry, Feed, Item, Op, OpResult, Transaction, UNCOMMITTED, Verdict,
 };
 use haystack_wire::message::forward::Receipt;
-use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
@@ -28,7 +28,7 @@ use super::large_edits::{LARGE_ROWS_MIN, LargeEdits};
 use super::report::Report;
 use crate::cache::Cache;
 use crate::id_map::IdMap;
-use crate::limits::{RESULT_BYTES_MAX, TIMEOUT};
+use crate::limits::{Limits, TIMEOUT};
 use crate::locked::Locked;
 use crate::mutation::Mutation;
 use crate::protocol::limit::{Limit, LimitError};
@@ -86,6 +86,8 @@ pub(crate) enum Owner {
     PubSub(PubSubRequest),
     /// The ID of a query that waits for the keys of blocked clients.
     Wait(u64),
+    /// The question whether bulk work is making progress in this partition.
+    Inquiry(GroupId),
     /// A search of these slots for expired claims.
     Sweep(SlotRange),
 }
@@ -204,6 +206,10 @@ pub(crate) struct Backend {
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
     pub(crate) has_collections: bool,
     pub(crate) redelivers: bool,
+    /// The limits of this gateway's lane.
+    pub(crate) limits: Limits,
+    /// The configured timeout. In the bulk lane it applies to each request, and not to a whole unit.
+    pub(crate) timeout: Duration,
     flights: IdMap<OpId, Flight>,
     large_edits: LargeEdits<Owner, (Request, Deadline)>,
     ended: VecDeque<(Owner, Result<Answer, Failure>)>,
@@ -213,11 +219,14 @@ pub(crate) struct Backend {
     pub(super) cursors: Locked<Cursors>,
 }
 
-pub(super) fn too_much_data() -> LimitError {
+pub(super) fn too_much_data(limits: &Limits) -> LimitError {
     Limit::DataSize.error(format!(
-        "ERR too much data for one command, transaction or script: it may write {TRANSACTION_BYTES_MAX} bytes and \
-         {EDITED_ROWS_MAX} elements, and read that many bytes of strings per partition and \
-         {RESULT_BYTES_MAX} bytes in all; split it"
+        "ERR too much data for one command, transaction or script: it may write {} bytes and {} elements, and read \
+         {} bytes{}; split it",
+        limits.commit_bytes,
+        limits.edited_rows,
+        limits.result_bytes,
+        if limits.is_bulk { "" } else { ", but no more strings per partition than it may write" },
     ))
 }
 
@@ -232,8 +241,8 @@ impl Failure {
         Self::Unavailable(reason.to_owned())
     }
 
-    pub(crate) fn too_large() -> Self {
-        too_much_data().into()
+    pub(crate) fn too_large(limits: &Limits) -> Self {
+        too_much_data(limits).into()
     }
 
     pub(crate) fn busy() -> Self {
@@ -349,6 +358,8 @@ impl Backend {
             node: None,
             has_collections: true,
             redelivers: false,
+            limits: Limits::ONE_ENTRY,
+            timeout: TIMEOUT,
             flights: IdMap::default(),
             large_edits: LargeEdits::new(),
             ended: VecDeque::new(),
@@ -377,6 +388,11 @@ impl Backend {
         self.health.is_silent(now, group).then_some(group)
     }
 
+    /// The time limits of a request that starts now. A unit of the bulk lane has a timeout for each stall.
+    fn deadline(&self, now: Instant, of_unit: Deadline) -> Deadline {
+        if self.limits.is_bulk { (now + self.timeout).into() } else { of_unit }
+    }
+
     /// If one of the absent keys may have been set since its read, the answer is [`Answer::NeverApplies`].
     pub(super) fn commit(
         &mut self,
@@ -387,6 +403,7 @@ impl Backend {
         rider: Rider,
         deadline: Deadline,
     ) {
+        let deadline = self.deadline(now, deadline);
         options.is_merged &= !self.mutation.is("MergeIgnoresWatchers");
         let rows: usize = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let is_large = rows >= LARGE_ROWS_MIN && now < deadline.attempt;
@@ -433,7 +450,7 @@ impl Backend {
         mut request: Request,
         deadline: impl Into<Deadline>,
     ) {
-        let Deadline { attempt, outcome: deadline } = deadline.into();
+        let Deadline { attempt, outcome: deadline } = self.deadline(now, deadline.into());
         if attempt <= now {
             return self
                 .ended
@@ -452,13 +469,18 @@ impl Backend {
                     Purpose::Write { is_guarded: matches!(request, Request::Guarded(..)), checks_claims };
                 (purpose, attempt.min(deadline - deadline.saturating_since(now) / RESOLVE_SHARE))
             }
+            Request::Large(_) => (Purpose::Write { is_guarded: false, checks_claims: false }, attempt),
             // The client fences the unit by itself if the leader fails, so less time is reserved for that.
             Request::Forward { .. } => (
                 Purpose::Write { is_guarded: false, checks_claims: false },
                 attempt.min(deadline - deadline.saturating_since(now) / (2 * RESOLVE_SHARE)),
             ),
             Request::Turn(TurnRequest::Fetch { is_peek: true, .. }) => (Purpose::Peek, attempt),
-            _ if matches!(owner, Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_)) => {
+            _ if matches!(
+                owner,
+                Owner::Wait(_) | Owner::Parking(_) | Owner::PubSub(_) | Owner::Inquiry(_)
+            ) =>
+            {
                 (Purpose::Peek, attempt)
             }
             _ => (Purpose::Read, attempt),
@@ -468,6 +490,7 @@ impl Backend {
             | Request::Commit(transaction, _)
             | Request::Guarded(transaction, ..)
             | Request::CommitFor(transaction, ..) => transaction.post(),
+            Request::Large(commit) => commit.transaction.post(),
             _ => None,
         };
         let post = post
@@ -630,6 +653,7 @@ impl Backend {
                 Ok(Answer::NeverApplies)
             }
             (Purpose::Write { .. }, Err(Error::Unknown(ticket))) => {
+                let deadline = self.deadline(now, deadline.into()).outcome;
                 return self.fence(
                     now,
                     ticket.clone(),

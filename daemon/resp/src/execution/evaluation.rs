@@ -6,7 +6,7 @@ use super::lookups::Lookups;
 use super::unit::{Done, Step, Unit, Watch};
 use crate::commands::script::{Call, Outcome};
 use crate::commands::view::View;
-use crate::limits::RESULT_BYTES_MAX;
+use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
@@ -21,6 +21,7 @@ type Position = (usize, usize);
 pub(super) struct Evaluation {
     /// The steps derive their random numbers from this.
     seed: u64,
+    limits: Limits,
     /// Where this pass and the later ones end, if that is before the last step.
     end: Option<Position>,
     /// The last position before the first miss at which the pass could have ended.
@@ -34,7 +35,7 @@ pub(super) struct Evaluation {
     pub(super) publishers: Vec<usize>,
     /// The replies of the current unit's finished steps.
     replies: Vec<Reply>,
-    reply_bytes: usize,
+    pub(super) reply_bytes: usize,
     /// The lookups of each unit, up to the last that has any.
     pub(super) lookups: Vec<Lookups>,
     /// The view's count of writes when the current step began.
@@ -45,7 +46,7 @@ pub(super) struct Evaluation {
 
 impl Evaluation {
     pub(super) fn new(inputs: &Inputs, seed: u64) -> Self {
-        Self { view: inputs.view(), seed, ..Self::default() }
+        Self { view: inputs.view(), seed, limits: inputs.limits, ..Self::default() }
     }
 
     /// Starts the next pass. With `defers_misses`, it ends before the first step that missed data, unless nothing
@@ -121,7 +122,11 @@ impl Evaluation {
         self.publishers.resize(self.view.outbox.publications.len(), self.results.len());
         self.reply_bytes += reply.size();
         let error = match reply {
-            _ if self.view.is_exhausted() || self.reply_bytes > RESULT_BYTES_MAX => too_much_data(),
+            _ if self.view.is_exhausted() || self.reply_bytes > self.limits.result_bytes => {
+                too_much_data(&self.limits)
+            }
+            // The command will run in the bulk lane, and the later ones of its pipeline must not overtake it.
+            Reply::Refused(error) if unit.is_pipeline && self.limits.escalates && error.is_of_lane() => error,
             Reply::Refused(error) if has_written || !unit.is_pipeline && unit.steps.len() > 1 => {
                 error.of_whole_unit()
             }
@@ -144,7 +149,11 @@ impl Evaluation {
     pub(super) fn undo_refused(&mut self, units: &[Unit], inputs: &Inputs) -> Result<bool, LimitError> {
         let Some((start, error)) = self.refusal.take() else { return Ok(false) };
         // A pipeline's ticket covers all steps before the first that may miss data, so no commit may end among those.
-        if start.1 > 0 && !units[start.0].steps[start.1].may_miss() {
+        let is_covered = start.1 > 0 && !units[start.0].steps[start.1].may_miss();
+        // Only a command that runs by itself can move to the bulk lane.
+        if is_covered
+            || start == (0, 0) && units[0].is_pipeline && self.limits.escalates && error.is_of_lane()
+        {
             return Err(error);
         }
         *self = Self { end: Some(start), ..Self::new(inputs, self.seed) };

@@ -4,7 +4,10 @@
 //! and then share a job, so that a key has at most one such writer per gateway.
 
 mod batches;
+mod bulk;
+mod escalation;
 mod origin;
+mod patience;
 mod remote;
 mod suspensions;
 
@@ -15,7 +18,7 @@ use bytes::Bytes;
 use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::message::data::{Action, Transaction, Verdict, Wanted};
+use haystack_wire::message::data::{Action, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 use haystack_wire::slot::slot_of;
 use haystack_wire::time::earliest;
@@ -23,7 +26,7 @@ use haystack_wire::time::earliest;
 use super::backend::{Backend, ConnectionId, Deadline, Failure, Owner, Reader, Rider};
 use super::evaluation::Evaluation;
 use super::gathering::Gathering;
-use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys};
+use super::job::{Context, Job, Progress, check_key_count, is_contended, removed_keys, too_slow};
 use super::lookups::Lookups;
 use super::parking::Parking;
 use super::queues::Queues;
@@ -34,11 +37,13 @@ use super::snapshot::{Mode, Round};
 use super::unit::{BATCH_UNITS_MAX, Done, Unit};
 use super::waiters::Waiters;
 use crate::cache::Cache;
-use crate::commands::pubsub::add_post;
 use crate::commands::script::{Batch, BatchId, Hash, Outcomes};
 use crate::id_map::IdMap;
-use crate::limits::BUFFERED_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
+use bulk::Lane;
+use escalation::Escalations;
+pub(crate) use escalation::Transfer;
+use patience::Activity;
 use suspensions::Suspensions;
 
 /// After a shared job has failed, its units run in batches that are this many times smaller.
@@ -51,6 +56,8 @@ const IDLE_REPLY_BYTES_MAX: usize = 8 << 10;
 const ANCHOR_PATIENCE: Duration = Duration::from_millis(200);
 /// How often to check the deadlines of work that waits for a key or an interpreter.
 const SWEEP_PERIOD: Duration = Duration::from_millis(50);
+/// If the jobs hold too much memory, those with more than this move to the bulk lane, where they wait for memory.
+const LIGHT_JOB_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
 enum Probed {
@@ -96,11 +103,21 @@ pub(crate) struct Executor {
     pub(crate) bytes: usize,
     /// The same figure for the daemon's other gateways.
     pub(crate) bytes_elsewhere: usize,
+    /// The limit on both together.
+    pub(crate) bytes_max: Option<usize>,
+    pub(crate) escalations: Escalations,
+    pub(crate) lane: Lane,
+    pub(crate) activity: Activity,
     next_sweep: Instant,
     /// The number of commits that failed because a key had changed.
     pub(crate) conflicts: u64,
     pub(crate) scripts_aborted: u64,
     lookups: Lookups,
+}
+
+/// The failure of work that must stop to free memory. A refusal makes it continue in the bulk lane.
+fn shed(backend: &Backend) -> Failure {
+    if backend.limits.escalates { Failure::too_large(&backend.limits) } else { Failure::busy() }
 }
 
 impl Executor {
@@ -119,6 +136,9 @@ impl Executor {
 
     pub(crate) fn submit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
         unit.submitted = now;
+        if unit.cargo.is_some() {
+            return self.escalate(backend, unit, None);
+        }
         // Below feature level 4, only a job's write can tell a collection from an empty string.
         unit.must_read |= !backend.has_collections && unit.writes() && unit.gets_value();
         let is_reads = unit.is_pipeline && unit.steps.iter().all(|step| step.as_read().is_some());
@@ -180,17 +200,14 @@ impl Executor {
         request: (u64, usize),
         outcome: Result<Answer, Failure>,
     ) {
-        let (before, is_refused) = (self.reads.bytes, self.is_full());
-        self.reads.handle_answer(
-            now,
-            backend,
-            request,
-            if is_refused { Err(Failure::busy()) } else { outcome },
-        );
+        let before = self.reads.bytes;
+        let outcome = if self.must_shed(backend, before) { Err(shed(backend)) } else { outcome };
+        self.reads.handle_answer(now, backend, request, outcome);
         self.bytes = self.bytes - before + self.reads.bytes;
         while let Some((unit, ended)) = self.reads.poll_ended() {
             match ended {
-                Ended::Finished(done) => self.finish(&unit, done),
+                Ended::Finished(Ok(done)) => self.finish(&unit, Ok(done)),
+                Ended::Finished(Err(failure)) => self.fail(now, backend, unit, failure),
                 Ended::Separated => self.start(now, backend, unit),
             }
         }
@@ -209,6 +226,9 @@ impl Executor {
     }
 
     fn admit(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit) {
+        if backend.limits.is_bulk {
+            return self.admit_bulk(now, backend, unit);
+        }
         // Keyspace notifications depend on what the keys held, and must be known before the commit.
         unit.must_read |= backend.audience.classes().covers_commands() && unit.writes();
         if !unit.writes() && !unit.must_queue && !self.is_contended_read(now, backend, &unit) {
@@ -271,7 +291,7 @@ impl Executor {
     fn enqueue(&mut self, now: Instant, backend: &mut Backend, unit: Unit) {
         if unit.deadline <= now {
             // The first command of a pipeline that has timed out must not wait for another sweep.
-            self.finish(&unit, Err(Failure::timeout("its keys were busy or unavailable for too long")));
+            self.fail(now, backend, unit, Failure::timeout("its keys were busy or unavailable for too long"));
         } else if unit.lingers_until.is_some() && unit.attempt().is_some_and(|attempt| attempt.has_waited) {
             // The client has found its keys empty, and the parking's query notices if that has changed.
             self.parking.park(now, backend, unit);
@@ -295,21 +315,15 @@ impl Executor {
         if !unit.is_direct() {
             return self.start_job(now, backend, vec![unit]);
         }
-        let mut transaction =
-            Transaction { then: Vec::with_capacity(unit.steps.len()), ..Transaction::default() };
-        unit.ops().for_each(|op| op.add_to(&mut transaction));
-        if unit.ops().any(|op| op.channel().is_some()) {
-            unit.count_receivers(&mut backend.audience);
-            if let Err(error) = add_post(
-                &mut transaction,
-                &unit.publications(),
-                crate::limits::Limits::ONE_ENTRY.message_bytes,
-            ) {
-                return self.finish(&unit, Err(Failure::Refused(error)));
+        let mut transaction = match unit.transaction(backend) {
+            Ok(transaction) => transaction,
+            Err(error) => return self.fail(now, backend, unit, error.into()),
+        };
+        if transaction.then.len() > backend.limits.keys {
+            let keys: BTreeSet<_> = transaction.keys().map(|(key, _)| key).collect();
+            if let Err(failure) = check_key_count(keys.len(), backend.limits.keys) {
+                return self.fail(now, backend, unit, failure);
             }
-        }
-        if let Some(Err(failure)) = transaction.excessive_key_count().map(check_key_count) {
-            return self.finish(&unit, Err(failure));
         }
         if unit.writes() {
             // A string command must fail on a collection before anything is written. A job then finds out the type.
@@ -329,7 +343,7 @@ impl Executor {
 
     fn start_job(&mut self, now: Instant, backend: &mut Backend, units: Vec<Unit>) {
         let (id, units) = (self.next_id(), self.with_parked(now, backend, units));
-        self.jobs.insert(id, Box::new(Job::new(id, now, units)));
+        self.jobs.insert(id, Box::new(Job::new(id, now, units, backend.limits)));
         self.advance(now, backend, id, Job::start);
     }
 
@@ -338,8 +352,11 @@ impl Executor {
         self.recall(now, backend, owner);
         let push = self.pushes.extract_if(.., |unit| unit.owner == owner).next();
         let probing = self.probing.extract_if(.., |_, (unit, ..)| unit.owner == owner).next();
-        if let Some(unit) = probing.map(|(_, (unit, ..))| unit).or(push).or_else(|| self.queues.take(owner)) {
+        let waiting = probing.map(|(_, (unit, ..))| unit).or(push).or_else(|| self.lane.take_waiting(owner));
+        if let Some(unit) = waiting.or_else(|| self.queues.take(owner)) {
             self.finish(&unit, Err(Failure::cancelled()));
+        } else if self.escalations.is_away(owner) {
+            self.escalations.cancel(owner);
         } else if self.direct.contains_key(&owner) {
             self.cancelled.insert(owner);
             backend.give_up(now, Owner::Direct(owner));
@@ -374,11 +391,37 @@ impl Executor {
         }
     }
 
+    /// Ends a unit with a failure, unless it can still succeed in the bulk lane or after the bulk work that delays it.
+    fn fail(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, failure: Failure) {
+        let is_own = unit.remote.is_none() && !self.cancelled.contains(&unit.owner);
+        match &failure {
+            // The native client refuses a long value in the same way as one beyond `value_limit`.
+            Failure::Refused(error)
+                if is_own
+                    && backend.limits.escalates
+                    && !unit.is_pipeline
+                    && (error.is_of_lane() || error.limit == Limit::ValueSize) =>
+            {
+                self.queues.leave(&unit);
+                self.escalate(backend, unit, Some(error.limit));
+            }
+            Failure::Unavailable(_) if is_own && self.activity.excuses(now, backend, &unit) => {
+                self.queues.leave(&unit);
+                self.activity.extend(now, backend, &mut unit);
+                self.admit(now, backend, Unit { is_queued: false, ..unit });
+            }
+            _ => self.finish(&unit, Err(failure)),
+        }
+    }
+
     fn finish(&mut self, unit: &Unit, done: Result<Done, Failure>) {
         self.cancelled.remove(&unit.owner);
         self.queues.leave(unit);
         match &unit.remote {
             Some(remote) => self.report(remote, done.err()),
+            None if self.lane.is_running => {
+                self.escalations.outbox.push_back(Transfer::Done(unit.owner, done))
+            }
             None => self.done.push_back((unit.owner, done)),
         }
     }
@@ -418,7 +461,7 @@ impl Executor {
             Err(failure) if backend.has_collections && failure.is_level_too_low() => {
                 self.retry(now, backend, Unit { must_read: true, ..unit })
             }
-            Err(failure) => self.finish(&unit, Err(failure)),
+            Err(failure) => self.fail(now, backend, unit, failure),
         }
         self.resume(now, backend);
     }
@@ -430,13 +473,16 @@ impl Executor {
         (id, part): (u64, usize),
         outcome: Result<Answer, Failure>,
     ) {
+        if let Some(answers) = self.lane.paused.get_mut(&id) {
+            return answers.push((part, outcome));
+        }
         match self.probing.remove(&id) {
             None => self.advance(now, backend, id, |job, cx| job.handle_answer(cx, part, outcome)),
             Some((unit, Probed::Anchor, _)) => {
                 self.admit(now, backend, Unit { stays: outcome.is_err(), ..unit })
             }
             Some((unit, probed, mut round)) => match round.handle_answer(now, backend, part, outcome) {
-                Err(failure) => self.finish(&unit, Err(failure)),
+                Err(failure) => self.fail(now, backend, unit, failure),
                 Ok(()) if round.is_complete() && self.belongs_elsewhere(now, backend, &unit) => {
                     self.admit(now, backend, unit)
                 }
@@ -472,8 +518,10 @@ impl Executor {
         self.resume(now, backend);
     }
 
-    const fn is_full(&self) -> bool {
-        self.bytes + self.bytes_elsewhere > BUFFERED_BYTES_MAX
+    /// Whether work that holds so many bytes must stop, because the jobs hold too much memory.
+    fn must_shed(&self, backend: &Backend, bytes: usize) -> bool {
+        self.bytes_max.is_some_and(|max| self.bytes + self.bytes_elsewhere > max)
+            && (bytes > LIGHT_JOB_BYTES_MAX || !backend.limits.escalates)
     }
 
     /// Lets a job take a step, unless the jobs hold too much memory already.
@@ -484,11 +532,14 @@ impl Executor {
         id: u64,
         step: impl FnOnce(&mut Job, &mut Context<'_>) -> Result<Progress, Failure>,
     ) {
-        let is_full = self.is_full();
+        let must_shed = self.must_shed(backend, usize::MAX)
+            && self
+                .jobs
+                .get(&id)
+                .is_some_and(|job| job.may_abandon() && self.must_shed(backend, job.bytes()));
         let Some(job) = self.jobs.get_mut(&id) else { return };
         let (bytes, cx) = (job.bytes(), &mut Context { now, backend, contended: &mut self.contended });
-        let is_refused = is_full && job.may_abandon();
-        let progress = if is_refused { Err(Failure::busy()) } else { step(job, cx) };
+        let progress = if must_shed { Err(shed(cx.backend)) } else { step(job, cx) };
         self.bytes = self.bytes - bytes + job.bytes();
         self.conflicts += std::mem::take(&mut job.conflicts);
         match progress {
@@ -496,6 +547,13 @@ impl Executor {
                 if job.may_abandon() && job.owners().any(|owner| self.cancelled.contains(&owner)) =>
             {
                 self.end_job(now, backend, id, Some(Failure::cancelled()))
+            }
+            Ok(progress @ (Progress::Waits | Progress::Calls)) if backend.limits.is_bulk => {
+                self.calls.extend(matches!(progress, Progress::Calls).then_some(id));
+                self.reserve_for_job(now, backend, id);
+            }
+            Ok(Progress::Waits | Progress::Calls) if job.has_outgrown_lane(now) => {
+                self.end_job(now, backend, id, Some(too_slow(backend.timeout)))
             }
             Ok(Progress::Waits) => {}
             // Other gateways wait for a job that has a turn, so its scripts run first.
@@ -508,6 +566,11 @@ impl Executor {
     fn end_job(&mut self, now: Instant, backend: &mut Backend, id: u64, failure: Option<Failure>) {
         let Some(job) = self.jobs.remove(&id) else { return };
         self.bytes -= job.bytes();
+        if self.lane.is_running && job.is_reading() {
+            // No reservation would cover the answers.
+            backend.cancel_reads(now, Reader::Job(id));
+        }
+        self.lane.paused.remove(&id);
         let failure = failure.map(|failure| job.explain(now, failure));
         let job_time = now.saturating_since(job.started);
         let last_slot = if job.spans_partitions(backend) { job.last_slot() } else { None };
@@ -567,7 +630,8 @@ impl Executor {
                 {
                     self.finish(&unit, Err(Failure::Split))
                 }
-                (None, Some(done)) => self.finish(&unit, done.map_err(Failure::Refused)),
+                (None, Some(Ok(done))) => self.finish(&unit, Ok(done)),
+                (None, Some(Err(error))) => self.fail(now, backend, unit, error.into()),
                 (None, None) => self.retry(now, backend, unit),
                 // Only units that wrote get the ticket. A failed SET NX or aborted EXEC would mistake the job's commit
                 // for its own success.
@@ -578,7 +642,7 @@ impl Executor {
                 (Some(_), _) if is_shared => self.retry(now, backend, Unit { batch_max, ..unit }),
                 // A client may need a script to release a lock in a full store, so `SCRIPT LOAD` must work there.
                 (Some(Failure::Refused(_)), _) if unit.make_loads_local() => self.retry(now, backend, unit),
-                (Some(failure), _) => self.finish(&unit, Err(failure.clone())),
+                (Some(failure), _) => self.fail(now, backend, unit, failure.clone()),
             }
         }
     }
@@ -586,6 +650,9 @@ impl Executor {
     /// The next scripts to run.
     pub(crate) fn poll_scripts(&mut self, now: Instant, unix_ms: u64) -> Option<(BatchId, Batch)> {
         self.calls.front()?;
+        if self.lane.is_running {
+            return self.poll_bulk_scripts(now, unix_ms);
+        }
         let (mut batch, mut parts) = (Batch::default(), Vec::new());
         while batch.has_room()
             && let Some(id) = self.calls.pop_front()
@@ -625,7 +692,10 @@ impl Executor {
         for (id, count) in parts {
             let own: Vec<_> = outcomes.by_ref().take(count).collect();
             let is_final = self.jobs.get(&id).is_some_and(|job| job.is_suspect);
-            self.scripts_aborted += u64::from(is_final && own.iter().any(Result::is_err));
+            let is_aborted = |outcome: &Result<_, LimitError>| {
+                outcome.as_ref().is_err_and(|error| !backend.limits.escalates || !error.is_of_lane())
+            };
+            self.scripts_aborted += u64::from(is_final && own.iter().any(is_aborted));
             if !own.is_empty() {
                 self.advance(now, backend, id, |job, cx| job.handle_scripts(cx, own));
             } else if let Some(job) = self.jobs.get_mut(&id) {
@@ -638,7 +708,7 @@ impl Executor {
     }
 
     pub(crate) fn has_work(&self) -> bool {
-        !self.done.is_empty() || self.reads.has_batch()
+        !self.done.is_empty() || self.reads.has_batch() || !self.escalations.outbox.is_empty()
     }
 
     pub(crate) fn poll_done(&mut self) -> Option<(ConnectionId, Result<Done, Failure>)> {
@@ -646,9 +716,14 @@ impl Executor {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
-        let sweep = (!self.jobs.is_empty() || self.queues.has_waiting()).then_some(self.next_sweep);
+        let has_units = !self.jobs.is_empty()
+            || self.queues.has_waiting()
+            || self.activity.is_enabled
+                && (self.direct.len() + self.sent.len() > 0 || !self.reads.is_empty())
+            || self.escalations.has_deserters();
         earliest([
-            sweep,
+            has_units.then_some(self.next_sweep),
+            self.lane.poll_timeout(),
             self.parking.poll_timeout(),
             self.gathering.poll_timeout(),
             self.suspensions.poll_timeout(),
@@ -663,15 +738,26 @@ impl Executor {
         while let Some(unit) = self.parking.take_overdue(now) {
             self.unpark(unit);
         }
+        self.retry_reservations(now, backend);
         if now < self.next_sweep {
             return self.resume(now, backend);
         }
         self.next_sweep = now + SWEEP_PERIOD;
         let may_yield = !backend.mutation.is("TurnKeptWhileStalled");
-        for job in self.jobs.values_mut().filter(|_| may_yield) {
-            job.yield_if_stalled(&mut Context { now, backend, contended: &mut self.contended });
+        for job in self.jobs.values_mut() {
+            let cx = &mut Context { now, backend, contended: &mut self.contended };
+            if self.lane.is_running {
+                job.tend_turn(cx);
+            } else if may_yield {
+                job.yield_if_stalled(cx);
+            }
         }
-        let stalled = self.jobs.iter().filter(|(_, job)| job.has_stragglers(now, backend));
+        self.inquire(now, backend);
+        for owner in self.escalations.take_deserted(now) {
+            self.cancel(now, backend, owner);
+        }
+        let stalled =
+            self.jobs.iter().filter(|(_, job)| !self.lane.is_running && job.has_stragglers(now, backend));
         for id in stalled.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.advance(now, backend, id, Job::skip_stragglers);
         }
@@ -685,7 +771,7 @@ impl Executor {
             );
         }
         for unit in self.queues.take_overdue(now) {
-            self.finish(&unit, Err(Failure::timeout("it waited too long for a busy key")));
+            self.fail(now, backend, unit, Failure::timeout("it waited too long for a busy key"));
         }
         self.calls.retain(|id| self.jobs.contains_key(id));
         self.resume(now, backend);

@@ -5,6 +5,7 @@
 //! No reply leaves a job before the values that it was computed from are known to have existed together. After a
 //! conflict the job takes a turn on its keys, so that its next attempt succeeds. Safety never depends on the turn.
 
+mod bulk;
 mod claims;
 mod commit;
 mod compact;
@@ -36,8 +37,9 @@ use super::span::Span;
 use super::unit::{Done, Unit, Watch};
 use crate::cache::Cache;
 use crate::commands::view::{Needs, Supply};
-use crate::limits::{KEYS_MAX, RESULT_BYTES_MAX};
+use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
+use bulk::Renewals;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
@@ -69,13 +71,21 @@ impl Context<'_> {
     }
 }
 
-pub(super) fn check_key_count(count: usize) -> Result<(), Failure> {
-    if count <= KEYS_MAX {
+pub(super) fn check_key_count(count: usize, limit: usize) -> Result<(), Failure> {
+    if count <= limit {
         return Ok(());
     }
     Err(Limit::Keys.error(format!(
-        "ERR {count} keys are too many for one command, transaction or script; the maximum is {KEYS_MAX}"
+        "ERR {count} keys are too many for one command, transaction or script; the maximum is {limit}"
     )))
+}
+
+pub(super) fn too_slow(timeout: Duration) -> Failure {
+    Limit::Duration.error(format!(
+        "ERR the command, transaction or script had no effect: it needs more than its timeout of {} ms; split it, or \
+         raise `resp_timeout`",
+        timeout.as_millis()
+    ))
 }
 
 pub(super) fn is_contended(contended: &Cache<Bytes, Instant>, now: Instant, key: &Bytes) -> bool {
@@ -127,6 +137,9 @@ pub(super) struct Job {
     turn: Option<u64>,
     /// The number of turns taken so far. Each is held longer than the one before.
     turns: u32,
+    renewals: Renewals,
+    /// In the bulk lane, the number of rows that this attempt has read.
+    read_rows: usize,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.
@@ -161,15 +174,9 @@ pub(super) struct Job {
 }
 
 impl Job {
-    pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>) -> Self {
+    pub(super) fn new(id: u64, now: Instant, units: Vec<Unit>, limits: Limits) -> Self {
         let end = units.iter().map(|unit| unit.deadline).min().unwrap_or(now);
-        let job = Self {
-            id,
-            started: now,
-            inputs: Inputs::new(&units, Default::default()),
-            units,
-            ..Self::default()
-        };
+        let job = Self { id, started: now, inputs: Inputs::new(&units, limits), units, ..Self::default() };
         Self { deadline: Deadline::new(now, end, job.is_merged()), ..job }
     }
 
@@ -186,6 +193,10 @@ impl Job {
 
     pub(super) fn owners(&self) -> impl Iterator<Item = ConnectionId> {
         self.units.iter().map(|unit| unit.owner)
+    }
+
+    pub(super) fn units(&self) -> &[Unit] {
+        &self.units
     }
 
     pub(super) fn first_unit(&self) -> &Unit {
@@ -210,9 +221,16 @@ impl Job {
         self.turn.is_some()
     }
 
-    /// Whether the job has waited too long for an interpreter. In the other phases, its requests time out.
+    /// Whether the job has waited too long for an interpreter. In the other phases, its requests time out. In the
+    /// bulk lane they do not, so this bounds the whole job.
     pub(super) fn is_overdue(&self, now: Instant) -> bool {
-        matches!(self.phase, Phase::Evaluating) && self.deadline.attempt <= now
+        (matches!(self.phase, Phase::Evaluating) || self.is_bulk() && self.may_abandon())
+            && self.deadline.attempt <= now
+    }
+
+    /// Whether the job's only command has worked for so long that it should continue in the bulk lane.
+    pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
+        self.inputs.limits.escalates && self.effort.is_long(now) && !self.is_merged() && self.may_abandon()
     }
 
     /// Replaces a timeout with a refusal if the job's only command would fail again.
@@ -222,12 +240,10 @@ impl Job {
         }
         let timeout = self.units[0].deadline.saturating_since(self.units[0].submitted);
         match &self.refusal {
-Some(error) => error.clone().into(),
-None if self.effort.fills(now, timeout) => Limit::Duration.error(format!(
-                "ERR the command, transaction or script had no effect: it needs more than its timeout of {} ms; split \
-                 it, or raise `resp_timeout`", timeout.as_millis())),
-None => failure,
-}
+            Some(error) => error.clone().into(),
+            None if self.effort.fills(now, timeout) => too_slow(timeout),
+            None => failure,
+        }
     }
 
     /// Whether no write of this job can still be applied.
@@ -257,19 +273,21 @@ None => failure,
     fn would_stall(&self, cx: &Context<'_>, key: &Bytes) -> bool {
         let partition = || cx.backend.client.map()?.partition_of(slot_of(key));
         self.has_turn()
+            && !self.is_bulk()
             && !self.inputs.needs.contains_key(key)
             && is_contended(cx.contended, cx.now, key)
             && partition().is_some_and(|it| Some(it.slots().last) < self.last_slot())
     }
 
     /// Releases the turn. The next one includes the discovered keys, since it would otherwise stall too.
-    fn yield_turn(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn yield_turn(&mut self, cx: &mut Context<'_>) {
         self.turns = self.turns.max(NARROW_TURNS);
         self.release(cx);
     }
 
     fn release(&mut self, cx: &mut Context<'_>) {
         if let Some(turn) = self.turn.take() {
+            self.renewals = Renewals::default();
             release_turn(cx.now, cx.backend, turn, self.inputs.needs.keys());
         }
     }
@@ -280,10 +298,14 @@ None => failure,
             self.units[0].hot_keys.iter().for_each(|(key, _)| cx.mark_contended(key));
         }
         let may_write = self.units.iter().any(Unit::writes);
-        check_key_count(self.inputs.needs.len())?;
+        check_key_count(self.inputs.needs.len(), self.inputs.limits.keys)?;
+        if self.is_bulk() {
+            self.prepare_bulk();
+        }
         match self.inputs.needs.len() {
             0 => self.begin_evaluation(cx, Vec::new(), true),
-            _ if self.units[0].is_queued
+            _ if self.is_bulk() && self.units[0].is_contested => Ok(self.take_turn(cx)),
+            _ if (self.units[0].is_queued || self.is_bulk())
                 && self.inputs.needs.keys().any(|key| is_contended(cx.contended, cx.now, key)) =>
             {
                 Ok(self.take_turn(cx))
@@ -302,9 +324,14 @@ None => failure,
 
     fn read(&mut self, cx: &mut Context<'_>, mode: Mode) -> Progress {
         let mode = if cx.backend.has_collections { mode } else { Mode::Confirmed };
-        self.turn = if let Mode::Turn { turn, .. } = mode { Some(turn) } else { None };
+        self.turn =
+            if let Mode::Turn { turn, .. } | Mode::Renewable { turn } = mode { Some(turn) } else { None };
         let mut wants = Wants::from(&self.inputs.needs);
-        if self.has_turn() && self.turns <= NARROW_TURNS {
+        if self.has_turn() && self.is_bulk() {
+            wants.reserve_only(|key| {
+                !self.inputs.discovered.contains(key) || is_contended(cx.contended, cx.now, key)
+            });
+        } else if self.has_turn() && self.turns <= NARROW_TURNS {
             wants.reserve_only(|key| is_contended(cx.contended, cx.now, key));
         }
         self.phase = Phase::Reading(self.round(cx, mode, wants));
@@ -330,6 +357,9 @@ None => failure,
 
     fn take_turn(&mut self, cx: &mut Context<'_>) -> Progress {
         self.effort = Effort::default();
+        if self.is_bulk() {
+            return self.take_renewable_turn(cx);
+        }
         // Sharing a commit with the other writers is far cheaper than taking turns across partitions.
         if self.units.iter().all(|unit| unit.is_queued && !unit.stays && !unit.is_contested)
             && self.spans_partitions(cx.backend)
@@ -370,6 +400,9 @@ None => failure,
         outcome: Result<Answer, Failure>,
     ) -> Result<Progress, Failure> {
         self.last_answer = cx.now;
+        if self.is_bulk() {
+            self.note_bulk_answer(cx, part, &outcome);
+        }
         match std::mem::take(&mut self.phase) {
             Phase::Reading(mut round) => {
                 round.handle_answer(cx.now, cx.backend, part, outcome)?;
@@ -381,9 +414,13 @@ None => failure,
             }
             Phase::Supplementing(mut round) => {
                 let handled = round.handle_answer(cx.now, cx.backend, part, outcome);
-                handled
-                    .and_then(|()| self.on_supplemented(cx, round))
-                    .or_else(|failure| self.retry_without_guesses(failure))
+                handled.and_then(|()| self.on_supplemented(cx, round)).or_else(|failure| match &failure {
+                    // The bulk lane can afford to read the keys that wrong guesses have added.
+                    Failure::Refused(error) if self.inputs.limits.escalates && error.is_of_lane() => {
+                        Err(failure)
+                    }
+                    _ => self.retry_without_guesses(failure),
+                })
             }
             Phase::Supplying(round, needs) => {
                 self.on_demand_read(cx, (round, needs), part, outcome);
@@ -426,8 +463,8 @@ None => failure,
 
     fn on_read(&mut self, cx: &mut Context<'_>, round: Round) -> Result<Progress, Failure> {
         self.read_bytes = round.bytes;
-        if round.bytes > RESULT_BYTES_MAX {
-            Err(Failure::too_large())
+        if round.bytes > self.inputs.limits.result_bytes {
+            Err(Failure::too_large(&self.inputs.limits))
         } else if !round.is_complete() {
             self.phase = Phase::Reading(round);
             Ok(Progress::Waits)
@@ -449,7 +486,7 @@ None => failure,
 
     /// Starts over after a key has changed between two reads.
     fn on_changed(&mut self, cx: &mut Context<'_>) -> Result<Progress, Failure> {
-        if self.units[0].is_queued {
+        if self.units[0].is_queued || self.is_bulk() {
             Ok(self.take_turn(cx))
         } else if self.units[0].is_pipeline {
             // Independent reads need no common snapshot, so they must not delay writers to get one.

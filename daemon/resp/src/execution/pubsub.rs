@@ -16,6 +16,7 @@ use haystack_wire::time::earliest;
 
 use super::audience::Audience;
 use super::backend::{Backend, ConnectionId, Failure, PubSubRequest};
+use super::budget::Budget;
 use crate::commands::pubsub::Topic;
 use follower::{Follower, Gap};
 use roster::Roster;
@@ -265,8 +266,8 @@ impl PubSub {
     }
 
     /// The next message to hand to a connection, unless the budget is spent.
-    pub(crate) fn next_push(&mut self, budget: &mut usize) -> Option<(ConnectionId, &Push)> {
-        if self.may_deliver() { self.subscriptions.next_push(budget) } else { None }
+    pub(crate) fn next_push(&mut self, budget: &mut usize, memory: &Budget) -> Option<(ConnectionId, &Push)> {
+        if self.may_deliver() { self.subscriptions.next_push(budget, memory) } else { None }
     }
 
     fn stop_messages(&mut self, now: Instant) {

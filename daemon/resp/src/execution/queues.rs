@@ -127,6 +127,10 @@ impl Queues {
         self.waiting.remove(&owner)
     }
 
+    pub(super) fn waiting(&self) -> impl Iterator<Item = &Unit> {
+        self.waiting.values()
+    }
+
     pub(super) fn has_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }

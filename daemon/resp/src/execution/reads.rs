@@ -18,7 +18,6 @@ use super::backend::{Backend, Deadline, Failure, Reader};
 use super::lookups::Lookups;
 use super::snapshot::{Mode, Round};
 use super::unit::{Done, Step, Unit};
-use crate::limits::RESULT_BYTES_MAX;
 
 /// While this many shared batches run, further pipelines wait and form a larger batch.
 const SHARED_BATCHES_MAX: usize = 2;
@@ -139,7 +138,9 @@ impl Reads {
             && !backend.mutation.is("PipelinedReadsUnvalidated");
         match handled {
             Err(failure) => self.fail(now, id, &failure),
-            Ok(_) if batch.values.bytes > RESULT_BYTES_MAX => self.fail(now, id, &Failure::too_large()),
+            Ok(_) if batch.values.bytes > backend.limits.result_bytes => {
+                self.fail(now, id, &Failure::too_large(&backend.limits))
+            }
             Ok(false) => {}
             Ok(true) if needs_validation => {
                 let (owner, keys) = (Reader::Batch(id), wanted(&batch.units, false));
@@ -201,6 +202,15 @@ impl Reads {
             let done = if has_changed { Err(Failure::Unmergeable) } else { Ok(Done::Replies(replies)) };
             self.ended.push_back((unit, Ended::Finished(done)));
         }
+    }
+
+    /// The units that are reading.
+    pub(super) fn units(&self) -> impl Iterator<Item = &Unit> {
+        self.batches.values().flat_map(|batch| &batch.units)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.batches.is_empty()
     }
 
     pub(super) fn poll_ended(&mut self) -> Option<(Unit, Ended)> {

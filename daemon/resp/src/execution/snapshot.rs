@@ -3,6 +3,8 @@
 //! The reads of different partitions are not atomic. If a second round finds every key unchanged, they all had these values
 //! at one moment between the rounds. No transaction was partly applied then, because reads wait for its locks.
 
+mod pages;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +16,12 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};
 use haystack_wire::message::data::{Item, Observed, Query, Response, Wanted};
 use haystack_wire::message::rows::{Excerpt, SELECTIONS_MAX, Selection};
-use haystack_wire::message::turn::{HOLD_MAX_MS, TurnRequest};
+use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::backend::{Backend, Deadline, Failure, Owner, Reader};
 use crate::commands::view::{Entry, Needs, Stored};
+use pages::Pages;
 
 /// How long leaders reserve keys for a job's first turn. The time for its requests is added.
 const HOLD: Duration = Duration::from_millis(250);
@@ -83,6 +86,8 @@ pub(super) enum Mode {
     /// Linearizable reads that reserve the keys. They go to one partition at a time in slot order, like the locks of
     /// transactions, so that waiting cannot deadlock. Each turn that the job has `lost` before doubles the reservation.
     Turn { turn: u64, lost: u32 },
+    /// Like `Turn`, for a turn that its job renews. It can cover any number of keys.
+    Renewable { turn: u64 },
 }
 
 /// The first slot of a key's partition, if the map is known.
@@ -93,6 +98,12 @@ fn first_slot(backend: &Backend, key: &[u8]) -> Option<Slot> {
     } else {
         Some(map.partition_of(slot_of(key))?.first)
     }
+}
+
+/// The selections of the key with this index.
+fn selections_of(all: &[Selection], at: usize) -> &[Selection] {
+    let [start, end] = [at, at + 1].map(|bound| all.partition_point(|it| (it.key as usize) < bound));
+    &all[start..end]
 }
 
 /// Ends a turn in the partitions of these keys. If a request is lost, the turn times out.
@@ -125,6 +136,8 @@ pub(super) struct Round {
     /// For each request, the indexes of the keys that it reads.
     parts: Vec<Vec<usize>>,
     in_flight: usize,
+    /// Present in the bulk lane, where a partition may need many requests.
+    pages: Option<Box<Pages>>,
     pub(super) bytes: usize,
 }
 
@@ -169,14 +182,32 @@ impl Round {
     ) -> Self {
         let Wants(keys, selections, optional) = wants.into();
         let (seen, unsent, parts) = (vec![Seen::default(); keys.len()], BTreeMap::new(), Vec::new());
-        let mut round =
-            Self { reader, mode, deadline, keys, selections, seen, unsent, parts, in_flight: 0, bytes: 0 };
+        let pages = backend.limits.is_bulk.then(Box::default);
+        let mut round = Self {
+            reader,
+            mode,
+            deadline,
+            keys,
+            selections,
+            seen,
+            unsent,
+            parts,
+            in_flight: 0,
+            pages,
+            bytes: 0,
+        };
         round.plan(backend, 0..round.keys.len());
-        if !optional.is_empty() && round.unsent.len() > RESERVED_PARTITIONS_MAX {
+        if !optional.is_empty() && round.pages.is_some() {
+            // Only a partition's first page, which is taken from the end, waits for the earlier writers of its keys.
+            round.unsent.values_mut().for_each(|part| part.sort_by_key(|at| !optional[*at]));
+        } else if !optional.is_empty() && round.unsent.len() > RESERVED_PARTITIONS_MAX {
             // These reads come first, since one that waited for a lock during the turn could deadlock.
             let free: Vec<_> =
                 round.unsent.extract_if(.., |_, part| part.iter().all(|at| optional[*at])).collect();
-            free.into_iter().for_each(|(_, part)| round.request(now, backend, Mode::Peek, part));
+            for (_, part) in free {
+                let selections = round.selections(&part);
+                round.request(now, backend, Mode::Peek, (part, selections));
+            }
         }
         round.send(now, backend);
         round
@@ -195,9 +226,7 @@ impl Round {
             return Vec::new();
         }
         let all = (0..).zip(part).flat_map(|(key, at)| {
-            let first = self.selections.partition_point(|it| (it.key as usize) < *at);
-            let own = self.selections[first..].iter().take_while(|it| it.key as usize == *at);
-            own.map(move |it| Selection { key, ..it.clone() })
+            selections_of(&self.selections, *at).iter().map(move |it| Selection { key, ..it.clone() })
         });
         let mut bytes = 0;
         let fits = |selection: &Selection| {
@@ -208,16 +237,25 @@ impl Round {
     }
 
     fn send(&mut self, now: Instant, backend: &mut Backend) {
+        if self.pages.is_some() {
+            return self.send_pages(now, backend);
+        }
         while (self.in_flight == 0 || !matches!(self.mode, Mode::Turn { .. }))
             && let Some((_, part)) = self.unsent.pop_first()
         {
-            self.request(now, backend, self.mode, part);
+            let selections = self.selections(&part);
+            self.request(now, backend, self.mode, (part, selections));
         }
     }
 
-    fn request(&mut self, now: Instant, backend: &mut Backend, mode: Mode, part: Vec<usize>) {
+    fn request(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        mode: Mode,
+        (part, selections): (Vec<usize>, Vec<Selection>),
+    ) {
         let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
-        let selections = self.selections(&part);
         let request = match mode {
             Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),
             Mode::Confirmed => Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections }),
@@ -226,6 +264,9 @@ impl Round {
                 let requests = backend.client.answer_time().smoothed() * 2 * (self.unsent.len() as u32 + 1);
                 let hold_ms = ((HOLD + requests).as_millis() << lost.min(8)).min(HOLD_MAX_MS.into()) as u32;
                 Request::Turn(TurnRequest::Take { turn, hold_ms, keys, selections })
+            }
+            Mode::Renewable { turn } => {
+                Request::Turn(TurnRequest::Take { turn, hold_ms: HOLD_RENEWABLE, keys, selections })
             }
         };
         backend.submit(now, Owner::Part(self.reader, self.parts.len()), request, self.deadline);
@@ -251,7 +292,13 @@ impl Round {
                 backend.has_collections |= !excerpts.is_empty();
                 self.store(&positions, at, keys, excerpts)?
             }
-            Ok(Answer::Response(Response::TooLarge)) => return Err(Failure::too_large()),
+            Ok(Answer::Response(Response::TooLarge)) => match &mut self.pages {
+                Some(pages) if positions.len() > 1 => {
+                    pages.shrink(&positions);
+                    self.plan(backend, positions);
+                }
+                _ => return Err(Failure::too_large(&backend.limits)),
+            },
             Ok(_) => return Err(Failure::unexpected()),
             Err(Failure::Split) => self.plan(backend, positions),
             Err(failure) => return Err(failure),
@@ -270,6 +317,11 @@ impl Round {
         if keys.len() != positions.len() {
             return Err(Failure::unexpected());
         }
+        if self.pages.is_some() && self.continues_key(positions) {
+            self.add_rows(positions[0], keys, excerpts);
+            return Ok(());
+        }
+        let bytes_before = self.bytes;
         for (position, observed) in positions.iter().zip(keys) {
             let (unset_from, item) = match observed {
                 Observed::Present(item) => (item.version.index + 1, Some(item)),
@@ -282,7 +334,15 @@ impl Round {
             let position = positions.get(excerpt.key as usize).ok_or_else(Failure::unexpected)?;
             self.bytes += self.seen[*position].collection.insert(Arc::new(excerpt.into())).read_bytes;
         }
+        if let Some(pages) = &mut self.pages {
+            pages.handle_answer(self.bytes - bytes_before);
+        }
         Ok(())
+    }
+
+    /// A key of a request in flight.
+    pub(super) fn key_of(&self, part: usize) -> Option<&Bytes> {
+        Some(&self.keys[*self.parts.get(part)?.first()?].key)
     }
 
     /// The keys of the requests in flight.

@@ -1,25 +1,30 @@
 //! Commands of one connection that take effect together: one command, a transaction, or part of a pipeline.
 
+use std::fmt;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
-use haystack_wire::message::data::OpResult;
+use haystack_wire::message::data::{OpResult, Transaction};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::forward::Number;
 use haystack_wire::message::rows::Select;
 use haystack_wire::slot::slot_of;
 
 use super::audience::Audience;
-use super::backend::{ConnectionId, Failure};
+use super::backend::{Backend, ConnectionId, Failure};
+use super::budget::Reservation;
 use super::report::{Decline, Terms};
 use super::snapshot::Seen;
 use super::span::Span;
 use crate::commands::blocking::Attempt;
 use crate::commands::native::{Native, Plan};
 use crate::commands::op::Op;
-use crate::commands::pubsub::{Publication, mailbox};
+use crate::commands::pubsub::{Publication, add_post, mailbox};
 use crate::commands::script::Call;
 use crate::commands::view::Need;
+use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::reply::Reply;
 
 /// A message of up to this size waits to share a commit with the messages of other connections.
@@ -57,6 +62,28 @@ pub(super) struct Remote {
     pub(super) report: Option<Bytes>,
     /// Why the unit must return to its origin instead of running again.
     pub(super) decline: Option<Decline>,
+}
+
+type Completion = dyn FnOnce(Vec<Step>) -> Result<Vec<Step>, LimitError> + Send;
+
+/// Adds the steps of a large request that its connection has not parsed.
+pub(crate) struct Deferred(pub(crate) Box<Completion>);
+
+impl fmt::Debug for Deferred {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("Deferred")
+    }
+}
+
+/// What a unit takes to the bulk lane.
+#[derive(Debug, Default)]
+pub(crate) struct Cargo {
+    pub(crate) reservation: Option<Arc<Reservation>>,
+    /// The part of the reservation that holds the request.
+    pub(crate) request_bytes: usize,
+    pub(crate) steps: Option<Deferred>,
+    /// The limit of the ordinary lane that the unit has exceeded.
+    pub(crate) exceeded: Option<Limit>,
 }
 
 #[derive(Debug)]
@@ -104,12 +131,18 @@ pub(crate) struct Unit {
     pub(super) remote: Option<Box<Remote>>,
     /// For a blocking pop's attempt, until when it may stay parked for a push.
     pub(crate) lingers_until: Option<Instant>,
+    /// Present if the unit belongs in the bulk lane.
+    pub(crate) cargo: Option<Box<Cargo>>,
+    /// How often the unit has got a new deadline, because it was waiting for bulk work.
+    pub(super) extensions: u16,
 }
 
 #[derive(Debug)]
 pub(crate) enum Done {
     /// One reply per step. A pipeline may have fewer, and its other steps then had no effect.
     Replies(Vec<Reply>),
+    /// One large reply, in chunks.
+    Encoded(Vec<Bytes>),
     /// A watched key has changed.
     Aborted,
     Watches(Vec<Watch>),
@@ -205,6 +238,8 @@ impl Unit {
             busy_keys: 0,
             remote: None,
             lingers_until: None,
+            cargo: None,
+            extensions: 0,
         }
     }
 
@@ -234,7 +269,7 @@ impl Unit {
     }
 
     /// The messages of a unit that runs as a native transaction.
-    pub(super) fn publications(&self) -> Vec<(Database, Publication)> {
+    fn publications(&self) -> Vec<(Database, Publication)> {
         let publication = |op: &Op| match op {
             Op::Publish { database, message, .. } => Some((*database, Publication::Message(message.clone()))),
             _ => None,
@@ -329,6 +364,19 @@ impl Unit {
             && !self.is_watch
             && self.watches.is_empty()
             && (self.writes() || self.key_uses() == 1)
+    }
+
+    /// The unit as a native transaction, with the post of its messages.
+    #[inline]
+    pub(super) fn transaction(&mut self, backend: &mut Backend) -> Result<Transaction, LimitError> {
+        let mut transaction =
+            Transaction { then: Vec::with_capacity(self.steps.len()), ..Transaction::default() };
+        self.ops().for_each(|op| op.add_to(&mut transaction));
+        if self.ops().any(|op| op.channel().is_some()) {
+            self.count_receivers(&mut backend.audience);
+            add_post(&mut transaction, &self.publications(), backend.limits.message_bytes)?;
+        }
+        Ok(transaction)
     }
 
     /// Whether the unit is a read whose native result may have come from a collection, which has an empty value.

@@ -88,6 +88,12 @@ impl Limit {
 }
 
 impl LimitError {
+    /// Whether the bulk lane has a higher limit than the one that this error reports.
+    pub(crate) const fn is_of_lane(&self) -> bool {
+        use Limit::{DataSize, Duration, Elements, Keys, ReadRounds, ScriptMemory, ScriptTime};
+        matches!(self.limit, Keys | Elements | DataSize | ReadRounds | Duration | ScriptTime | ScriptMemory)
+    }
+
     /// The error of the transaction or script in which this one has occurred.
     pub(crate) fn of_whole_unit(&self) -> Self {
         const SUFFIX: &str = ". The whole transaction or script had no effect";

@@ -1,16 +1,19 @@
 //! Reads requests from a connection's bytes. A request is a flat array of bulk strings, or one line of words.
 
+mod large;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::message::data::parse_number;
 
 use super::words;
-use crate::limits::{ANONYMOUS_BYTES_MAX, ARGUMENTS_MAX, INLINE_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{ANONYMOUS_BYTES_MAX, INLINE_BYTES_MAX, RequestLimits};
+use large::Large;
 
 /// Longer strings and arrays are protocol errors, as in Redis. Shorter ones that exceed a limit are skipped.
 const SKIPPED_BYTES_MAX: i64 = 512 << 20;
-const SKIPPED_ARGUMENTS_MAX: i64 = 1 << 20;
+const SKIPPED_ARGUMENTS_MAX: i64 = i32::MAX as i64;
 /// Longest line that announces an array or a string.
 const HEADER_BYTES_MAX: usize = 32;
 /// The most bytes of consecutive empty requests, which take time to parse and get no reply.
@@ -55,6 +58,8 @@ pub struct Parser {
     skipping: Option<usize>,
     /// The position of the buffer in the stream.
     offset: u64,
+    /// The part of a large request that has left the buffer.
+    large: Option<Box<Large>>,
 }
 
 impl Parser {
@@ -72,14 +77,24 @@ impl Parser {
         self.buffer.len() - self.start
     }
 
-    /// Bytes of memory in use.
+    /// The length of the stream so far.
+    pub(crate) const fn received(&self) -> u64 {
+        self.offset + self.buffer.len() as u64
+    }
+
+    /// Whether all input has been returned as requests.
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.buffered() == 0 && self.large.is_none()
+    }
+
+    /// Bytes of memory in use, apart from those granted for a large request.
     pub const fn memory(&self) -> usize {
         self.buffer.capacity() + self.words.capacity() * size_of::<Range<usize>>()
     }
 
     /// The position in the stream at which the next request begins.
     pub const fn position(&self) -> u64 {
-        self.offset + self.start as u64
+        if let Some(large) = &self.large { large.position } else { self.offset + self.start as u64 }
     }
 
     /// Takes the next request, if it is complete. An anonymous client has a lower limit.
@@ -87,6 +102,18 @@ impl Parser {
     /// # Errors
     /// If the bytes are not RESP.
     pub fn next(&mut self, is_anonymous: bool) -> Result<Option<Parsed>, ProtocolError> {
+        self.next_within(is_anonymous, &RequestLimits::ONE_ENTRY)
+    }
+
+    /// Like [`Self::next`], with these limits. A large request advances only as far as its memory is granted.
+    pub(crate) fn next_within(
+        &mut self,
+        is_anonymous: bool,
+        limits: &RequestLimits,
+    ) -> Result<Option<Parsed>, ProtocolError> {
+        if self.large.is_some() {
+            return self.continue_large(limits);
+        }
         let begun = self.position();
         while self.remaining == 0 && self.skipping.is_none() {
             if self.position() - begun > EMPTY_BYTES_MAX {
@@ -105,9 +132,12 @@ impl Parser {
                         _ if count > SKIPPED_ARGUMENTS_MAX => return error("invalid multibulk length"),
                         _ => self.remaining = count as usize,
                     }
-                    if self.remaining > ARGUMENTS_MAX {
+                    if self.remaining > limits.words {
                         self.begin_skipping(0);
                         return Ok(Some(Parsed::TooManyWords));
+                    }
+                    if self.remaining > limits.small_words && !is_anonymous {
+                        return self.begin_large(limits);
                     }
                 }
                 Some(_) => match self.inline(is_anonymous)? {
@@ -117,9 +147,9 @@ impl Parser {
             }
         }
         if self.skipping.is_none() {
-            self.strings(is_anonymous)
+            self.strings(is_anonymous, limits)
         } else if self.skip()? {
-            self.next(is_anonymous)
+            self.next_within(is_anonymous, limits)
         } else {
             Ok(None)
         }
@@ -177,30 +207,51 @@ impl Parser {
         }
     }
 
-    fn strings(&mut self, is_anonymous: bool) -> Result<Option<Parsed>, ProtocolError> {
+    fn strings(
+        &mut self,
+        is_anonymous: bool,
+        limits: &RequestLimits,
+    ) -> Result<Option<Parsed>, ProtocolError> {
         while self.remaining > 0 {
             let Some((len, header)) = self.string_header()? else { return Ok(None) };
             let word = self.read + header..self.read + header + len;
             if is_anonymous && word.end > ANONYMOUS_BYTES_MAX {
                 return error("unauthenticated bulk length");
             }
-            if word.end > REQUEST_BYTES_MAX {
-                (self.read, self.remaining) = (word.start, self.remaining - 1);
-                self.begin_skipping(len + 2);
-                return Ok(Some(Parsed::TooLarge));
+            if word.end > limits.small_bytes && !is_anonymous {
+                return self.begin_large(limits);
             }
-            match self.buffer.get(self.start + word.end..self.start + word.end + 2) {
-                None => return Ok(None),
-                Some(b"\r\n") => (self.read, self.remaining) = (word.end + 2, self.remaining - 1),
-                Some(_) => return error("a bulk string is longer than announced"),
+            if word.end > limits.bytes {
+                return Ok(Some(self.refuse(word)));
             }
-            self.words.push(word);
+            if !self.take_word(word)? {
+                return Ok(None);
+            }
         }
         // Copy the request, so that a queued command does not keep the whole buffer alive.
         let request = Bytes::copy_from_slice(&self.buffer[self.start..][..self.read]);
         let words = self.words.iter().map(|word| request.slice(word.clone())).collect();
         self.consume();
         Ok(Some(Parsed::Request(words)))
+    }
+
+    /// Adds the word with these bounds to the current request. Returns false if it has not arrived yet.
+    #[inline]
+    fn take_word(&mut self, word: Range<usize>) -> Result<bool, ProtocolError> {
+        match self.buffer.get(self.start + word.end..self.start + word.end + 2) {
+            None => return Ok(false),
+            Some(b"\r\n") => (self.read, self.remaining) = (word.end + 2, self.remaining - 1),
+            Some(_) => return error("a bulk string is longer than announced"),
+        }
+        self.words.push(word);
+        Ok(true)
+    }
+
+    /// Skips the rest of a request, starting with the word that makes it too large.
+    fn refuse(&mut self, word: Range<usize>) -> Parsed {
+        (self.read, self.remaining) = (word.start, self.remaining - 1);
+        self.begin_skipping(word.len() + 2);
+        Parsed::TooLarge
     }
 
     fn begin_skipping(&mut self, bytes: usize) {
@@ -263,6 +314,7 @@ fn is_http(line: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::{ARGUMENTS_MAX, REQUEST_BYTES_MAX};
 
     fn parse(bytes: &[u8], piece: usize, is_anonymous: bool) -> Result<Vec<Parsed>, String> {
         let (mut parser, mut all) = (Parser::default(), Vec::new());

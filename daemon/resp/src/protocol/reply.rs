@@ -148,6 +148,25 @@ impl Reply {
             }
     }
 
+    /// Appends the line that begins an aggregate. Returns what precedes each of its pairs.
+    pub(super) fn put_header(&self, protocol: Protocol, out: &mut Vec<u8>) -> &'static [u8] {
+        let is_v3 = protocol == Protocol::V3;
+        match self {
+            Self::Set(items) if is_v3 => put_number(out, b'~', items.len()),
+            Self::Array(items) | Self::Set(items) => put_number(out, b'*', items.len()),
+            Self::Pairs(pairs) | Self::NestedMap(pairs) if is_v3 == matches!(self, Self::Pairs(_)) => {
+                put_number(out, b'*', pairs.len());
+                return b"*2\r\n";
+            }
+            Self::Map(pairs) | Self::NestedMap(pairs) if is_v3 => put_number(out, b'%', pairs.len()),
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                put_number(out, b'*', 2 * pairs.len())
+            }
+            _ => {}
+        }
+        b""
+    }
+
     /// Appends the encoded reply to `out`.
     pub fn encode(&self, protocol: Protocol, out: &mut Vec<u8>) {
         let is_v3 = protocol == Protocol::V3;
@@ -168,23 +187,15 @@ impl Reply {
             Self::Double(number) if is_v3 => put_line(out, b',', &Self::digits(*number)),
             Self::Double(number) => put_string(out, b'$', Self::digits(*number).as_bytes()),
             Self::Array(items) | Self::Set(items) => {
-                put_number(out, if is_v3 && matches!(self, Self::Set(_)) { b'~' } else { b'*' }, items.len());
+                self.put_header(protocol, out);
                 items.iter().for_each(|item| item.encode(protocol, out));
             }
-            Self::Pairs(pairs) | Self::NestedMap(pairs) if is_v3 == matches!(self, Self::Pairs(_)) => {
-                put_number(out, b'*', pairs.len());
+            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
+                let pair_header = self.put_header(protocol, out);
                 for (first, second) in pairs {
-                    put_number(out, b'*', 2);
+                    out.extend_from_slice(pair_header);
                     [first, second].into_iter().for_each(|item| item.encode(protocol, out));
                 }
-            }
-            Self::Map(pairs) | Self::Pairs(pairs) | Self::NestedMap(pairs) => {
-                let (kind, len) = if is_v3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
-                put_number(out, kind, len);
-                pairs
-                    .iter()
-                    .flat_map(|(key, value)| [key, value])
-                    .for_each(|item| item.encode(protocol, out));
             }
             Self::Encoded(bytes) => out.extend_from_slice(bytes),
         }
@@ -198,7 +209,7 @@ fn put_line(out: &mut Vec<u8>, kind: u8, text: &str) {
     out.extend_from_slice(b"\r\n");
 }
 
-fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
+pub(super) fn put_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
     put_line(out, kind, itoa::Buffer::new().format(number));
 }
 

@@ -5,7 +5,7 @@ use haystack_wire::Instant;
 use super::Gateway;
 use crate::connections::connection::Connection;
 use crate::execution::pubsub::Push;
-use crate::limits::BUFFERED_BYTES_MAX;
+use crate::limits::{BUFFERED_BYTES_MAX, SHARED_BYTES_MIN};
 
 /// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
 const DELIVERY_BUDGET: usize = 1 << 20;
@@ -52,15 +52,21 @@ impl Gateway {
 
     fn fan_out(&mut self) {
         let mut budget = DELIVERY_BUDGET;
-        while let Some((id, Push { topic, frame })) = self.shared.pubsub.next_push(&mut budget) {
+        while let Some((id, Push { topic, frame })) =
+            self.shared.pubsub.next_push(&mut budget, &self.shared.pool.budget)
+        {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
             let Some(connection) =
                 self.connections.get_mut(&id).filter(|it| it.subscriber.topics().contains(topic))
             else {
                 continue;
             };
-            self.ready.extend(connection.output().is_empty().then_some(id));
-            if connection.push(frame) {
+            self.ready.extend(connection.output.is_empty().then_some(id));
+            let is_shared = frame.len() >= SHARED_BYTES_MIN;
+            if is_shared {
+                self.shared.holders.add(self.shared.now, id, false);
+            }
+            if connection.push(frame, is_shared) {
                 self.shared.stats.messages_delivered += 1;
                 connection.charge(&mut self.shared.stats);
             } else {

@@ -14,6 +14,7 @@ impl Gateway {
     /// forwarded units. The driver should keep it running then, even without connections.
     pub fn has_undelivered(&self) -> bool {
         !self.connections.is_empty()
+            || !self.guests.is_empty()
             || self.shared.executor.has_remote_units()
             || !self.shared.blocked.returns.is_idle()
     }

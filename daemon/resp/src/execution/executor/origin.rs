@@ -88,10 +88,10 @@ impl Executor {
         match report {
             Ok(Report::Done(results)) => self.on_results(now, backend, &unit, results),
             Ok(Report::Declined(reason)) => self.on_declined(now, backend, unit, reason),
-            Ok(Report::Refused(error)) => self.finish(&unit, Err(error.into())),
-            Ok(Report::Unavailable(reason)) => self.finish(&unit, Err(Failure::Unavailable(reason))),
+            Ok(Report::Refused(error)) => self.fail(now, backend, unit, error.into()),
+            Ok(Report::Unavailable(reason)) => self.fail(now, backend, unit, Failure::Unavailable(reason)),
             Ok(Report::Unmergeable) => self.finish(&unit, Err(Failure::Unmergeable)),
-            Err(failure) => self.finish(&unit, Err(failure)),
+            Err(failure) => self.fail(now, backend, unit, failure),
         }
         self.resume(now, backend);
     }

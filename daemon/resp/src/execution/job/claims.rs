@@ -114,7 +114,10 @@ impl Job {
                 for Listed { key, .. } in entries.iter().filter(|it| self.claims_action(&it.key).is_some()) {
                     search.found.insert(Bytes::copy_from_slice(key));
                 }
-                check_key_count(self.inputs.needs.len() + search.found.len())?;
+                check_key_count(
+                    self.inputs.needs.len() + search.found.len(),
+                    self.inputs.limits.probed_keys,
+                )?;
                 search.after = entries.last().map(|last| last.key.clone());
                 if let Some(finished) = search.partition.take_if(|_| !more) {
                     search.slots.retain(|slot| *slot > finished.last);

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use haystack_client::core::data::{Absences, Answer, Request};
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
-use haystack_wire::message::rows::EDITED_ROWS_MAX;
 use haystack_wire::message::turn::CommitOptions;
 
+use super::bulk::fits_entry;
 use super::{Context, Job, Phase, Progress};
 use crate::commands::pubsub::{add_post, database_of_mailbox};
 use crate::commands::view::Need;
@@ -23,6 +23,17 @@ impl Job {
             return self.evaluate(cx);
         }
         self.refusal = self.evaluation.results.first().and_then(|result| result.as_ref().err().cloned());
+        // The bulk lane reads the keys again, so this refusal needs no validation.
+        if let Some(error) = &self.refusal
+            && self.inputs.limits.escalates
+            && error.is_of_lane()
+            && !self.is_merged()
+        {
+            return Err(error.clone().into());
+        }
+        if self.is_bulk() && self.moves_between_partitions(cx) {
+            return self.copy_instead(cx);
+        }
         let view = &self.evaluation.view;
         if view.lacks_token && self.is_merged() {
             return Err(Failure::Unmergeable);
@@ -59,10 +70,8 @@ impl Job {
             self.phase = Phase::Validating(self.round(cx, Mode::Confirmed, keys));
             return Ok(Progress::Waits);
         }
-        let rows =
-            then.iter().map(|op| if let Action::Edit(edit) = &op.action { edit.rows.len() } else { 0 });
-        if rows.sum::<usize>() > EDITED_ROWS_MAX {
-            return Err(Failure::too_large());
+        if !self.is_bulk() && !fits_entry(&then, &self.inputs.limits) {
+            return Err(Failure::too_large(&self.inputs.limits));
         }
         let mut conditions = self.inputs.conditions();
         if self.has_turn() && cx.backend.mutation.is("TurnReplacesValidation") {
@@ -122,7 +131,7 @@ impl Job {
     }
 
     /// The absent keys that the evaluated transactions watch. They have no version that a condition could test.
-    fn absences(&self) -> Absences {
+    pub(super) fn absences(&self) -> Absences {
         let evaluated = self.units.iter().zip(&self.evaluation.results);
         evaluated
             .filter(|(_, done)| !matches!(done, Ok(Done::Aborted)))
@@ -137,6 +146,9 @@ impl Job {
         phase: Phase,
         mut transaction: Transaction,
     ) -> Progress {
+        if self.is_bulk() && self.needs_large_commit(&transaction) {
+            return self.submit_large(cx, transaction);
+        }
         let options = CommitOptions {
             turn: self.turn,
             is_merged: self.evaluation.writers.len() > 1,
@@ -182,6 +194,10 @@ impl Job {
             self.is_unguarded = true;
             return Ok(self.take_turn(cx));
         }
+        // A split has separated the keys of a move.
+        if matches!(outcome, Err(Failure::Split)) && self.inputs.limits.allows_moves {
+            return self.copy_instead(cx);
+        }
         match outcome? {
             // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.
             Answer::NeverApplies
@@ -195,7 +211,9 @@ impl Job {
                 self.conflicts += 1;
                 Ok(self.take_turn(cx))
             }
-            Answer::Executed { verdict: Verdict::Failed(_), .. } => Err(Failure::too_large()),
+            Answer::Executed { verdict: Verdict::Failed(_), .. } => {
+                Err(Failure::too_large(&self.inputs.limits))
+            }
             Answer::Executed { verdict: Verdict::Otherwise(fenced), .. } if !fenced.is_empty() => {
                 Ok(if cx.backend.mutation.is("FencedCommitReported") {
                     Progress::Done
@@ -204,8 +222,8 @@ impl Job {
                 })
             }
             Answer::Executed { verdict, .. } => {
-                // The commit has ended the turn in every partition.
-                self.turn = None;
+                // The commit has ended the turn in every partition, unless it was a large one.
+                self.turn = self.turn.filter(|_| self.is_bulk());
                 let is_compact = std::mem::take(&mut self.is_compact);
                 if let Verdict::Then(results) = verdict {
                     if is_compact {
@@ -226,6 +244,14 @@ impl Job {
             Ok(Progress::Waits)
         } else if !self.note_changes(cx, &round) {
             Ok(Progress::Done)
+        } else if self.is_bulk()
+            && self.inputs.seen.values().map(Seen::version).eq(round.seen.iter().map(Seen::version))
+        {
+            // Among many absent keys, some always share a bucket with a deleted one. A commit tests them under locks.
+            Ok(self.submit_large(
+                cx,
+                Transaction { conditions: self.inputs.conditions(), ..Transaction::default() },
+            ))
         } else if self.units[0].is_queued && (self.has_turn() || !cx.backend.has_collections)
             // A locking read would not tell whether a watched key was set and deleted again.
             && self.absences().is_empty()

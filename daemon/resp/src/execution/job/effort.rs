@@ -38,6 +38,10 @@ impl Effort {
             + self.running.map_or(Duration::ZERO, |(start, max)| now.saturating_since(start).min(max))
     }
 
+    pub(super) fn is_long(&self, now: Instant) -> bool {
+        self.total(now) >= 2 * WORK_TIME_MIN
+    }
+
     /// Whether the work has taken most of this timeout, so that a retry would end in the same way.
     pub(super) fn fills(&self, now: Instant, timeout: Duration) -> bool {
         self.total(now) >= WORK_TIME_MIN.max(timeout * 2 / 3)

@@ -166,7 +166,7 @@ impl Job {
         let request = lister.next_request(cx.backend, &mut self.inputs.listings)?;
         self.read_bytes += self.inputs.listings.bytes - before;
         if self.read_bytes + lister.bytes() > self.inputs.limits.result_bytes {
-            Err(Failure::too_large())
+            Err(Failure::too_large(&self.inputs.limits))
         } else if let Some(request) = request {
             cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
             self.effort.begin_read(cx.now);
@@ -210,7 +210,7 @@ impl Job {
         let may_requeue = self.may_requeue();
         let missed = &mut self.evaluation.view.misses.needs;
         let new_keys = || missed.keys().filter(|key| !self.inputs.needs.contains_key(*key));
-        check_key_count(self.inputs.needs.len() + new_keys().count())?;
+        check_key_count(self.inputs.needs.len() + new_keys().count(), self.inputs.limits.probed_keys)?;
         let group = |key: &Bytes| cx.backend.partition(key);
         if self
             .units
@@ -255,7 +255,7 @@ impl Job {
     ) -> Result<Progress, Failure> {
         self.read_bytes = self.inputs.earlier_bytes + round.bytes;
         if self.read_bytes > self.inputs.limits.result_bytes {
-            return Err(Failure::too_large());
+            return Err(Failure::too_large(&self.inputs.limits));
         }
         if !round.is_complete() {
             self.phase = Phase::Supplementing(round);

@@ -15,15 +15,16 @@ use crate::limits::KEYS_MAX;
 
 /// A partition counts as stalled if it takes this much longer than the others, in addition to its usual time.
 const STRAGGLER_TIME: Duration = Duration::from_millis(200);
-/// A job with more keys or passes postpones no keys.
-const POSTPONING_KEYS_MAX: usize = KEYS_MAX / 4;
+/// A job postpones no keys once it has its limit divided by this, or after so many passes.
+const POSTPONING_KEYS_SHARE: usize = 4;
 const POSTPONING_PASSES_MAX: u32 = 32;
 
 impl Job {
     /// The guess for a postponed key can keep a loop from ending, so the job must read the key before it reaches a limit.
     fn may_postpone_keys(&self) -> bool {
+        let keys_max = self.inputs.limits.probed_keys.min(KEYS_MAX) / POSTPONING_KEYS_SHARE;
         self.passes <= POSTPONING_PASSES_MAX
-            && self.inputs.needs.len() + self.evaluation.view.misses.needs.len() <= POSTPONING_KEYS_MAX
+            && self.inputs.needs.len() + self.evaluation.view.misses.needs.len() <= keys_max
     }
 
     /// Whether a partly answered read of misses has stalled, and only on keys that the job may not need.

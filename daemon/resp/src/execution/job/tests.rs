@@ -24,7 +24,7 @@ fn ends_with_locking_read(output: Output, value: &'static str) -> bool {
     let cx = &mut Context { now, backend, contended: &mut Cache::default() };
     let op = Op::Native(Native::new("k".into(), Change::None, output));
     let unit = Unit { is_queued: true, ..Unit::new(ConnectionId(1), vec![Step::Op(op)], now + TIMEOUT) };
-    let mut job = Job::new(1, now, vec![unit]);
+    let mut job = Job::new(1, now, vec![unit], Limits::ONE_ENTRY);
     job.start(cx).unwrap();
     // A round of two requests needs validation.
     job.handle_answer(cx, 0, Err(Failure::Split)).unwrap();

@@ -16,7 +16,9 @@ use crate::commands::pubsub::{
 };
 use crate::execution::audience::{Local, Position};
 use crate::execution::backend::ConnectionId;
+use crate::execution::budget::Budget;
 use crate::execution::topics::{LOOKUP_COST, Topics, match_cost};
+use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::{Protocol, Reply};
 
 /// No further page is requested while this much waits for delivery.
@@ -172,10 +174,10 @@ impl Subscriptions {
     }
 
     /// The next message to hand to a connection, unless the budget is spent.
-    pub(super) fn next_push(&mut self, budget: &mut usize) -> Option<(ConnectionId, &Push)> {
+    pub(super) fn next_push(&mut self, budget: &mut usize, memory: &Budget) -> Option<(ConnectionId, &Push)> {
         while self.targets.is_empty() && *budget > 0 {
             let cost = match self.topics.pop_front() {
-                Some(topic) => self.start_topic(topic)?,
+                Some(topic) => self.start_topic(topic, memory)?,
                 None => self.start_item()?,
             };
             *budget = budget.saturating_sub(cost);
@@ -202,7 +204,7 @@ impl Subscriptions {
     }
 
     /// Finds the subscribers of a topic that get the current message, and returns the work done.
-    fn start_topic(&mut self, topic: Topic) -> Option<usize> {
+    fn start_topic(&mut self, topic: Topic, memory: &Budget) -> Option<usize> {
         let (Message { channel, payload }, post) = self.current.as_ref()?;
         let pattern = (topic.kind == TopicKind::Pattern).then_some(&topic.name);
         let cost = pattern.map_or(LOOKUP_COST, |pattern| match_cost(pattern, &channel.name));
@@ -223,7 +225,11 @@ impl Subscriptions {
         let reply = Reply::Array(words.cloned().map(Reply::Bulk).collect());
         let mut frame = Vec::with_capacity(reply.size());
         reply.encode(Protocol::V2, &mut frame);
-        self.push = Some(Push { topic, frame: frame.into() });
+        let mut frame = Bytes::from(frame);
+        if frame.len() >= SHARED_BYTES_MIN {
+            memory.reservation().attach(std::slice::from_mut(&mut frame));
+        }
+        self.push = Some(Push { topic, frame });
         Some(cost + subscribers.len())
     }
 }

@@ -1,0 +1,207 @@
+//! Passes units between the gateways of a pool and its bulk lane (docs/internals/bulk-lane.md).
+
+use std::sync::Arc;
+
+use haystack_client::core::DOWNLOAD_LIMIT;
+use haystack_wire::Instant;
+use haystack_wire::message::rows::ROW_BYTES_MAX;
+
+use super::Gateway;
+use crate::connections::awaited::{Awaited, Form};
+use crate::connections::connection::Connection;
+use crate::execution::backend::ConnectionId;
+use crate::execution::budget::Reservation;
+use crate::execution::executor::Transfer;
+use crate::execution::unit::Done;
+use crate::limits::{BUFFERED_BYTES_MAX, Bulk, Limits, RequestLimits, TIMEOUT};
+use crate::protocol::reply::{Protocol, Reply};
+
+/// A shorter reply returns as it is.
+const ENCODED_BYTES_MIN: usize = 64 << 10;
+/// The jobs of the ordinary lane may hold the daemon's memory divided by this.
+const JOBS_SHARE: usize = 16;
+
+/// A message that the driver must pass to [`Gateway::handle_handover`]. Those to one gateway must stay in order.
+#[derive(Debug)]
+pub struct Handover {
+    /// The recipient's index in the pool.
+    pub gateway: usize,
+    sender: usize,
+    encoding: Option<Encoding>,
+    transfer: Transfer,
+}
+
+/// How the bulk lane may encode a unit's replies.
+#[derive(Clone, Copy, Debug)]
+struct Encoding {
+    protocol: Protocol,
+    /// Whether they form an array. If not, there is only one.
+    is_array: bool,
+}
+
+/// What the bulk lane keeps for a unit until it has ended.
+#[derive(Debug)]
+pub(super) struct Guest {
+    /// The unit's gateway, and its owner there.
+    origin: (usize, ConnectionId),
+    encoding: Option<Encoding>,
+    reservation: Arc<Reservation>,
+}
+
+impl Connection {
+    /// `None` if the connection needs to examine the replies of its running unit.
+    fn encoding(&self) -> Option<Encoding> {
+        let is_array = match &self.awaited {
+            Some(Awaited::Unit(Form::Single | Form::Run(1))) => false,
+            Some(Awaited::Unit(Form::Exec(loads))) if loads.sources.is_empty() => true,
+            _ => return None,
+        };
+        Some(Encoding { protocol: self.session.protocol, is_array })
+    }
+}
+
+impl Guest {
+    /// Encodes large replies, and makes the unit's reservation cover them until they are sent.
+    fn encode(self, done: Done) -> Done {
+        let is_large =
+            |replies: &[Reply]| replies.iter().map(Reply::size).sum::<usize>() >= ENCODED_BYTES_MIN;
+        match (done, self.encoding) {
+            (Done::Replies(mut replies), Some(Encoding { protocol, is_array })) if is_large(&replies) => {
+                let reply = if is_array { Reply::Array(replies) } else { replies.swap_remove(0) };
+                let mut chunks = reply.into_chunks(protocol);
+                self.reservation.attach(&mut chunks);
+                Done::Encoded(chunks)
+            }
+            (done, _) => done,
+        }
+    }
+}
+
+impl Gateway {
+    /// Whether this gateway is its pool's bulk lane. It has no connections, and ignores the feature level.
+    pub const fn is_bulk_lane(&self) -> bool {
+        self.shared.executor.lane.is_running
+    }
+
+    /// The limits of the units that this gateway runs.
+    pub const fn limits(&self) -> &Limits {
+        &self.shared.backend.limits
+    }
+
+    /// How many scripts the driver should run at once. One that loops must not block all others, but each may use a core.
+    pub fn interpreters(&self) -> usize {
+        self.shared.config.bulk.filter(|_| self.is_bulk_lane()).map_or(2, |bulk| bulk.interpreters())
+    }
+
+    /// Makes this gateway the bulk lane.
+    pub(super) fn become_bulk_lane(&mut self, bulk: &Bulk) {
+        let answer_bytes = bulk.answer_bytes(self.shared.config.value_limit);
+        let shared = &mut self.shared;
+        shared.pool.budget.set_limit(bulk.budget_bytes);
+        // A short timeout is meant for the latency of small commands.
+        (shared.backend.limits, shared.backend.timeout) = (bulk.large, shared.config.timeout.max(TIMEOUT));
+        let executor = &mut shared.executor;
+        (executor.lane.is_running, executor.lane.answer_bytes) = (true, answer_bytes);
+        (executor.activity.is_enabled, executor.bytes_max) = (true, None);
+        // A row may hold two long values.
+        shared.backend.client.set_download_limit(2 * answer_bytes + ROW_BYTES_MAX);
+        self.update_spare_memory();
+    }
+
+    /// Sets the limits of an ordinary gateway.
+    pub(super) fn use_bulk_lane(&mut self, is_allowed: bool) {
+        let shared = &mut self.shared;
+        let bulk = shared.config.bulk.filter(|_| is_allowed);
+        shared.backend.limits = bulk.map_or(Limits::ONE_ENTRY, |bulk| bulk.small);
+        shared.requests = bulk.map_or(RequestLimits::ONE_ENTRY, |bulk| bulk.requests);
+        // No budget covers this gateway's reads, so one that meets a long value moves to the bulk lane.
+        shared.backend.client.set_download_limit(if bulk.is_some() { 0 } else { DOWNLOAD_LIMIT });
+        shared.executor.activity.is_enabled = bulk.is_some();
+        shared.executor.bytes_max =
+            Some(bulk.map_or(usize::MAX, |bulk| bulk.memory_bytes / JOBS_SHARE).min(BUFFERED_BYTES_MAX));
+    }
+
+    fn update_spare_memory(&mut self) {
+        let stored_bytes = self.shared.pool.node.read().stored_bytes as usize;
+        self.shared.executor.lane.unit_bytes =
+            self.shared.config.bulk.map_or(0, |it| it.unit_bytes(stored_bytes));
+    }
+
+    /// The next message to or from the bulk lane. Ask after each [`run`](Self::run).
+    #[inline]
+    pub fn poll_handover(&mut self) -> Option<Handover> {
+        let transfer = self.shared.executor.escalations.outbox.pop_front()?;
+        self.address(transfer)
+    }
+
+    #[cold]
+    fn address(&mut self, mut transfer: Transfer) -> Option<Handover> {
+        let (mut gateway, mut encoding) = (self.shared.pool.bulk_lane(), None);
+        match transfer {
+            Transfer::Run(ref mut unit) => {
+                let connection = self.connections.get(&unit.owner);
+                encoding = connection.and_then(|it| it.encoding());
+                // A lookup for a large request must not wait for that request's memory.
+                let cargo = unit.cargo.get_or_insert_default();
+                let held = connection.and_then(|it| it.intake.as_ref()).map(|it| Arc::clone(&it.reservation));
+                cargo.reservation = cargo.reservation.take().or(held);
+            }
+            Transfer::Cancel(_) => {}
+            Transfer::Done(id, done) => {
+                // Once a client has its reply, `INFO` must count the command.
+                self.publish_stats();
+                let guest = self.guests.remove(&id)?;
+                gateway = guest.origin.0;
+                transfer = Transfer::Done(guest.origin.1, done.map(|done| guest.encode(done)));
+            }
+        }
+        Some(Handover { gateway, sender: self.shared.index, encoding, transfer })
+    }
+
+    /// Takes a message from another gateway of the pool.
+    pub fn handle_handover(&mut self, now: Instant, Handover { sender, encoding, transfer, .. }: Handover) {
+        match transfer {
+            Transfer::Run(mut unit) => {
+                self.update_spare_memory();
+                let (origin, cargo) = ((sender, unit.owner), unit.cargo.get_or_insert_default());
+                let reservation = Arc::clone(
+                    cargo.reservation.get_or_insert_with(|| self.shared.pool.budget.reservation()),
+                );
+                self.guests
+                    .insert(self.shared.executor.accept(now, *unit), Guest { origin, encoding, reservation });
+            }
+            // If the unit has ended, its result is on the way.
+            Transfer::Cancel(owner) => {
+                if let Some((id, _)) = self.guests.iter().find(|(_, guest)| guest.origin == (sender, owner)) {
+                    self.shared.executor.cancel(now, &mut self.shared.backend, *id);
+                }
+            }
+            Transfer::Done(owner, done) => self.shared.executor.handle_bulk_result(owner, done),
+        }
+    }
+
+    /// Lets the connections that wait for memory ask again, and closes those that keep others from getting any.
+    #[cold]
+    pub(super) fn check_holders(&mut self, now: Instant) {
+        let is_short = self.shared.pool.budget.is_short();
+        for id in self.shared.holders.begin_check(now) {
+            match self.connections.get(&id).filter(|it| it.intake.is_some() || it.output.shared_bytes() > 0) {
+                None => self.shared.holders.remove(id),
+                Some(it)
+                    if self.shared.holders.is_stalled(
+                        now,
+                        id,
+                        it.traffic(),
+                        is_short && it.depends_on_client(),
+                    ) =>
+                {
+                    self.update(id, Connection::evict)
+                }
+                Some(it) if it.intake.as_ref().is_some_and(|intake| intake.is_waiting) => {
+                    self.update(id, |_, _| {})
+                }
+                Some(_) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The bytes that wait to be sent on a connection.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf as _, Bytes};
+
+/// An empty buffer keeps this much memory.
+pub(super) const KEPT_BYTES: usize = 4096;
+
+#[derive(Debug, Default)]
+pub(super) struct Output {
+    /// What precedes the buffer. Each chunk is marked if it belongs to a large reply or message.
+    chunks: VecDeque<(Bytes, bool)>,
+    /// The lengths of the marked chunks, which the budget of the bulk lane covers, and of all chunks.
+    shared_bytes: usize,
+    chunk_bytes: usize,
+    buffer: Vec<u8>,
+    /// The sent part of the buffer. It is empty while there are chunks.
+    sent: usize,
+}
+
+impl Output {
+    pub(super) const fn len(&self) -> usize {
+        self.chunk_bytes + self.buffer.len() - self.sent
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(super) const fn shared_bytes(&self) -> usize {
+        self.shared_bytes
+    }
+
+    /// The memory that counts against the limits of connections.
+    pub(super) const fn memory(&self) -> usize {
+        self.buffer.capacity() + self.chunk_bytes - self.shared_bytes
+    }
+
+    /// The bytes to send next.
+    pub(super) fn front(&self) -> &[u8] {
+        self.chunks.front().map_or_else(|| &self.buffer[self.sent..], |(chunk, _)| chunk)
+    }
+
+    /// The end of the output, for appending.
+    pub(super) const fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.buffer
+    }
+
+    /// Appends a chunk without copying it.
+    pub(super) fn share(&mut self, chunk: Bytes) {
+        let earlier = Bytes::copy_from_slice(&self.buffer[self.sent..]);
+        (self.buffer, self.sent) = (Vec::new(), 0);
+        self.chunk_bytes += earlier.len() + chunk.len();
+        self.shared_bytes += chunk.len();
+        self.chunks.extend([(earlier, false), (chunk, true)].into_iter().filter(|(it, _)| !it.is_empty()));
+    }
+
+    /// Removes bytes from the [front](Self::front).
+    pub(super) fn advance(&mut self, bytes: usize) {
+        if let Some((chunk, is_shared)) = self.chunks.front_mut() {
+            chunk.advance(bytes);
+            self.chunk_bytes -= bytes;
+            self.shared_bytes -= if *is_shared { bytes } else { 0 };
+            self.chunks.pop_front_if(|(chunk, _)| chunk.is_empty());
+            return self.chunks.shrink_to(2 * self.chunks.len());
+        }
+        self.sent += bytes;
+        if self.sent > self.buffer.len() / 2 {
+            self.buffer.drain(..std::mem::take(&mut self.sent));
+            self.buffer.shrink_to(KEPT_BYTES.max(2 * self.buffer.len()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_chunks_keep_their_place_among_buffered_bytes() {
+        let (mut output, mut sent) = (Output::default(), Vec::new());
+        output.buffer().extend(b"abcd");
+        output.advance(1);
+        output.share("ef".into());
+        output.buffer().extend(b"g");
+        output.share("h".into());
+        output.buffer().extend(b"ij");
+        assert_eq!((output.len(), output.shared_bytes()), (9, 3));
+        while let [byte, ..] = *output.front() {
+            sent.push(byte);
+            output.advance(1);
+        }
+        assert_eq!((&sent[..], output.len(), output.shared_bytes()), (&b"bcdefghij"[..], 0, 0));
+    }
+}

@@ -1,0 +1,122 @@
+//! Lets units keep waiting for keys that bulk work holds, while that work makes progress
+//! (docs/internals/bulk-lane.md#waiting).
+//!
+//! The leaders are asked while a unit is still waiting, so that a unit whose partition is down fails without delay.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::{Answer, Request};
+use haystack_wire::Instant;
+use haystack_wire::claims::claims_tag;
+use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::message::data::Response;
+use haystack_wire::message::turn::{PROGRESS_INQUIRY, TurnRequest};
+use haystack_wire::slot::slot_of;
+
+use super::Executor;
+use crate::execution::backend::{Backend, Failure, Owner};
+use crate::execution::unit::Unit;
+
+/// A unit is late after its time divided by this.
+const LATE_SHARE: u32 = 4;
+const INQUIRY_PERIOD: Duration = Duration::from_millis(200);
+/// How long an answer counts.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// The longest time for which a unit waits.
+const WAIT_MAX: Duration = Duration::from_secs(150);
+
+/// What the leaders have said about bulk work.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    /// Whether the feature level allows bulk work.
+    pub(crate) is_enabled: bool,
+    next_inquiry: Instant,
+    /// For each partition, until when it counts as answering, and until when as having bulk work.
+    answers: BTreeMap<GroupId, (Instant, Instant)>,
+    /// The number of deadlines that were extended.
+    pub(crate) extensions: u64,
+}
+
+fn is_late(now: Instant, backend: &Backend, unit: &Unit) -> bool {
+    // A blocking command tries again by itself.
+    unit.submitted + unit.deadline.saturating_since(unit.submitted).min(backend.timeout) / LATE_SHARE <= now
+        && unit.remote.is_none()
+        && (backend.limits.is_bulk || unit.attempt().is_none())
+}
+
+/// Adds the partitions for which a unit may be waiting, with their first slots. A script may use any.
+fn add_partitions(backend: &Backend, unit: &Unit, partitions: &mut BTreeMap<GroupId, Slot>) {
+    let Some(map) = backend.client.map() else { return };
+    if partitions.len() == map.partitions.len() {
+        return;
+    }
+    if backend.limits.is_bulk || unit.calls().next().is_some() {
+        partitions.extend(map.partitions.iter().map(|it| (it.group, it.first)));
+    } else {
+        unit.for_each_place(|key| {
+            partitions.extend(map.partition_of(slot_of(key)).map(|it| (it.group, it.first)))
+        });
+    }
+}
+
+impl Activity {
+    pub(crate) fn handle_answer(&mut self, now: Instant, group: GroupId, outcome: &Result<Answer, Failure>) {
+        if let Ok(Answer::Response(Response::Count(count))) = outcome {
+            let (answers_until, is_active_until) = self.answers.entry(group).or_default();
+            *answers_until = now + ANSWER_TIME;
+            if *count > 0 {
+                *is_active_until = now + ANSWER_TIME;
+            }
+        }
+    }
+
+    /// Whether bulk work, and no failure of a partition, may have caused a unit's timeout.
+    pub(super) fn excuses(&self, now: Instant, backend: &Backend, unit: &Unit) -> bool {
+        if self.answers.is_empty()
+            || !is_late(now, backend, unit)
+            || backend.timeout * u32::from(unit.extensions) >= WAIT_MAX
+            || backend.limits.is_bulk && unit.deadline <= now
+        {
+            return false;
+        }
+        let mut partitions = BTreeMap::new();
+        add_partitions(backend, unit, &mut partitions);
+        let answers = partitions.keys().map(|group| self.answers.get(group).copied().unwrap_or_default());
+        answers.clone().all(|(until, _)| now < until) && answers.into_iter().any(|(_, until)| now < until)
+    }
+
+    pub(super) fn extend(&mut self, now: Instant, backend: &Backend, unit: &mut Unit) {
+        self.extensions += 1;
+        unit.extensions += 1;
+        (unit.submitted, unit.deadline) = (now, unit.deadline.max(now + backend.timeout));
+    }
+}
+
+impl Executor {
+    /// Asks the leaders of the late units' partitions.
+    pub(super) fn inquire(&mut self, now: Instant, backend: &mut Backend) {
+        if !self.activity.is_enabled || now < self.activity.next_inquiry {
+            return;
+        }
+        self.activity.answers.retain(|_, (until, _)| now < *until);
+        let running = self.jobs.values().flat_map(|job| job.units()).chain(self.reads.units());
+        let waiting = self.queues.waiting().chain(self.probing.values().map(|(unit, ..)| unit));
+        let mut partitions = BTreeMap::new();
+        for unit in running.chain(waiting).chain(self.direct.values()).chain(self.sent.values()) {
+            if is_late(now, backend, unit) {
+                add_partitions(backend, unit, &mut partitions);
+            }
+        }
+        for (group, slot) in partitions {
+            self.activity.next_inquiry = now + INQUIRY_PERIOD;
+            // The tag of a slot's claims is a key in that slot.
+            let inquiry = TurnRequest::Release {
+                turn: PROGRESS_INQUIRY,
+                key: Bytes::copy_from_slice(&claims_tag(slot)),
+            };
+            backend.submit(now, Owner::Inquiry(group), Request::Turn(inquiry), now + ANSWER_TIME);
+        }
+    }
+}
