@@ -123,7 +123,7 @@ pub struct Broadcast {
     outputs: VecDeque<Output>,
     /// Peers that get a Nack at the next flush.
     nacks: Vec<NodeId>,
-    told: Role,
+    announced: Role,
     /// The latest time passed by the caller.
     clock: Instant,
     /// When this leader or candidate last made progress or was idle.
@@ -175,7 +175,7 @@ impl Broadcast {
             snapshots: Snapshots::default(),
             outputs: VecDeque::new(),
             nacks: Vec::new(),
-            told: Role::Follower { leader: Ballot::default() },
+            announced: Role::Follower { leader: Ballot::default() },
             clock: now,
             progress_at: now,
             backlog: Duration::ZERO,
@@ -529,12 +529,12 @@ impl Broadcast {
         assert!(self.applied <= self.decided, "only what is decided is applied");
         assert!(self.compacted() <= self.applied, "only what is applied is compacted");
         let is_told = match &self.part {
-            Part::Follower(_) => self.told == Role::Follower { leader: self.promised },
+            Part::Follower(_) => self.announced == Role::Follower { leader: self.promised },
             Part::Candidate(Candidate { ballot, .. }) | Part::Leader(Leader { ballot, .. }) => {
                 let ready = matches!(self.part, Part::Leader(_));
                 assert!(*ballot == self.promised, "a leader keeps its own promise");
                 assert!(!ready || is_synced, "a leader has accepted its own log");
-                self.told == Role::Leader { ballot: *ballot, ready }
+                self.announced == Role::Leader { ballot: *ballot, ready }
             }
         };
         if !is_told {
@@ -545,7 +545,7 @@ impl Broadcast {
     #[cold]
     fn report_role(&mut self, now: Instant) {
         let role = self.role();
-        self.told = role;
+        self.announced = role;
         self.progress_at = now;
         self.outputs.push_back(Output::Role(role));
     }

@@ -11,7 +11,7 @@ pub mod fork;
 pub mod health;
 pub mod history;
 pub(crate) mod hosts;
-pub mod life;
+pub mod identity_file;
 pub mod loads;
 pub mod machine;
 pub mod mode;

@@ -170,7 +170,7 @@ pub struct State {
     pub may_lead: bool,
     /// Until when this replica must not campaign, because it has granted a lease or may have granted one before a
     /// restart.
-    pub lent: Option<Instant>,
+    pub leased_until: Option<Instant>,
 }
 
 /// The fields of a [`State`] that decide whether a replica is healthy.
@@ -294,11 +294,11 @@ pub struct Election {
     /// The time of the scheduled takeover, which may still be cancelled.
     takeover: Option<Instant>,
     /// Whether the last round was ignored, because it ended late or was too short for a majority to respond.
-    void: bool,
+    was_round_ignored: bool,
     /// Consecutive rounds in which all replicas were happy.
     content: u8,
     /// Whether the replica is quiescent: no round is open, and the next starts at `closes`.
-    rests: bool,
+    is_quiescent: bool,
     /// Whether a majority answered the last evaluated round.
     quorum_connected: bool,
     /// Consecutive rounds in which this replica was unhappy.
@@ -349,9 +349,9 @@ impl Election {
             repeat: None,
             rtt_check: None,
             takeover: None,
-            void: false,
+            was_round_ignored: false,
             content: 0,
-            rests: false,
+            is_quiescent: false,
             quorum_connected: false,
             unhappy: 0,
             leaderless: 0,
@@ -384,8 +384,8 @@ impl Election {
         self.note(now, state);
         if self.takeover.is_some_and(|at| at <= now) {
             // A lease starts when its grant is sent, so it may outlast the scheduled takeover.
-            self.takeover = state.lent;
-            if state.lent.is_none()
+            self.takeover = state.leased_until;
+            if state.leased_until.is_none()
                 && self.may_take_over(state)
                 && !self.happy(self.fresh, state)
                 && !self.hears_happy(self.fresh)
@@ -394,7 +394,7 @@ impl Election {
             }
         }
         if self.closes <= now {
-            if self.round > 0 && !self.rests {
+            if self.round > 0 && !self.is_quiescent {
                 self.judge(now, state);
             }
             // A takeover in `judge` has already started the next round.
@@ -403,7 +403,7 @@ impl Election {
             }
             self.found(now, state);
         } else if !self.shorten_round(now, state) && self.repeat.is_some_and(|at| at <= now) {
-            if self.rests { self.retry_reads(now, state) } else { self.repeat_questions(now, state) }
+            if self.is_quiescent { self.retry_reads(now, state) } else { self.repeat_questions(now, state) }
         }
         self.tell_trust(state);
     }
@@ -433,8 +433,9 @@ impl Election {
         }
         self.stats.reads_abandoned += self.reads.open(self.asked);
         // Arm the retransmission timer: even a reliable request is lost if its link is replaced.
-        self.repeat
-            .get_or_insert_with(|| now + if self.rests { self.period } else { self.period / QUARTERS });
+        self.repeat.get_or_insert_with(|| {
+            now + if self.is_quiescent { self.period } else { self.period / QUARTERS }
+        });
         let ask = self.question(nonce, state);
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {
             self.outputs.push_back(Output::Send { to: peer.node, body: ask, urgent: true });
@@ -446,7 +447,7 @@ impl Election {
     /// Takes over at once, as the leader designated by the previous view.
     pub fn claim(&mut self, now: Instant, state: &State) {
         self.note(now, state);
-        if state.may_lead && state.lent.is_none() && state.leads().is_none() {
+        if state.may_lead && state.leased_until.is_none() && state.leads().is_none() {
             self.lead(now, state);
         }
         self.tell_trust(state);

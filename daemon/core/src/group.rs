@@ -47,7 +47,7 @@ use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, NodeId, Slot, Vie
 use haystack_wire::message::SnapshotId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::RouteHint;
-use haystack_wire::message::directory::{FoundingList, PartitionMap};
+use haystack_wire::message::directory::{BootstrapProposal, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::view::ViewStart;
 use haystack_wire::rng::Rng;
@@ -125,7 +125,7 @@ impl Group {
         + size_of::<broadcast::Counters>();
 
     /// A replica of a new cluster's directory. Its voters are the initial members that [`directory_replicas`] picks.
-    pub fn directory(config: &Config, me: NodeId, list: &FoundingList, now: Instant, rng: Rng) -> Self {
+    pub fn directory(config: &Config, me: NodeId, list: &BootstrapProposal, now: Instant, rng: Rng) -> Self {
         let start = first_view(GroupId::DIRECTORY, directory_replicas(list), None);
         Self::new(config, me, start, Limits::default(), now, rng)
     }

@@ -93,15 +93,15 @@ impl Node {
     /// Starts a node in memory mode.
     ///
     /// # Panics
-    /// If `identity.life` does not record `identity.node` as the current process.
+    /// If `identity.persisted` does not record `identity.node` as the current process.
     pub fn new(config: Config, identity: Identity, now: Instant, rng: Rng, log: Logger) -> Self {
         Self::start(config, identity, None, now, rng, log)
     }
 
     /// Starts a durable node from its [opened](crate::storage::open()) state directory.
     pub fn durable(config: Config, opened: Opened, now: Instant, rng: Rng, log: Logger) -> Self {
-        let Opened { node, boot, life, stored, .. } = opened;
-        Self::start(config, Identity { node, boot, life }, Some(stored), now, rng, log)
+        let Opened { node, boot, persisted, stored, .. } = opened;
+        Self::start(config, Identity { node, boot, persisted }, Some(stored), now, rng, log)
     }
 
     fn start(

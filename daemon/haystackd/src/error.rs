@@ -89,13 +89,13 @@ pub(crate) enum Failure {
         "the identity file {} is corrupt ({problem}). It prevents this daemon from bootstrapping a second, empty \
          cluster. Restore it from a backup. Only if its cluster no longer exists, move it away and start again", .path.display()
     )]
-    LifeDamaged { path: PathBuf, problem: String },
+    IdentityDamaged { path: PathBuf, problem: String },
     /// The identity file cannot be written.
     #[error(
         "cannot write the identity file {}: {source}. The daemon cannot continue safely without it; free up space \
          or repair the disk, and start again", .path.display()
     )]
-    LifeWrite { path: PathBuf, source: io::Error },
+    IdentityWrite { path: PathBuf, source: io::Error },
     /// A durable node's files cannot be read or written.
     #[error("{}", advice::explain(.dir, .error))]
     Storage {
@@ -171,13 +171,13 @@ impl Failure {
     pub(crate) fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => 2,
-            Self::LifeDamaged { .. } | Self::Copy { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
+            Self::IdentityDamaged { .. } | Self::Copy { .. } | Self::Rejoins { .. } | Self::Damaged(_) => 65,
             Self::MountedData { .. } => 78,
             Self::Storage { error, .. } => advice::exit_code(error),
             Self::Listen { .. } | Self::Metrics { .. } | Self::Resp { .. } | Self::Dev(_) => 69,
             Self::System { .. } => 71,
             Self::Locked { .. } | Self::StateDir { .. } | Self::DataDir { .. } | Self::InUse { .. } => 73,
-            Self::LifeWrite { .. } | Self::Stalled { .. } => 74,
+            Self::IdentityWrite { .. } | Self::Stalled { .. } => 74,
             Self::Unresolved(_) => 75,
             Self::Config(_) | Self::NotDurable { .. } => 78,
             Self::Logged(failure) => failure.code(),
@@ -252,7 +252,7 @@ mod tests {
             Failure::Metrics { addr: SocketAddr::from(([127, 0, 0, 1], 1)), source: io() },
             Failure::Locked { dir: dir.clone(), holder: None },
             Failure::StateDir { dir: dir.clone(), source: io() },
-            Failure::LifeDamaged { path: dir.clone(), problem: String::new() },
+            Failure::IdentityDamaged { path: dir.clone(), problem: String::new() },
             Failure::Storage {
                 dir: dir.clone(),
                 error: StorageError::Io {
@@ -262,7 +262,7 @@ mod tests {
                     cause: String::new(),
                 },
             },
-            Failure::LifeWrite { path: dir, source: io() },
+            Failure::IdentityWrite { path: dir, source: io() },
             Failure::System { what: "x", source: io() },
             Failure::Dev(String::new()),
         ];

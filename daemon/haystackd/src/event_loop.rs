@@ -34,8 +34,8 @@ use crate::busy_poll::BusyPoll;
 use crate::clock::{Clock, unix_millis};
 use crate::config::Names;
 use crate::error::Failure;
+use crate::identity_file::{IdentityFile, Writer};
 use crate::inflow::{BATCH, Inflow};
-use crate::life::{IdentityFile, Writer};
 use crate::logging::QUEUE_BYTES;
 use crate::metrics::{self, Questions, Snapshot};
 use crate::report::{Reporter, Watchdog};
@@ -118,7 +118,7 @@ pub(crate) struct Parts {
     /// The stop and reload signals. Their handlers are installed before the node starts.
     pub(crate) signals: Signals,
     /// The identity file.
-    pub(crate) life: Arc<IdentityFile>,
+    pub(crate) persisted: Arc<IdentityFile>,
     /// Reports to systemd or `haystackd dev`.
     pub(crate) reporter: Reporter,
     /// The configured host names, as they were at startup.
@@ -485,13 +485,13 @@ impl EventLoop {
 }
 
 fn start_writer(parts: &Parts, waker: &Arc<Waker>) -> Result<Writer, Failure> {
-    let (life, waker) = (Arc::clone(&parts.life), Arc::clone(waker));
-    Writer::start(move |bytes| life.store(bytes), move || drop(waker.wake()), parts.log.clone())
+    let (persisted, waker) = (Arc::clone(&parts.persisted), Arc::clone(waker));
+    Writer::start(move |bytes| persisted.store(bytes), move || drop(waker.wake()), parts.log.clone())
         .map_err(Failure::system("start the identity file thread"))
 }
 
 fn start_lanes(parts: &Parts, waker: &Arc<Waker>) -> Result<Option<Lanes>, Failure> {
-    let lanes = parts.node.id().is_durable().then(|| Lanes::start(parts.life.dir(), waker));
+    let lanes = parts.node.id().is_durable().then(|| Lanes::start(parts.persisted.dir(), waker));
     lanes.transpose().map_err(Failure::system("start the storage threads"))
 }
 

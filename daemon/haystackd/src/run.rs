@@ -18,7 +18,7 @@ use crate::clock::{Clock, unix_millis};
 use crate::config::{self, Resolved};
 use crate::error::Failure;
 use crate::event_loop::{CAUGHT, End, EventLoop, Parts, Source};
-use crate::life::{IdentityFile, interruptible};
+use crate::identity_file::{IdentityFile, interruptible};
 use crate::logging::{self, Format};
 use crate::metrics::Access;
 use crate::random;
@@ -108,12 +108,12 @@ fn serve(
             Err(failure @ (Failure::Locked { .. } | Failure::StateDir { .. })) => Err(failure),
             // Report existing durable data before a damaged identity file: following the advice for the damaged file
             // would discard that data.
-            opened => {
-                storage::refuse_durable_data(&state_dir).and(opened).map(|(file, life)| (file, Some(life)))
-            }
+            opened => storage::refuse_durable_data(&state_dir)
+                .and(opened)
+                .map(|(file, persisted)| (file, Some(persisted))),
         },
     };
-    let Some((life, before)) = interruptible(&mut signals, log, open)? else { return Ok(End::Stopped) };
+    let Some((persisted, before)) = interruptible(&mut signals, log, open)? else { return Ok(End::Stopped) };
     let mut socket = bind_with_fallback(resolved.listen, Socket::bind)
         .map_err(|source| Failure::Listen { addr: resolved.listen, source })?;
     socket
@@ -126,15 +126,15 @@ fn serve(
         bind_with_fallback(addr, TcpListener::bind).map_err(|source| Failure::Metrics { addr, source })?;
     }
     let listeners = resolved.resp.clone().map(Listeners::bind).transpose()?;
-    resolved.node.volatile_disk = durable && storage::is_volatile(life.dir());
-    let (life, reporter) = (Arc::new(life), Reporter { to_dev: child_of_dev });
+    resolved.node.volatile_disk = durable && storage::is_volatile(persisted.dir());
+    let (persisted, reporter) = (Arc::new(persisted), Reporter { to_dev: child_of_dev });
     let (config, rng, clock) = (resolved.node.clone(), Rng::from_seed(random::bytes()?), Clock::start());
     let node = if let Some(before) = before {
-        let life = Arc::clone(&life);
-        interruptible(&mut signals, log, move || life.begin(before))?
+        let persisted = Arc::clone(&persisted);
+        interruptible(&mut signals, log, move || persisted.begin(before))?
             .map(|identity| Node::new(config, identity, clock.now(), rng, log.clone()))
     } else {
-        storage::open(life.dir(), &config, || (), &mut signals, reporter, log)?
+        storage::open(persisted.dir(), &config, || (), &mut signals, reporter, log)?
             .map(|opened| Node::durable(config, opened, clock.now(), rng, log.clone()))
     };
     let Some(node) = node else { return Ok(End::Stopped) };
@@ -158,7 +158,7 @@ fn serve(
         socket,
         busy_poll: BusyPoll::new(busy_poll),
         signals,
-        life,
+        persisted,
         reporter,
         names,
         metrics: resolved.metrics.map(|addr| (addr, access)),

@@ -1,7 +1,7 @@
 //! Fuzz targets for `haystack-core`. Each accepts arbitrary bytes, and panics only if an invariant is violated.
 
 use bytes::Bytes;
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::store::{Admitted, Chunk, FrozenId, Limits, Pending, Restore, Store};
 use haystack_wire::codec::{Reader, decode_whole, encode_whole};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
@@ -27,12 +27,12 @@ const COPIES_MAX: usize = 3;
 /// Decodes the input as an identity file. Then wraps it in each format version's header and a valid checksum, and
 /// checks that whatever decodes also round-trips.
 pub fn life(data: &[u8]) {
-    let _ = Life::decode(data);
+    let _ = IdentityRecord::decode(data);
     for magic in [b"haystack-life-1\n", b"haystack-life-2\n"] {
         let mut file = [magic, data].concat();
         file.extend_from_slice(&xxh3_64(&file).to_be_bytes());
-        if let Ok(life) = Life::decode(&file) {
-            assert_eq!(Life::decode(&life.encode()), Ok(life));
+        if let Ok(persisted) = IdentityRecord::decode(&file) {
+            assert_eq!(IdentityRecord::decode(&persisted.encode()), Ok(persisted));
         }
     }
 }

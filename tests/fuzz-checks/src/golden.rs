@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::storage::IDENTITY;
 
 use crate::disk::MemoryDisk;
@@ -25,14 +25,14 @@ fn expected() -> BTreeMap<String, String> {
 #[test]
 fn golden_state_directory_opens_with_all_its_data() {
     let mut disk = MemoryDisk::golden();
-    let life = Life::decode(&disk.files[IDENTITY]).unwrap();
+    let persisted = IdentityRecord::decode(&disk.files[IDENTITY]).unwrap();
     // Open the directory twice, to check that it is still intact after this release has written to it.
     for seed in 0..2 {
         let opened = open(&mut disk, seed).unwrap();
         assert_eq!(opened.notices, []);
-        assert_eq!((Some(opened.node), &opened.life), (life.durable_node(), &life));
+        assert_eq!((Some(opened.node), &opened.persisted), (persisted.durable_node(), &persisted));
         let metadata = opened.stored.metadata();
-        assert_eq!(metadata.map.as_ref().map(|map| map.cluster), life.grant.cluster());
+        assert_eq!(metadata.map.as_ref().map(|map| map.cluster), persisted.grant.cluster());
         assert_eq!((metadata.peers.mode.level, metadata.peers.witnesses.len()), (2, 2));
 
         let (mut replicas, mut records) = (Vec::new(), BTreeMap::new());

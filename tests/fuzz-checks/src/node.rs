@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_core::config::Config;
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::{Identity, Node, Record};
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
@@ -122,9 +122,9 @@ fn begin(number: u8, now: Instant) -> Node {
     config.bootstrap_delay = Duration::ZERO;
     config.partitions = 2;
     let node = NodeId([number + 1; 16]);
-    let mut life = Life::fresh(&name);
-    life.begin(node);
-    let identity = Identity { node, boot: Boot::default(), life };
+    let mut persisted = IdentityRecord::fresh(&name);
+    persisted.begin(node);
+    let identity = Identity { node, boot: Boot::default(), persisted };
     let log = slog::Logger::root(slog::Discard, slog::o!());
     Node::new(config, identity, now, Rng::from_u64(number.into()), log)
 }
@@ -318,7 +318,7 @@ impl Cluster {
     fn transmit(&mut self) {
         let (mut sent, mut buf) = (0, Vec::new());
         for (number, node) in (0..).zip(&mut self.nodes) {
-            while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
+            while let Some(Record::Identity { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);
             }
             while node.poll_event().is_some() {}

@@ -6,11 +6,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use haystack_core::directory::life::Grant;
+use haystack_core::directory::identity_file::Grant;
 use haystack_core::directory::placement::directory_replicas;
 use haystack_core::group::Group;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, ViewId};
-use haystack_wire::message::directory::FoundingList;
+use haystack_wire::message::directory::BootstrapProposal;
 
 use crate::check::reference::ReferenceLog;
 use crate::check::views::Tally;
@@ -48,13 +48,13 @@ pub(crate) fn replica_sets(world: &World) -> Vec<Part> {
     }
     let founded = world.daemons().find_map(|at| founded_list(world, at));
     let directory =
-        |list: &FoundingList| Part { group: GroupId::DIRECTORY, replicas: directory_replicas(list) };
+        |list: &BootstrapProposal| Part { group: GroupId::DIRECTORY, replicas: directory_replicas(list) };
     founded.iter().map(directory).collect()
 }
 
 /// The decided list of initial members in a host's identity file, if any.
-fn founded_list(world: &World, at: usize) -> Option<FoundingList> {
-    match world.disks[at].life()?.grant {
+fn founded_list(world: &World, at: usize) -> Option<BootstrapProposal> {
+    match world.disks[at].identity()?.grant {
         Grant::Founded { list } => Some(list),
         _ => None,
     }

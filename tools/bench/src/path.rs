@@ -8,7 +8,7 @@ use std::time::{Duration, Instant as Wall};
 use bytes::Bytes;
 use haystack_client::core::{Client, Config as ClientConfig, Operation};
 use haystack_core::config::Config;
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::{Identity, Node, Record};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Boot, NodeId};
@@ -60,9 +60,9 @@ impl World {
             let mut config = Config::new(&format!("n{at}"), addr(at), founders.clone());
             config.bootstrap_delay = Duration::ZERO;
             config.partitions = path.partitions;
-            let (id, mut life) = (NodeId([at as u8 + 1; 16]), Life::fresh(&config.name));
-            life.begin(id);
-            let identity = Identity { node: id, boot: Boot::default(), life };
+            let (id, mut persisted) = (NodeId([at as u8 + 1; 16]), IdentityRecord::fresh(&config.name));
+            persisted.begin(id);
+            let identity = Identity { node: id, boot: Boot::default(), persisted };
             let log = Logger::root(slog::Discard, o!());
             Node::new(config, identity, Instant::ZERO, Rng::from_u64(at as u64), log)
         };
@@ -100,7 +100,7 @@ impl World {
             if node.poll_timeout().is_some_and(|(due, _)| due <= self.now) {
                 node.handle_timeout(self.now);
             }
-            while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
+            while let Some(Record::Identity { lsn, .. }) = node.poll_persist(self.now) {
                 node.handle_persisted(self.now, lsn);
             }
             while node.poll_event().is_some() {}

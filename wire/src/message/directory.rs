@@ -98,7 +98,7 @@ pub struct GroupView {
 
 /// A bootstrap proposal: the initial members, in the order of their configured addresses, and the cluster's parameters.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundingList {
+pub struct BootstrapProposal {
     /// The member with the lowest ID, which collects the grants.
     pub proposer: NodeId,
     /// The cluster's id, minted by the proposer.
@@ -113,7 +113,7 @@ pub struct FoundingList {
 
 /// The status of a bootstrap proposal, as one process knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Testimony {
+pub enum ProposalStatus {
     /// The proposal succeeded and the cluster exists.
     Founded,
     /// The responder granted the proposal but does not know the outcome.
@@ -158,7 +158,7 @@ pub enum DirectoryMessage {
         succeeds: Vec<NodeId>,
     },
     /// Asks an initial member to grant a bootstrap proposal.
-    Propose(FoundingList),
+    Propose(BootstrapProposal),
     /// The sender grants the proposal, and will grant no other.
     Grant {
         /// The bootstrap proposal.
@@ -170,7 +170,7 @@ pub enum DirectoryMessage {
         list: ListId,
     },
     /// All initial members have granted the proposal, so the cluster exists.
-    Founded(FoundingList),
+    Founded(BootstrapProposal),
     /// Asks for the status of a bootstrap proposal.
     Query {
         /// The bootstrap proposal.
@@ -181,15 +181,15 @@ pub enum DirectoryMessage {
         proposer: NodeId,
     },
     /// The reply to [`Self::Query`].
-    Testify {
+    Status {
         /// The bootstrap proposal.
         list: ListId,
         /// The member that the sender answers for.
         subject: NodeId,
         /// The proposal's status.
-        testimony: Testimony,
+        status: ProposalStatus,
         /// The full proposal, if it succeeded.
-        founded: Option<FoundingList>,
+        founded: Option<BootstrapProposal>,
     },
     /// Asks for the partition map if it is newer.
     MapPull {

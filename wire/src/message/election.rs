@@ -121,7 +121,7 @@ pub struct HeartbeatAck {
     /// Whether the responder is a healthy leader or follows one.
     pub happy: bool,
     /// Whether the responder grants the requested lease, counted from when this reply was sent.
-    pub lends: bool,
+    pub grants_lease: bool,
 }
 
 record!(GroupHeartbeat { group: Plain, view: Plain, body: Plain });
@@ -135,7 +135,7 @@ mod lead {
     /// In a request: a lease is requested, and its duration follows.
     pub(super) const LEASE: u8 = 0b0000_0100;
     /// With [`HAND_OVER`]: the leader only releases its lease, without a handover.
-    pub(super) const GIVE_BACK: u8 = 0b0000_0100;
+    pub(super) const RELEASE_LEASE: u8 = 0b0000_0100;
     /// In a reply: the responder is connected to a majority.
     pub(super) const QUORUM_CONNECTED: u8 = 0b0000_0100;
     pub(super) const HAPPY: u8 = 0b0000_1000;
@@ -144,8 +144,8 @@ mod lead {
     /// `leader` equals `promised` and is omitted.
     pub(super) const SAME_LEADER: u8 = 0b0010_0000;
     /// In a reply: the lease is granted.
-    pub(super) const LENDS: u8 = 0b0100_0000;
-    pub(super) const FLAGS: u8 = QUORUM_CONNECTED | HAPPY | SAME_ROUND | SAME_LEADER | LENDS;
+    pub(super) const GRANTS_LEASE: u8 = 0b0100_0000;
+    pub(super) const FLAGS: u8 = QUORUM_CONNECTED | HAPPY | SAME_ROUND | SAME_LEADER | GRANTS_LEASE;
 }
 
 impl HeartbeatAck {
@@ -156,7 +156,7 @@ impl HeartbeatAck {
             | flag(self.happy, lead::HAPPY)
             | flag(self.accepted_round == self.promised, lead::SAME_ROUND)
             | flag(self.leader == self.promised, lead::SAME_LEADER)
-            | flag(self.lends, lead::LENDS)
+            | flag(self.grants_lease, lead::GRANTS_LEASE)
     }
 
     fn decode_after(lead: u8, reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
@@ -174,7 +174,7 @@ impl HeartbeatAck {
             leader,
             quorum_connected: lead & lead::QUORUM_CONNECTED != 0,
             happy: lead & lead::HAPPY != 0,
-            lends: lead & lead::LENDS != 0,
+            grants_lease: lead & lead::GRANTS_LEASE != 0,
         })
     }
 }
@@ -229,7 +229,7 @@ impl Encode for HeartbeatBody {
                 ballot.encode(out);
             }
             Self::ReleaseLease { ballot } => {
-                out.put_u8(lead::HAND_OVER | lead::GIVE_BACK);
+                out.put_u8(lead::HAND_OVER | lead::RELEASE_LEASE);
                 ballot.encode(out);
             }
         }
@@ -262,7 +262,9 @@ impl Decode for HeartbeatBody {
                 HeartbeatAck::decode_after(lead, reader).map(Self::Answer)
             }
             (lead::HAND_OVER, 0) => Ok(Self::HandOver { ballot: Ballot::decode(reader)? }),
-            (lead::HAND_OVER, lead::GIVE_BACK) => Ok(Self::ReleaseLease { ballot: Ballot::decode(reader)? }),
+            (lead::HAND_OVER, lead::RELEASE_LEASE) => {
+                Ok(Self::ReleaseLease { ballot: Ballot::decode(reader)? })
+            }
             _ => Err(DecodeError::Invalid("HeartbeatBody")),
         }
     }

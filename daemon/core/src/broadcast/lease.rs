@@ -26,7 +26,7 @@ pub(super) struct GrantedLease {
 
 impl Broadcast {
     /// Grants `to`, which must own the promised ballot, a lease of `length` from the next flush.
-    pub fn lend(&mut self, to: NodeId, length: Duration) {
+    pub fn grant_lease(&mut self, to: NodeId, length: Duration) {
         if self.lease.to != Some(to) {
             self.lease = GrantedLease { to: Some(to), ..GrantedLease::default() };
         }
@@ -35,7 +35,7 @@ impl Broadcast {
     }
 
     /// Ends the lease that the leader of `ballot` has released.
-    pub fn give_back(&mut self, now: Instant, ballot: Ballot) {
+    pub fn release_lease(&mut self, now: Instant, ballot: Ballot) {
         if ballot == self.promised && self.lease.to == Some(ballot.node) {
             self.lease.asked = Duration::ZERO;
             self.lease.until = now;

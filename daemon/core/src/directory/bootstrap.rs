@@ -25,12 +25,12 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::directory::{
-    AUTO_PARTITIONS, DirectoryMessage, FoundingList, NodeInfo, NodeState, PartitionMap, Standing,
+    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, NodeInfo, NodeState, PartitionMap, Standing,
 };
 use haystack_wire::rng::Rng;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::life::{Grant, Intent, Life, list_id};
+use super::identity_file::{Grant, IdentityRecord, Intent, list_id};
 use super::seniority::Creation;
 use crate::config::Config;
 use discovery::Discovery;
@@ -49,9 +49,9 @@ enum Phase {
     /// Has granted nothing, and looks for the other initial members or an existing cluster.
     Seeking,
     /// Has proposed `list`, and collects grants.
-    Counting { list: FoundingList, grants: BTreeSet<NodeId> },
+    Counting { list: BootstrapProposal, grants: BTreeSet<NodeId> },
     /// This process or a predecessor has granted `list`, and the outcome is unknown.
-    Granted { list: FoundingList },
+    Granted { list: BootstrapProposal },
     /// Is listed in the cluster's node table.
     Member { cluster: ClusterId },
     /// Belongs to a cluster that has not admitted this process.
@@ -71,7 +71,7 @@ pub enum Output {
     /// Send a new introduction to all peers, because a phase change has been persisted.
     Announce(Standing, Option<ClusterId>),
     /// The bootstrap has committed with this process as a member: start the directory.
-    Founded(FoundingList),
+    Founded(BootstrapProposal),
     /// [`Bootstrap::contacts`] has changed.
     ContactsChanged,
 }
@@ -82,12 +82,12 @@ pub struct Bootstrap {
     me: NodeInfo,
     config: Config,
     founders_hash: u64,
-    life: Life,
+    identity: IdentityRecord,
     intent: Intent,
     phase: Phase,
     /// The last persisted phase and cluster. Only these are revealed to peers.
-    told: (Standing, Option<ClusterId>),
-    /// Caches [`Life::is_fenced`], which every request checks.
+    announced: (Standing, Option<ClusterId>),
+    /// Caches [`IdentityRecord::is_fenced`], which every request checks.
     is_fenced: bool,
     /// A recent reading of the wall clock in milliseconds since 1970, if the driver has one.
     wall_clock: Option<u64>,
@@ -96,7 +96,7 @@ pub struct Bootstrap {
     /// Clusters whose bootstrap this process granted and an administrator then abandoned.
     given_up: Vec<ClusterId>,
     /// A received proposal, held until this process has finished searching for an existing cluster.
-    proposal: Option<FoundingList>,
+    proposal: Option<BootstrapProposal>,
     /// How many of this process's proposals were refused.
     refusals: u32,
     next_query: Instant,
@@ -104,7 +104,7 @@ pub struct Bootstrap {
     waiting: (Instant, bool),
     rng: Rng,
     lsn: u64,
-    persisted: u64,
+    persisted_lsn: u64,
     unsaved: bool,
     out: VecDeque<(u64, Output)>,
 }
@@ -113,25 +113,32 @@ impl Bootstrap {
     /// Resumes from the identity file.
     ///
     /// # Panics
-    /// If `life` does not record `node` as the current process.
-    pub fn new(config: &Config, node: NodeId, life: Life, intent: Intent, now: Instant, rng: Rng) -> Self {
-        assert_eq!(life.nodes.last(), Some(&node), "the identity file must record this process");
-        let phase = match &life.grant {
+    /// If `identity` does not record `node` as the current process.
+    pub fn new(
+        config: &Config,
+        node: NodeId,
+        identity: IdentityRecord,
+        intent: Intent,
+        now: Instant,
+        rng: Rng,
+    ) -> Self {
+        assert_eq!(identity.nodes.last(), Some(&node), "the identity file must record this process");
+        let phase = match &identity.grant {
             Grant::None => Phase::Seeking,
             Grant::Granted { list, .. } => Phase::Granted { list: list.clone() },
-            Grant::Founded { list: FoundingList { cluster, .. } } | Grant::Joined { cluster } => {
+            Grant::Founded { list: BootstrapProposal { cluster, .. } } | Grant::Joined { cluster } => {
                 Phase::Standby { cluster: *cluster }
             }
         };
-        let mut founding = Self {
+        let mut bootstrap = Self {
             me: config.info(node),
             founders_hash: founders_hash(&config.founders),
             config: config.clone(),
-            is_fenced: life.is_fenced(),
+            is_fenced: identity.is_fenced(),
             wall_clock: None,
-            life,
+            identity,
             intent,
-            told: told(&phase),
+            announced: announced(&phase),
             phase,
             seen: BTreeMap::new(),
             discovery: Discovery::default(),
@@ -142,26 +149,26 @@ impl Bootstrap {
             waiting: (now, false),
             rng,
             lsn: 0,
-            persisted: 0,
+            persisted_lsn: 0,
             unsaved: false,
             out: VecDeque::new(),
         };
-        founding.give_up_inherited();
-        if let Grant::Founded { list } = &founding.life.grant
+        bootstrap.give_up_inherited();
+        if let Grant::Founded { list } = &bootstrap.identity.grant
             && list.founders.iter().any(|founder| founder.node == node)
         {
             // A durable founder has restarted, perhaps before the first map was decided.
-            founding.become_member(list.clone());
+            bootstrap.become_member(list.clone());
         }
-        founding.reconsider(now);
-        founding
+        bootstrap.reconsider(now);
+        bootstrap
     }
 
     /// Aborts a proposal that this daemon made before it restarted. This is safe: no commit was persisted, so none was
     /// announced.
     fn give_up_inherited(&mut self) {
         let Phase::Granted { list } = &self.phase else { return };
-        if self.life.knows(list.proposer) {
+        if self.identity.knows(list.proposer) {
             let list = list_id(list);
             self.drop_grant(list);
         }
@@ -170,28 +177,28 @@ impl Bootstrap {
     /// The first message to a peer.
     pub fn introduction(&self) -> DirectoryMessage {
         // Version 0.1.0 cannot decode `auto`, so send it only while a bootstrap depends on it.
-        let may_bootstrap = self.told.0 == Standing::Founding && !self.config.founders.is_empty();
+        let may_bootstrap = self.announced.0 == Standing::Founding && !self.config.founders.is_empty();
         // Nodes join only through members, and none should join a fenced cluster.
-        let is_closed = self.is_fenced && self.told.0 == Standing::Member;
+        let is_closed = self.is_fenced && self.announced.0 == Standing::Member;
         DirectoryMessage::Introduce {
             info: self.me.clone(),
-            standing: if is_closed { Standing::Standby } else { self.told.0 },
-            cluster: self.told.1,
+            standing: if is_closed { Standing::Standby } else { self.announced.0 },
+            cluster: self.announced.1,
             founders_hash: self.founders_hash,
             partitions: if may_bootstrap { self.config.partitions } else { self.config.initial_partitions() },
             degree: self.config.replicas,
-            succeeds: self.life.predecessors().collect(),
+            succeeds: self.identity.predecessors().collect(),
         }
     }
 
     /// The last persisted phase.
     pub const fn standing(&self) -> Standing {
-        self.told.0
+        self.announced.0
     }
 
     /// The cluster that this process belongs to, according to the last persisted phase.
     pub const fn cluster(&self) -> Option<ClusterId> {
-        self.told.1
+        self.announced.1
     }
 
     /// Whether bootstrapping or joining is complete.
@@ -201,12 +208,12 @@ impl Bootstrap {
 
     /// The earlier processes that used this state directory, newest first.
     pub fn predecessors(&self) -> Vec<NodeId> {
-        self.life.predecessors().collect()
+        self.identity.predecessors().collect()
     }
 
     /// The proposal that created the cluster, if this process or a predecessor granted it.
-    pub const fn founding_list(&self) -> Option<&FoundingList> {
-        if let Grant::Founded { list } = &self.life.grant { Some(list) } else { None }
+    pub const fn bootstrap_proposal(&self) -> Option<&BootstrapProposal> {
+        if let Grant::Founded { list } = &self.identity.grant { Some(list) } else { None }
     }
 
     fn is_fork_of(&self, cluster: Option<ClusterId>) -> bool {
@@ -232,8 +239,8 @@ impl Bootstrap {
                     self.discovery = Discovery::default();
                     self.proposal = None;
                     self.set_fenced(false);
-                    self.life.grant = Grant::Joined { cluster };
-                    self.is_fenced = self.life.is_fenced();
+                    self.identity.grant = Grant::Joined { cluster };
+                    self.is_fenced = self.identity.is_fenced();
                     self.save();
                     self.enter(Phase::Standby { cluster });
                 } else if self.all_founders_ready() && self.blocker().is_none() {
@@ -300,7 +307,7 @@ impl Bootstrap {
         if lowest != Some(self.me.node) || founders.len() != self.config.founders.len() {
             return;
         }
-        let list = FoundingList {
+        let list = BootstrapProposal {
             proposer: self.me.node,
             cluster: self.new_cluster_id(),
             partitions: if self.refusals < REFUSALS_MAX {
@@ -311,7 +318,7 @@ impl Bootstrap {
             degree: self.config.replicas,
             founders,
         };
-        self.life.grant = Grant::Granted { list: list.clone(), by: self.me.node };
+        self.identity.grant = Grant::Granted { list: list.clone(), by: self.me.node };
         self.save();
         self.tell_all(&list, &DirectoryMessage::Propose(list.clone()));
         let grants = BTreeSet::from([self.me.node]);
@@ -321,7 +328,7 @@ impl Bootstrap {
 
     fn new_cluster_id(&mut self) -> ClusterId {
         // A process without a cluster remembers members only if an administrator has abandoned their cluster.
-        let is_deliberate = !self.life.members.is_empty()
+        let is_deliberate = !self.identity.members.is_empty()
             || self.intent.inventory().is_some()
             || self.config.bootstrap_delay.is_zero();
         let random = self.rng.bytes();
@@ -354,8 +361,8 @@ impl Bootstrap {
             DirectoryMessage::Query { list, subject, proposer } => {
                 self.on_query(from, list, subject, proposer)
             }
-            DirectoryMessage::Testify { list, subject, testimony, founded } => {
-                self.on_testify(now, list, subject, testimony, founded);
+            DirectoryMessage::Status { list, subject, status, founded } => {
+                self.on_status(now, list, subject, status, founded);
             }
             DirectoryMessage::Introduce { .. }
             | DirectoryMessage::MapPull { .. }
@@ -364,7 +371,7 @@ impl Bootstrap {
         }
     }
 
-    fn on_propose(&mut self, now: Instant, from: NodeId, list: FoundingList) {
+    fn on_propose(&mut self, now: Instant, from: NodeId, list: BootstrapProposal) {
         let id = list_id(&list);
         let sound = list.proposer == from
             && [self.config.initial_partitions(), self.legacy_partitions()].contains(&list.partitions)
@@ -373,7 +380,7 @@ impl Bootstrap {
             && list.founders.iter().any(|founder| founder.node == self.me.node)
             && founders_hash(&list.founders.iter().map(|founder| founder.addr).collect::<Vec<_>>())
                 == self.founders_hash;
-        if !sound || self.life.refused.contains(&id) {
+        if !sound || self.identity.refused.contains(&id) {
             self.send(from, DirectoryMessage::Refuse { list: id });
             return;
         }
@@ -395,13 +402,13 @@ impl Bootstrap {
     }
 
     /// Grants a proposal, unless it was refused earlier. Called once the search has found no existing cluster.
-    fn consider(&mut self, now: Instant, list: FoundingList) {
+    fn consider(&mut self, now: Instant, list: BootstrapProposal) {
         let id = list_id(&list);
-        if self.life.refused.contains(&id) {
+        if self.identity.refused.contains(&id) {
             self.send(list.proposer, DirectoryMessage::Refuse { list: id });
             return;
         }
-        self.life.grant = Grant::Granted { list: list.clone(), by: self.me.node };
+        self.identity.grant = Grant::Granted { list: list.clone(), by: self.me.node };
         self.save();
         self.send(list.proposer, DirectoryMessage::Grant { list: id });
         self.next_query = now + QUERY_PERIOD;
@@ -415,19 +422,19 @@ impl Bootstrap {
             return;
         }
         let list = list.clone();
-        self.life.grant = Grant::Founded { list: list.clone() };
+        self.identity.grant = Grant::Founded { list: list.clone() };
         self.save();
         self.tell_all(&list, &DirectoryMessage::Founded(list.clone()));
         self.next_query = now + QUERY_PERIOD;
         self.become_member(list);
     }
 
-    fn on_founded(&mut self, list: FoundingList) {
+    fn on_founded(&mut self, list: BootstrapProposal) {
         let known = matches!(&self.phase, Phase::Granted { list: granted } if *granted == list);
         if !known {
             return;
         }
-        self.life.grant = Grant::Founded { list: list.clone() };
+        self.identity.grant = Grant::Founded { list: list.clone() };
         self.save();
         if list.founders.iter().any(|founder| founder.node == self.me.node) {
             self.become_member(list);
@@ -437,7 +444,7 @@ impl Bootstrap {
         }
     }
 
-    fn become_member(&mut self, list: FoundingList) {
+    fn become_member(&mut self, list: BootstrapProposal) {
         let cluster = list.cluster;
         self.push(Output::Founded(list));
         self.enter(Phase::Member { cluster });
@@ -445,7 +452,7 @@ impl Bootstrap {
 
     /// The cluster's initial partition count if this process is an initial member, and otherwise 0.
     pub fn partitions_of(&self, cluster: ClusterId) -> u32 {
-        let (Grant::Granted { list, .. } | Grant::Founded { list }) = &self.life.grant else { return 0 };
+        let (Grant::Granted { list, .. } | Grant::Founded { list }) = &self.identity.grant else { return 0 };
         let founder = list.founders.iter().any(|founder| founder.node == self.me.node);
         if founder && list.cluster == cluster { list.partitions } else { 0 }
     }
@@ -503,17 +510,17 @@ impl Bootstrap {
 
     /// The member addresses recorded in the identity file.
     pub fn members(&self) -> &[SocketAddr] {
-        &self.life.members
+        &self.identity.members
     }
 
     /// The sequence number and new contents of the identity file, if it has changed.
     pub fn poll_persist(&mut self) -> Option<(u64, Vec<u8>)> {
-        core::mem::take(&mut self.unsaved).then(|| (self.lsn, self.life.encode()))
+        core::mem::take(&mut self.unsaved).then(|| (self.lsn, self.identity.encode()))
     }
 
     /// Whether identity record `lsn` is not persisted yet.
     pub const fn awaits(&self, lsn: u64) -> bool {
-        lsn > self.persisted
+        lsn > self.persisted_lsn
     }
 
     /// Whether every awaited identity record is persisted.
@@ -523,18 +530,18 @@ impl Bootstrap {
 
     /// Reports that the identity file is on disk up to record `lsn`.
     pub fn handle_persisted(&mut self, lsn: u64) {
-        self.persisted = self.persisted.max(lsn);
+        self.persisted_lsn = self.persisted_lsn.max(lsn);
     }
 
     /// The next output, once the state that it depends on is persisted.
     pub fn poll_output(&mut self) -> Option<Output> {
         let (lsn, _) = self.out.front()?;
-        if *lsn > self.persisted {
+        if *lsn > self.persisted_lsn {
             return None;
         }
         let (_, output) = self.out.pop_front()?;
         if let Output::Announce(standing, cluster) = output {
-            self.told = (standing, cluster);
+            self.announced = (standing, cluster);
         }
         Some(output)
     }
@@ -545,7 +552,7 @@ impl Bootstrap {
     }
 
     fn enter(&mut self, phase: Phase) {
-        let (standing, cluster) = told(&phase);
+        let (standing, cluster) = announced(&phase);
         self.phase = phase;
         self.push(Output::Announce(standing, cluster));
     }
@@ -558,7 +565,7 @@ impl Bootstrap {
         self.push(Output::Send { to, message });
     }
 
-    fn tell_all(&mut self, list: &FoundingList, message: &DirectoryMessage) {
+    fn tell_all(&mut self, list: &BootstrapProposal, message: &DirectoryMessage) {
         let me = self.me.node;
         for founder in list.founders.iter().filter(|founder| founder.node != me) {
             self.push(Output::Send { to: founder.node, message: message.clone() });
@@ -567,7 +574,7 @@ impl Bootstrap {
 }
 
 /// The phase and cluster as reported to peers.
-const fn told(phase: &Phase) -> (Standing, Option<ClusterId>) {
+const fn announced(phase: &Phase) -> (Standing, Option<ClusterId>) {
     match phase {
         Phase::Member { cluster } => (Standing::Member, Some(*cluster)),
         Phase::Standby { cluster } => (Standing::Standby, Some(*cluster)),

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use haystack_wire::ids::{ClusterId, NodeId};
-use haystack_wire::message::directory::{FoundingList, NodeInfo};
+use haystack_wire::message::directory::{BootstrapProposal, NodeInfo};
 
 use super::machine::{DirectoryCommand, DirectoryMachine};
 use super::placement::bootstrap_map;
@@ -16,7 +16,7 @@ pub(super) fn info(number: u8) -> NodeInfo {
 
 /// A newly bootstrapped directory with nodes 1 to 3.
 pub(super) fn founded() -> DirectoryMachine {
-    let list = FoundingList {
+    let list = BootstrapProposal {
         proposer: NodeId([1; 16]),
         cluster: ClusterId([9; 16]),
         partitions: 4,

@@ -12,7 +12,7 @@ use haystack_wire::history::covering;
 use haystack_wire::ids::{GroupId, NodeId, Slot, ViewId};
 use haystack_wire::message::copies::Inventory;
 use haystack_wire::message::directory::{
-    FoundingList, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
+    BootstrapProposal, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
 use haystack_wire::slot::SLOTS;
 
@@ -41,7 +41,7 @@ pub fn unloaded(map: &PartitionMap) -> impl Iterator<Item = &Partition> {
 }
 
 /// The fork's first map. Its partitions reflect every split that is recorded in any of the copied disks.
-pub fn first_map(list: &FoundingList, inventories: &Inventories) -> PartitionMap {
+pub fn first_map(list: &BootstrapProposal, inventories: &Inventories) -> PartitionMap {
     let replicas = || inventories.values().flat_map(|inventory| &inventory.replicas);
     let history = inventories.values().map(|inventory| inventory.floor).reduce(covering).unwrap_or_default();
     let cuts = replicas().flat_map(|replica| [replica.slots.first.0, replica.slots.last.0.saturating_add(1)]);

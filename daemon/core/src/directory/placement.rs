@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use haystack_wire::ids::{Epoch, GroupId, HistoryId, NodeId, ViewId};
 use haystack_wire::message::directory::{
-    FoundingList, GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
+    BootstrapProposal, GroupView, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
 };
 use haystack_wire::message::plan::Settings;
 use haystack_wire::slot::even_partitions;
@@ -79,7 +79,7 @@ pub(super) fn closeness(a: &NodeInfo, b: &NodeInfo) -> u32 {
 ///
 /// Every initial member computes this list for itself, so it must be the same in all releases. If five replicas give one
 /// host a majority, the coordinator's first plan reduces them to three.
-pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
+pub fn directory_replicas(list: &BootstrapProposal) -> Vec<NodeId> {
     let count = directory_degree(list.founders.len());
     let mut picked: Vec<&NodeInfo> = Vec::with_capacity(count);
     while picked.len() < count {
@@ -96,7 +96,7 @@ pub fn directory_replicas(list: &FoundingList) -> Vec<NodeId> {
 }
 
 /// The first partition map: equal slot ranges with `degree` replicas each, capped at the node count.
-pub fn bootstrap_map(list: &FoundingList) -> PartitionMap {
+pub fn bootstrap_map(list: &BootstrapProposal) -> PartitionMap {
     let ranges = even_partitions(list.partitions);
     let degree = (list.degree as usize).min(list.founders.len());
     let founders: Vec<&NodeInfo> = list.founders.iter().collect();

@@ -46,7 +46,7 @@ impl Election {
         }
         let quarters = if mutated!(self.config, LeaseWithoutDrift) { 4 } else { USABLE_QUARTERS };
         let sure = self.config.lease / 4 * quarters;
-        let has = self.peers.majority(|peer| peer.lends.is_some_and(|asked| now < asked + sure));
+        let has = self.peers.majority(|peer| peer.lease_start.is_some_and(|asked| now < asked + sure));
         self.stats.reads_leased += u64::from(has);
         has
     }
@@ -72,7 +72,7 @@ impl Election {
     }
 
     /// Whether this replica grants the requested lease.
-    pub(super) fn lends(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
+    pub(super) fn grants_lease(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
         let leader = from == ask.ballot.node && ask.ballot == state.promised && ask.ballot == self.highest;
         // Grant nothing in a ballot whose lease was released, since the release may have overtaken this request.
         ask.lease > 0 && leader && self.takeover.is_none() && self.lease.released_by_leader != ask.ballot
@@ -91,14 +91,14 @@ impl Election {
         ack: &HeartbeatAck,
         state: &State,
     ) {
-        if !ack.lends || state.leads() != Some(ack.promised) {
+        if !ack.grants_lease || state.leads() != Some(ack.promised) {
             return;
         }
         // Count from the request's first transmission, which precedes the start of the follower's timer.
         let asked = self.lease.asked.iter().find(|(asked, _)| *asked == seq).map(|(_, at)| *at);
         let since = if mutated!(self.config, LeaseFromAnswer) { Some(now) } else { asked };
         if let Some(peer) = self.peers.get_mut(from) {
-            peer.lends = peer.lends.max(since);
+            peer.lease_start = peer.lease_start.max(since);
         }
     }
 

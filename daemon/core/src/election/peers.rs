@@ -33,7 +33,7 @@ pub(super) struct Peer {
     /// Whether the peer reported being happy.
     pub(super) happy: bool,
     /// The start of the peer's latest lease in this ballot: when its request was first sent.
-    pub(super) lends: Option<Instant>,
+    pub(super) lease_start: Option<Instant>,
     /// The peer's accepted round, log length and decided index.
     position: (Ballot, LogIndex, LogIndex),
 }
@@ -51,7 +51,7 @@ impl Peer {
             promised: none,
             leader: none,
             happy: false,
-            lends: None,
+            lease_start: None,
             position: (none, LogIndex::ZERO, LogIndex::ZERO),
         }
     }

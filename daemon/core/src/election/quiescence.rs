@@ -32,8 +32,8 @@ impl Election {
     }
 
     /// Whether the replica is quiescent.
-    pub const fn rests(&self) -> bool {
-        self.rests
+    pub const fn is_quiescent(&self) -> bool {
+        self.is_quiescent
     }
 
     /// Whether all peers answered the current round and all replicas are happy with the same leader.
@@ -56,10 +56,10 @@ impl Election {
         let quick = self.period < QUIESCENT_PERIOD && self.learned.0 <= self.config.round;
         // A leader that uses leases never quiesces, because it needs the rounds to renew them.
         let renews = self.leading.is_some() && !self.config.lease.is_zero();
-        let begins = !self.rests && !renews && self.content >= HEALTHY_ROUNDS && quick;
+        let begins = !self.is_quiescent && !renews && self.content >= HEALTHY_ROUNDS && quick;
         if begins {
             self.stats.rests += 1;
-            self.rests = true;
+            self.is_quiescent = true;
             // Pending reads may need a retransmission.
             self.repeat = (!self.reads.is_empty()).then(|| now + self.period);
             self.closes = next_close(now, QUIESCENT_PERIOD);
@@ -70,7 +70,7 @@ impl Election {
     /// Ends quiescence and starts a round. Until the peer `doubted` responds again, it does not count when this replica
     /// reports its health.
     pub(super) fn end_quiescence(&mut self, now: Instant, doubted: Option<NodeId>, state: &State) {
-        if !self.rests {
+        if !self.is_quiescent {
             return;
         }
         let next = self.asked + 1;
@@ -82,8 +82,8 @@ impl Election {
         self.open_round(now, state);
     }
 
-    pub(super) fn end_rest_unless_well(&mut self, now: Instant, state: &State) {
-        if self.rests && !self.is_healthy(state) {
+    pub(super) fn wake_unless_healthy(&mut self, now: Instant, state: &State) {
+        if self.is_quiescent && !self.is_healthy(state) {
             self.end_quiescence(now, None, state);
         }
     }

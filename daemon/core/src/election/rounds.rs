@@ -32,9 +32,9 @@ impl Election {
             self.leading = leads;
             self.stranded = 0;
             self.stats.reads_abandoned += self.reads.clear();
-            self.peers.iter_mut().for_each(|peer| peer.lends = None);
+            self.peers.iter_mut().for_each(|peer| peer.lease_start = None);
         }
-        self.end_rest_unless_well(now, state);
+        self.wake_unless_healthy(now, state);
     }
 
     /// Records a ballot. A new highest ballot restarts the takeover wait, so that its candidate has time to succeed.
@@ -112,7 +112,7 @@ impl Election {
     fn claimable(&self, now: Instant) -> Seq {
         if now > self.closes + self.period {
             Seq::MAX
-        } else if self.void || now > self.closes + self.period / 2 {
+        } else if self.was_round_ignored || now > self.closes + self.period / 2 {
             self.round.max(self.fresh)
         } else {
             self.fresh
@@ -132,7 +132,7 @@ impl Election {
         }
         let since = self.claimable(now);
         let counts = |peer: &Peer| peer.answered >= since.max(peer.doubted);
-        let lends = self.lends(from, ask, state);
+        let grants_lease = self.grants_lease(from, ask, state);
         let answer = HeartbeatAck {
             nonce: ask.nonce,
             promised: state.promised,
@@ -142,10 +142,10 @@ impl Election {
             leader: self.highest,
             quorum_connected: self.peers.majority(counts),
             happy: self.happy_by(counts, state),
-            lends,
+            grants_lease,
         };
         self.stats.answers += 1;
-        if lends {
+        if grants_lease {
             let length = Duration::from_millis(u64::from(ask.lease));
             self.outputs.push_back(Output::GrantLease { to: from, length });
         }
@@ -183,7 +183,7 @@ impl Election {
         {
             *took = Some((now + RTT_CHECK_INTERVAL).saturating_since(*at));
         }
-        if !self.rests
+        if !self.is_quiescent
             && self.reads.is_empty()
             && self.peers.iter().all(|peer| peer.answered >= self.round && peer.happy)
         {
@@ -247,7 +247,7 @@ impl Election {
         let first = self.highest.n == 0
             && self.highest.node == self.config.me
             && state.may_lead
-            && state.lent.is_none();
+            && state.leased_until.is_none();
         if first && self.peers.iter().all(|peer| peer.answered >= self.round) {
             self.lead(now, state);
         }
@@ -278,14 +278,14 @@ impl Election {
     pub(super) fn judge(&mut self, now: Instant, state: &State) {
         let round = self.round;
         let happy = self.happy(round, state);
-        let late = !happy && !self.void && now > self.closes + self.period / 2;
+        let late = !happy && !self.was_round_ignored && now > self.closes + self.period / 2;
         if self.learn_period() || late {
-            self.void = true;
+            self.was_round_ignored = true;
             self.stats.rounds_void += 1;
             self.content = 0;
             return;
         }
-        self.void = false;
+        self.was_round_ignored = false;
         self.fresh = round;
         self.quorum_connected = self.peers.majority(|peer| peer.answered >= round);
         for peer in self.peers.iter_mut().filter(|peer| peer.answered < round) {
@@ -303,7 +303,7 @@ impl Election {
         if self.takeover.is_none() && self.may_take_over(state) {
             let jitter = u64::try_from(self.jitter().as_nanos()).unwrap_or(u64::MAX);
             let at = now + Duration::from_nanos(self.rng.below(jitter.max(1)));
-            self.takeover = Some(state.lent.map_or(at, |lent| at.max(lent)));
+            self.takeover = Some(state.leased_until.map_or(at, |leased_until| at.max(leased_until)));
         }
     }
 
@@ -344,7 +344,7 @@ impl Election {
 
     pub(super) fn open_round(&mut self, now: Instant, state: &State) {
         self.stats.rounds += 1;
-        self.rests = false;
+        self.is_quiescent = false;
         self.asked += 1;
         self.note_asked(now);
         self.round = self.asked;

@@ -179,7 +179,7 @@ impl Replica {
                 && self.applying != Applying::Paused
                 && self.broadcast.can_lead()
                 && !self.broadcast.shortage().is_blocked,
-            lent: self.broadcast.leased_until(now, self.me),
+            leased_until: self.broadcast.leased_until(now, self.me),
         }
     }
 
@@ -354,7 +354,7 @@ impl Replica {
     #[inline]
     pub(super) fn flush(&mut self, now: Instant) {
         self.broadcast.flush(now);
-        if self.election.as_ref().is_some_and(Election::rests) {
+        if self.election.as_ref().is_some_and(Election::is_quiescent) {
             let state = self.state(now);
             self.election.iter_mut().for_each(|election| election.look(now, &state));
         }
@@ -416,8 +416,8 @@ impl Replica {
                 sink.push_back(Out::Heartbeat { to, heartbeat, urgent });
             }
             election::Output::Lead { ballot } => self.broadcast.lead(now, ballot),
-            election::Output::GrantLease { to, length } => self.broadcast.lend(to, length),
-            election::Output::LeaseReleased { ballot } => self.broadcast.give_back(now, ballot),
+            election::Output::GrantLease { to, length } => self.broadcast.grant_lease(to, length),
+            election::Output::LeaseReleased { ballot } => self.broadcast.release_lease(now, ballot),
             election::Output::StepDown => self.broadcast.step_down(now),
             election::Output::Confirmed { nonce } => confirmed = Some(nonce),
             election::Output::Observed { from, seen } => {
@@ -444,7 +444,7 @@ impl Replica {
     }
 
     pub(super) fn doubt(&mut self, now: Instant, node: NodeId) -> bool {
-        if !self.election.as_ref().is_some_and(Election::rests) || !self.replicas().contains(&node) {
+        if !self.election.as_ref().is_some_and(Election::is_quiescent) || !self.replicas().contains(&node) {
             return false;
         }
         let state = self.state(now);

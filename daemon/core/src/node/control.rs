@@ -31,7 +31,7 @@ use super::transport::{PeerEvent, Transport};
 use super::types::{Command, Event, Identity, Lsn, Record, Rejected, Unready};
 use super::worker::Worker;
 use crate::config::Config;
-use crate::directory::life::Intent;
+use crate::directory::identity_file::Intent;
 use crate::group::{Out, Trouble};
 use admin::{AdminRequests, Caller};
 pub(super) use cluster::Cluster;

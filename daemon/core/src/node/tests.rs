@@ -14,7 +14,7 @@ use haystack_wire::message::election::LeaderCheck;
 use haystack_wire::message::membership::{Accused, Beacon, Gossip, GossipBody, MemberState, Update};
 
 use super::*;
-use crate::directory::life::Life;
+use crate::directory::identity_file::IdentityRecord;
 use crate::directory::machine::DirectoryCommand;
 use probe::Probe;
 
@@ -85,17 +85,22 @@ impl NodeSim {
 
     /// Starts a process whose identity file lists predecessors.
     fn add(&mut self, config: Config, predecessors: &[NodeId]) -> usize {
-        let life = Life::fresh(&config.name);
-        self.add_to(life, config, predecessors)
+        let persisted = IdentityRecord::fresh(&config.name);
+        self.add_to(persisted, config, predecessors)
     }
 
-    fn add_to(&mut self, mut life: Life, mut config: Config, predecessors: &[NodeId]) -> usize {
+    fn add_to(
+        &mut self,
+        mut persisted: IdentityRecord,
+        mut config: Config,
+        predecessors: &[NodeId],
+    ) -> usize {
         config.bootstrap_delay = Duration::ZERO;
         let at = self.nodes.len();
         let node = NodeId([at as u8 + 1; 16]);
-        predecessors.iter().for_each(|node| life.begin(*node));
-        life.begin(node);
-        let identity = Identity { node, boot: Boot::default(), life };
+        predecessors.iter().for_each(|node| persisted.begin(*node));
+        persisted.begin(node);
+        let identity = Identity { node, boot: Boot::default(), persisted };
         let log = Logger::root(slog::Discard, o!());
         self.nodes.push(Some(Node::new(config, identity, self.now, Rng::from_u64(at as u64), log)));
         self.events.push(Vec::new());
@@ -136,7 +141,7 @@ impl NodeSim {
             for (at, node) in self.nodes.iter_mut().enumerate() {
                 let Some(node) = node else { continue };
                 node.handle_timeout(self.now);
-                while let Some(Record::Life { lsn, .. }) = node.poll_persist(self.now) {
+                while let Some(Record::Identity { lsn, .. }) = node.poll_persist(self.now) {
                     node.handle_persisted(self.now, lsn);
                 }
                 self.events[at].extend(core::iter::from_fn(|| node.poll_event()));
@@ -363,8 +368,8 @@ fn node_with_a_cluster_in_its_identity_file_gossips_from_startup() {
     sim.nodes[2] = None;
     let mut config = Config::new("n2", addr(sim.nodes.len()), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
-    let grant = crate::directory::life::Grant::Joined { cluster };
-    let at = sim.add_to(Life { grant, ..Life::fresh("n2") }, config, &[old]);
+    let grant = crate::directory::identity_file::Grant::Joined { cluster };
+    let at = sim.add_to(IdentityRecord { grant, ..IdentityRecord::fresh("n2") }, config, &[old]);
     sim.pass(Duration::from_secs(5));
     assert_eq!(sim.node(at).standing(), Standing::Member);
     assert_eq!(sim.node(at).members().filter(|member| member.state == MemberState::Alive).count(), 3);
@@ -584,11 +589,11 @@ fn abandoning_a_cluster_clears_the_map_and_coordinator() {
     let restart = |sim: &mut NodeSim, at: usize, node: NodeId| {
         let config =
             Config { partitions: 4, ..Config::new(&format!("n{at}"), addr(at), (0..3).map(addr).collect()) };
-        let grant = crate::directory::life::Grant::Joined { cluster };
-        let mut life = Life { grant, ..Life::fresh(&config.name) };
-        life.begin(ids[at]);
-        life.begin(node);
-        let identity = Identity { node, boot: Boot::default(), life };
+        let grant = crate::directory::identity_file::Grant::Joined { cluster };
+        let mut persisted = IdentityRecord { grant, ..IdentityRecord::fresh(&config.name) };
+        persisted.begin(ids[at]);
+        persisted.begin(node);
+        let identity = Identity { node, boot: Boot::default(), persisted };
         let log = Logger::root(slog::Discard, o!());
         sim.nodes[at] = Some(Node::new(config, identity, sim.now, Rng::from_u64(99), log));
     };

@@ -11,7 +11,7 @@ use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::view::ViewStart;
 
-use crate::directory::life::Life;
+use crate::directory::identity_file::IdentityRecord;
 use crate::storage::Exit;
 
 /// The identity of this process.
@@ -22,7 +22,7 @@ pub struct Identity {
     /// The number of this run of a durable node; 0 in memory mode.
     pub boot: Boot,
     /// The identity file, which already records this process.
-    pub life: Life,
+    pub persisted: IdentityRecord,
 }
 
 /// The sequence number of a record to persist.
@@ -33,7 +33,7 @@ pub struct Lsn(pub u64);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The complete new contents of the identity file.
-    Life {
+    Identity {
         /// The record's number, to be handed to [`super::Node::handle_persisted`].
         lsn: Lsn,
         /// Whether the node waits for this write. If not, only the list of member addresses has changed: the write is

@@ -23,7 +23,7 @@ use super::stamp::{self, Provenance};
 use super::wal::{self, Wal};
 use super::{manifest, sector};
 use crate::config::Config;
-use crate::directory::life::{Grant, IdentityFileError, Intent, Life, MEMBERS_LIMIT};
+use crate::directory::identity_file::{Grant, IdentityFileError, IdentityRecord, Intent, MEMBERS_LIMIT};
 use crate::group::Image;
 use crate::mutation::mutated;
 
@@ -38,7 +38,7 @@ pub struct Opened {
     /// The boot number of this run of the node.
     pub boot: Boot,
     /// The identity file.
-    pub life: Life,
+    pub persisted: IdentityRecord,
     /// The replicas and the log.
     pub stored: Stored,
     /// The repairs and identity changes to report to the operator.
@@ -124,53 +124,58 @@ impl Opener<'_> {
         let discarded = self.take_discarded()?;
         // A killed process may have left unsynced renames. Make them durable before their names are reused.
         sync_dir(self.disk, "")?;
-        let life = self.read_identity();
-        if let Ok(life) = &life
+        let persisted = self.read_identity();
+        if let Ok(persisted) = &persisted
             && self.exists(DATA_NEXT)?
         {
             match manifest::read(self.disk, DATA_NEXT) {
-                Ok(next) if life.durable_node() == Some(next.node) => self.switch_directory(life)?,
+                Ok(next) if persisted.durable_node() == Some(next.node) => {
+                    self.switch_directory(persisted)?
+                }
                 Ok(_) | Err(Error::Damaged { .. }) => {}
                 Err(error) => return Err(error),
             }
         }
         if let Some(origin) = pending_fork(self.disk)?
-            && life.as_ref().map_or_else(
+            && persisted.as_ref().map_or_else(
                 |error| matches!(error, Error::Damaged { .. }),
-                |life| life.grant.cluster() == Some(origin),
+                |persisted| persisted.grant.cluster() == Some(origin),
             )
         {
             // A fork's identity file keeps neither the node IDs nor the addresses of the original cluster.
             self.notices.push(Notice::Forked(origin));
-            let life = Life::fresh(&self.config.name);
-            return self.renew(life, false);
+            let persisted = IdentityRecord::fresh(&self.config.name);
+            return self.renew(persisted, false);
         }
         let has_data = has_data(self.disk)?;
-        let (mut life, data) = match life {
+        let (mut persisted, data) = match persisted {
             Err(Error::Damaged { .. }) if !has_data && !self.exists(IDENTITY)? => {
-                let life = Life::fresh(&self.config.name);
-                return self.renew(life, false);
+                let persisted = IdentityRecord::fresh(&self.config.name);
+                return self.renew(persisted, false);
             }
             Err(error @ Error::Damaged { .. }) => match self.rebuild_identity(error) {
                 Err(error @ Error::Damaged { .. }) => return self.rejoin_without_identity(error),
-                rebuilt => rebuilt.map(|(life, data)| (life, Ok(data)))?,
+                rebuilt => rebuilt.map(|(persisted, data)| (persisted, Ok(data)))?,
             },
             Err(error) => return Err(error),
-            Ok(life) if !has_data && life.durable_node().is_none() => return self.renew(life, false),
-            Ok(life) => (life, self.read_data()),
+            Ok(persisted) if !has_data && persisted.durable_node().is_none() => {
+                return self.renew(persisted, false);
+            }
+            Ok(persisted) => (persisted, self.read_data()),
         };
-        let data = data.and_then(|data| match life.durable_node() == Some(data.contents.manifest.node) {
-            true => Ok(data),
-            false => Err(Error::damaged(
-                &layout::manifest(DATA),
-                "it belongs to another node than the identity file",
-            )),
-        });
+        let data =
+            data.and_then(|data| match persisted.durable_node() == Some(data.contents.manifest.node) {
+                true => Ok(data),
+                false => Err(Error::damaged(
+                    &layout::manifest(DATA),
+                    "it belongs to another node than the identity file",
+                )),
+            });
         let data = match data {
             Ok(data) => data,
-            Err(error @ Error::Damaged { .. }) if !life.is_alone() => {
+            Err(error @ Error::Damaged { .. }) if !persisted.is_alone() => {
                 self.notices.push(Notice::Damaged(error));
-                return self.renew(life, false);
+                return self.renew(persisted, false);
             }
             Err(error) => return Err(error),
         };
@@ -179,12 +184,12 @@ impl Opener<'_> {
             self.notices.push(Notice::Revoked(reason));
             if reason != Revocation::Removed {
                 // The node with the old ID may still run elsewhere, so do not list that ID as a predecessor.
-                life.nodes.clear();
+                persisted.nodes.clear();
             }
-            return self.renew(life, is_empty);
+            return self.renew(persisted, is_empty);
         }
-        if is_empty && !needs_id(&life, &data.contents) {
-            return self.renew(life, true);
+        if is_empty && !needs_id(&persisted, &data.contents) {
+            return self.renew(persisted, true);
         }
         // Refuse to start if a group's only replica is damaged. Starting would drop its log, although the operator may
         // still restore the checkpoint.
@@ -201,9 +206,9 @@ impl Opener<'_> {
         };
         if let Some((_, error)) = data.contents.lost.iter().find(|(view, _)| may_be_old(view)) {
             self.notices.push(Notice::Damaged(error.clone()));
-            return self.renew(life, false);
+            return self.renew(persisted, false);
         }
-        self.resume(life, data)
+        self.resume(persisted, data)
     }
 
     /// Deletes the markers that [`discard`](super::discard) has written, and returns their groups.
@@ -225,21 +230,21 @@ impl Opener<'_> {
         Ok(bytes)
     }
 
-    fn read_identity(&mut self) -> Result<Life, Error> {
-        Life::decode(&self.identity_bytes()?).map_err(|error| match error {
+    fn read_identity(&mut self) -> Result<IdentityRecord, Error> {
+        IdentityRecord::decode(&self.identity_bytes()?).map_err(|error| match error {
             IdentityFileError::Newer => Error::Newer { path: IDENTITY.to_owned() },
             _ => Error::damaged(IDENTITY, error),
         })
     }
 
-    fn write_identity(&mut self, life: &Life) -> Result<(), Error> {
-        replace(self.disk, IDENTITY, &life.encode())?;
+    fn write_identity(&mut self, persisted: &IdentityRecord) -> Result<(), Error> {
+        replace(self.disk, IDENTITY, &persisted.encode())?;
         sync_dir(self.disk, "")
     }
 
     /// Rebuilds a damaged identity file. The node ID comes from the manifest, and the cluster ID from the stored
     /// partition map.
-    fn rebuild_identity(&mut self, damage: Error) -> Result<(Life, Replayed), Error> {
+    fn rebuild_identity(&mut self, damage: Error) -> Result<(IdentityRecord, Replayed), Error> {
         let data = self
             .read_data()
             .map_err(|error| if matches!(error, Error::Damaged { .. }) { damage.clone() } else { error })?;
@@ -247,14 +252,14 @@ impl Opener<'_> {
         let node = data.contents.manifest.node;
         let others =
             map.nodes.iter().map(|record| &record.info).filter(|info| info.node != node && info.is_located());
-        let life = Life {
+        let persisted = IdentityRecord {
             nodes: vec![node],
             members: others.map(|info| info.addr).take(MEMBERS_LIMIT).collect(),
             grant: Grant::Joined { cluster: map.cluster },
-            ..Life::fresh(&self.config.name)
+            ..IdentityRecord::fresh(&self.config.name)
         };
         self.notices.push(Notice::IdentityRebuilt(damage));
-        Ok((life, data))
+        Ok((persisted, data))
     }
 
     /// Starts under a new id when neither the identity file nor the log names the cluster. The damaged identity file is kept
@@ -263,7 +268,7 @@ impl Opener<'_> {
         let bytes = self.identity_bytes().unwrap_or_default();
         if self.config.founder_names.len() <= 1
             && self.config.seed_names.is_empty()
-            && !Life::lists_members(&bytes)
+            && !IdentityRecord::lists_members(&bytes)
         {
             return Err(damage);
         }
@@ -273,8 +278,9 @@ impl Opener<'_> {
         replace(self.disk, &format!("{}{IDENTITY}", layout::quarantine(lineage)), &bytes)?;
         let predecessor =
             manifest.filter(|manifest| manifest.revoked.is_none()).map(|manifest| manifest.node);
-        let life = Life { nodes: Vec::from_iter(predecessor), ..Life::fresh(&self.config.name) };
-        self.renew(life, false)
+        let persisted =
+            IdentityRecord { nodes: Vec::from_iter(predecessor), ..IdentityRecord::fresh(&self.config.name) };
+        self.renew(persisted, false)
     }
 
     /// Determines from the marker files whether the node must fork or rejoin a cluster. For a fork, also reads the
@@ -307,7 +313,7 @@ impl Opener<'_> {
     }
 
     /// Starts an empty node under a new ID. The change takes effect when the identity file is written.
-    fn renew(mut self, mut life: Life, discard_old: bool) -> Result<Opened, Error> {
+    fn renew(mut self, mut persisted: IdentityRecord, discard_old: bool) -> Result<Opened, Error> {
         let (node, size) = (NodeId::new(self.rng.bytes(), true), self.config.storage.segment);
         self.disk
             .remove(DATA_NEXT)
@@ -316,7 +322,7 @@ impl Opener<'_> {
         let manifest = Manifest {
             node,
             inode: self.disk.inode(DATA_NEXT).map_err(Error::io("read", DATA_NEXT))?,
-            lineage: layout::lineage(life.grant.cluster(), None),
+            lineage: layout::lineage(persisted.grant.cluster(), None),
             revoked: None,
             boots: Vec::new(),
             segment_bytes: size,
@@ -325,22 +331,22 @@ impl Opener<'_> {
         self.run(DATA_NEXT, Work::Prefill { file: 1, size })?;
         self.run(DATA_NEXT, Work::Manifest(manifest))?;
         sync_dir(self.disk, "")?;
-        life.begin(node);
-        self.write_identity(&life)?;
+        persisted.begin(node);
+        self.write_identity(&persisted)?;
         if discard_old {
             self.disk.remove(DATA).map_err(Error::io("remove", DATA))?;
         }
-        self.switch_directory(&life)?;
+        self.switch_directory(&persisted)?;
         let data = self.read_data()?;
-        self.resume(life, data)
+        self.resume(persisted, data)
     }
 
     /// Puts the new data directory in the place of the old one, which goes into quarantine.
-    fn switch_directory(&mut self, life: &Life) -> Result<(), Error> {
+    fn switch_directory(&mut self, persisted: &IdentityRecord) -> Result<(), Error> {
         if self.exists(DATA)? {
             // If `data` holds none of a node's files, quarantine it without the cluster's lineage, so that it is never
             // deleted automatically.
-            let cluster = life.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
+            let cluster = persisted.grant.cluster().filter(|_| has_data(self.disk) == Ok(true));
             // If the manifest names no cluster, use the cluster in the identity file, which is updated first when a
             // node joins.
             let lineage = manifest::read(self.disk, DATA)
@@ -371,8 +377,8 @@ impl Opener<'_> {
     ///
     /// After a failed sync or a killed process, the last batch, the manifest and the identity file may exist only in the page
     /// cache. The node is about to rely on them, so all three are written again.
-    fn resume(mut self, mut life: Life, data: Replayed) -> Result<Opened, Error> {
-        life.name.clone_from(&self.config.name);
+    fn resume(mut self, mut persisted: IdentityRecord, data: Replayed) -> Result<Opened, Error> {
+        persisted.name.clone_from(&self.config.name);
         let Replayed {
             contents: Contents { mut manifest, replicas, lost, .. },
             mut catalog,
@@ -381,7 +387,7 @@ impl Opener<'_> {
         } = data;
         let rewrite = |this: &mut Self| {
             stamp::write(this.disk, this.is_restored)?;
-            this.run(DATA, Work::Manifest(manifest.clone())).and_then(|()| this.write_identity(&life))
+            this.run(DATA, Work::Manifest(manifest.clone())).and_then(|()| this.write_identity(&persisted))
         };
         match rewrite(&mut self) {
             Err(error) if error.is_full() => {
@@ -443,7 +449,7 @@ impl Opener<'_> {
         Ok(Opened {
             node,
             boot,
-            life,
+            persisted,
             stored: Stored {
                 replicas,
                 lost,
@@ -492,11 +498,11 @@ impl Opener<'_> {
 
 /// Whether a node without replicas should keep its ID. A node that was drained, or never learned of its admission, may
 /// have been removed from the cluster without knowing it.
-fn needs_id(life: &Life, contents: &Contents) -> bool {
+fn needs_id(persisted: &IdentityRecord, contents: &Contents) -> bool {
     match &contents.metadata.map {
         Some(map) => map
             .record(contents.manifest.node)
             .is_some_and(|own| !matches!(own.state, NodeState::Draining | NodeState::Gone)),
-        None => matches!(life.grant, Grant::Granted { .. } | Grant::Founded { .. }),
+        None => matches!(persisted.grant, Grant::Granted { .. } | Grant::Founded { .. }),
     }
 }

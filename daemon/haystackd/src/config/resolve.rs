@@ -24,7 +24,7 @@ use super::local_address::{is_local, source_for};
 use super::names::Names;
 use super::{INSECURE_WORDS, METRICS_PORT, Partitions, Resolved, Settings, Size};
 use crate::error::{Failure, Problem, Problems};
-use crate::life;
+use crate::identity_file;
 
 /// The bootstrap delay of a sole initial member that its peers find through DNS, which learns a new address late. A first
 /// start still fits the default timeout of `haystackctl`, 10 s.
@@ -67,7 +67,7 @@ impl Host {
             source_for,
             memory: super::memory::available,
             name: || rustix::system::uname().nodename().to_string_lossy().into_owned(),
-            belongs: life::belongs,
+            belongs: identity_file::belongs,
         }
     }
 

@@ -216,7 +216,7 @@ fn member_starts_although_an_initial_member_does_not_resolve() {
     let looked = resolved.names.look_up_on(&host());
     assert_eq!((&looked.founders[..], &looked.seeds[..]), (&[][..], &others[..]));
     let silent = text.replace("\"n2\", \"n3\", ", "").replace("0.0.0.0", "10.0.0.2");
-    assert_eq!(load_text(&silent).unwrap().node.seeds, [], "its life file knows where the others were");
+    assert_eq!(load_text(&silent).unwrap().node.seeds, [], "its identity file knows where the others were");
 }
 
 /// systemd does not restart the daemon after a permanent config error.

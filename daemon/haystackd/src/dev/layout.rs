@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use crate::cli::Dev;
 use crate::config::Partitions;
 use crate::error::Failure;
-use crate::life;
+use crate::identity_file;
 
 /// The maximum number of daemons in a local cluster.
 pub(super) const NODES_LIMIT: u16 = 16;
@@ -109,7 +109,7 @@ pub(super) enum Home {
 impl Home {
     pub(super) fn open(options: &Dev) -> Result<Self, Failure> {
         match &options.data_dir {
-            Some(dir) => match life::lock(dir) {
+            Some(dir) => match identity_file::lock(dir) {
                 Ok(lock) => Ok(Self::Kept(dir.clone(), lock)),
                 Err(Failure::StateDir { dir, source }) => Err(Failure::DataDir { path: dir, source }),
                 Err(Failure::Locked { dir, .. }) => {

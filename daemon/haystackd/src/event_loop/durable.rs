@@ -95,7 +95,7 @@ impl EventLoop {
     /// Handles the node's exit. A revoked or superseded node is reopened in this process, with the same socket and
     /// directory lock. Returns `None` if the daemon is to stop instead.
     pub(super) fn on_exit(mut self, exit: Exit) -> Result<Option<Self>, Failure> {
-        let dir = self.parts.life.dir().to_owned();
+        let dir = self.parts.persisted.dir().to_owned();
         match exit {
             Exit::Failed(error) => return Err(Failure::Storage { dir, error }),
             Exit::Stalled(waited) => return Err(Failure::Stalled { dir, waited }),

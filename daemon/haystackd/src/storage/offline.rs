@@ -18,7 +18,7 @@ use super::disk::FileDisk;
 use crate::advice::locate;
 use crate::cli::Storage;
 use crate::error::Failure;
-use crate::{life, report};
+use crate::{identity_file, report};
 use source::Source;
 
 pub(crate) fn run(command: Storage) -> Result<(), Failure> {
@@ -129,7 +129,8 @@ fn fork(dirs: &[PathBuf]) -> Result<(), Failure> {
         };
         let records = map.iter().flat_map(|map| &map.nodes).filter(|record| record.state != NodeState::Gone);
         nodes.extend(records.map(|record| record.info.name.escape_debug().to_string()));
-        let cluster = life::peek(dir).map_or(map.map(|map| map.cluster), |life| life.grant.cluster());
+        let cluster = identity_file::peek(dir)
+            .map_or(map.map(|map| map.cluster), |persisted| persisted.grant.cluster());
         let problem = match (cluster, storage::pending_fork(&mut disk).map_err(Failure::storage(dir))?) {
             (_, Some(origin)) if cluster != Some(origin) => {
                 "its fork has already begun. Start the daemon to complete it"
@@ -169,7 +170,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
             dir.display()
         )));
     }
-    if claim == Claim::Copy && life::peek(dir).is_some_and(|life| life.is_alone()) {
+    if claim == Claim::Copy && identity_file::peek(dir).is_some_and(|persisted| persisted.is_alone()) {
         return Err(Failure::Usage(format!(
             "{}: this is the only node of its cluster, so under a new id it would have no data. Use --moved, or `haystackd storage fork`",
             dir.display()
@@ -195,7 +196,7 @@ fn claim(dir: &Path, claim: Claim) -> Result<(), Failure> {
 
 /// Locks an existing state directory, so that no daemon can change its files.
 fn lock(dir: &Path) -> Result<File, Failure> {
-    life::lock(dir).map_err(|failure| match failure {
+    identity_file::lock(dir).map_err(|failure| match failure {
         Failure::Locked { dir, .. } => Failure::InUse { dir },
         other => other,
     })

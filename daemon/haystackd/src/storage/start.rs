@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use haystack_core::config::Config;
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::storage::{self, DATA, Opened};
 use haystack_wire::rng::Rng;
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
@@ -16,7 +16,7 @@ use super::disk::FileDisk;
 use crate::advice;
 use crate::clock::{self, Clock};
 use crate::error::Failure;
-use crate::life::{self, interruptible_with};
+use crate::identity_file::{self, interruptible_with};
 use crate::random;
 use crate::report::Reporter;
 
@@ -48,14 +48,14 @@ pub(crate) fn open(
         if is_mount_or_link(&path.join(DATA)) && storage::has_data(&mut disk) == Ok(false) {
             return Err(Failure::MountedData { dir: path });
         }
-        let foreign = life::peek(&path).filter(|life| life.name != config.name);
+        let foreign = identity_file::peek(&path).filter(|persisted| persisted.name != config.name);
         let result = storage::open(&mut disk, &config, clock::unix_millis(), rng);
-        let may_keep_id = |life: &Life| match &result {
-            Ok(opened) => Some(opened.node) == life.durable_node(),
+        let may_keep_id = |persisted: &IdentityRecord| match &result {
+            Ok(opened) => Some(opened.node) == persisted.durable_node(),
             Err(error) => matches!(error, storage::Error::Relocated { .. }),
         };
-        if let Some(life) = foreign.filter(may_keep_id) {
-            advice::log_other_name(&open_log, &path, &life.name);
+        if let Some(persisted) = foreign.filter(may_keep_id) {
+            advice::log_other_name(&open_log, &path, &persisted.name);
         }
         result.map_err(Failure::storage(&path))
     };

@@ -239,12 +239,12 @@ impl Ledger {
         for group in node.groups() {
             count += 1;
             let (id, own) = (group.id(), claim_of(group));
-            if let Some((lent, until)) = self.leases.get(&id) {
+            if let Some((grant, until)) = self.leases.get(&id) {
                 ensure!(
                     now >= *until
-                        || own.view != lent.view
-                        || own.promised <= lent.promised
-                        || own.promised.node == lent.promised.node,
+                        || own.view != grant.view
+                        || own.promised <= grant.promised
+                        || own.promised.node == grant.promised.node,
                     Durable,
                     "{who} promises {:?} in group {id} while a lease from before its restart runs",
                     own.promised

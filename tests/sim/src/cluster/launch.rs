@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use haystack_core::config::Config;
-use haystack_core::directory::life::Intent;
+use haystack_core::directory::identity_file::Intent;
 use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
@@ -85,7 +85,7 @@ fn copy_state_directory(sim: &mut Cluster, host: usize) {
     // Skip this after healing, because the copy could displace a node that the liveness checks count on.
     let comes = world.hosts[host].boot == 0 && !injector.calm;
     let Some(Provisioning::CopiedState(from)) = provisioning.filter(|_| comes) else { return };
-    if world.disks[host].life().is_some() || world.disks[from].life().is_none() {
+    if world.disks[host].identity().is_some() || world.disks[from].identity().is_none() {
         return;
     }
     // Record the original node if it is in memory mode: only then may the copy take its place in the cluster.

@@ -116,7 +116,7 @@ pub(crate) fn replay_medium(world: &mut World, at: usize) -> Check {
     let config = Config { mutations: Mutations::none(), ..daemon_config(world, at) };
     let is_down = world.hosts[at].daemon().is_none();
     let dir = &mut world.disks[at];
-    let current = dir.life().and_then(|life| life.durable_node());
+    let current = dir.identity().and_then(|persisted| persisted.durable_node());
     let Some(ledger) = &mut dir.ledger else { return Ok(()) };
     // An interrupted start may already have replaced the node ID on disk.
     if is_down && current != Some(ledger.node) {

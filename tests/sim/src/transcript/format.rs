@@ -299,8 +299,8 @@ fn directory(message: &DirectoryMessage, names: &Names) -> String {
         DirectoryMessage::Refuse { .. } => "Refuse".to_owned(),
         DirectoryMessage::Founded(_) => "Founded".to_owned(),
         DirectoryMessage::Query { subject, .. } => format!("Query about {}", name(*subject, names)),
-        DirectoryMessage::Testify { subject, testimony, .. } => {
-            format!("Testify about {}: {testimony:?}", name(*subject, names))
+        DirectoryMessage::Status { subject, status, .. } => {
+            format!("Status about {}: {status:?}", name(*subject, names))
         }
         DirectoryMessage::MapPull { held } => format!("MapPull above {held}"),
         DirectoryMessage::Map(map) => format!("Map {}", map.epoch),

@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use haystack_core::directory::life::{Grant, Life};
+use haystack_core::directory::identity_file::{Grant, IdentityRecord};
 use haystack_core::node::{Lsn, Node, Record};
 use haystack_core::storage::{Completion, Job};
-use haystack_wire::message::directory::FoundingList;
+use haystack_wire::message::directory::BootstrapProposal;
 
 use crate::check::maps::MapWatch;
 use crate::check::replica::Watch;
@@ -26,7 +26,7 @@ pub(crate) struct Daemon {
     /// The executor's answers that have yet to be delivered to the node.
     pub(crate) reports: Vec<(u64, Option<Bytes>)>,
     /// The bootstrap proposals that this process has granted. It becomes a voter if one of them is decided.
-    pub(crate) granted: Vec<FoundingList>,
+    pub(crate) granted: Vec<BootstrapProposal>,
     /// Whether the daemon simulates a newer release.
     pub(crate) later: bool,
     /// Whether a graceful stop was requested.
@@ -54,8 +54,8 @@ impl Daemon {
 
     /// Queues a write of the identity file.
     pub(crate) fn write(&mut self, record: Record) -> Lsn {
-        let Record::Life { lsn, bytes, .. } = record;
-        let grant = Life::decode(&bytes).expect("the node wrote a valid identity file").grant;
+        let Record::Identity { lsn, bytes, .. } = record;
+        let grant = IdentityRecord::decode(&bytes).expect("the node wrote a valid identity file").grant;
         if let Grant::Granted { list, by } = grant
             && by == self.node.id()
             && !self.granted.contains(&list)

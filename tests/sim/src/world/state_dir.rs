@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use haystack_core::directory::life::Life;
+use haystack_core::directory::identity_file::IdentityRecord;
 use haystack_core::node::{Identity, Lsn};
 use haystack_core::storage::{DATA, IDENTITY};
 use haystack_kit::{Dice, Disk};
@@ -36,13 +36,13 @@ impl StateDir {
     }
 
     /// The identity file, if it is intact.
-    pub(crate) fn life(&self) -> Option<Life> {
-        Life::decode(self.files.contents(IDENTITY).ok()?).ok()
+    pub(crate) fn identity(&self) -> Option<IdentityRecord> {
+        IdentityRecord::decode(self.files.contents(IDENTITY).ok()?).ok()
     }
 
     /// The cluster ID in the identity file.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
-        self.life()?.grant.cluster()
+        self.identity()?.grant.cluster()
     }
 
     /// Replaces the identity file, bypassing disk faults because a real daemon retries until the write succeeds.
@@ -61,14 +61,14 @@ impl StateDir {
 
     /// Creates a new memory-mode identity, and stores it before the node starts, as the daemon does.
     pub(crate) fn begin(&mut self, name: &str, dice: &mut Dice) -> Identity {
-        let mut life = self.life().unwrap_or_else(|| Life::fresh(name));
+        let mut persisted = self.identity().unwrap_or_else(|| IdentityRecord::fresh(name));
         let mut id = [0; 16];
         id[..8].copy_from_slice(&dice.u64().to_be_bytes());
         id[8..].copy_from_slice(&dice.u64().to_be_bytes());
         let node = NodeId::new(id, false);
-        life.begin(node);
-        self.write_identity(&life.encode());
-        Identity { node, boot: Boot(0), life }
+        persisted.begin(node);
+        self.write_identity(&persisted.encode());
+        Identity { node, boot: Boot(0), persisted }
     }
 
     /// Simulates a crash during identity file writes: completes a random number of the oldest pending writes, and

@@ -3,9 +3,9 @@
 use bytes::BufMut;
 
 use super::{
-    AUTO_PARTITIONS, DirectoryMessage, FOUNDERS_LIMIT, FoundingList, GROUPS_LIMIT, GroupView, ListId,
+    AUTO_PARTITIONS, BootstrapProposal, DirectoryMessage, FOUNDERS_LIMIT, GROUPS_LIMIT, GroupView, ListId,
     MapDelta, NAME_LIMIT, NODES_LIMIT, NodeInfo, NodeRecord, NodeState, Partition, PartitionMap,
-    REPLICAS_LIMIT, SUCCEEDS_LIMIT, Standing, Testimony,
+    ProposalStatus, REPLICAS_LIMIT, SUCCEEDS_LIMIT, Standing,
 };
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::message::format::{ADDR_MIN, Addr, Fixed, Format, Many, Maybe, Plain, Text, record, tagged};
@@ -36,13 +36,13 @@ tagged!(DirectoryMessage {
     4 => Refuse { list: Plain },
     5 => Founded(list: Plain),
     6 => Query { list: Plain, subject: Plain, proposer: Plain },
-    7 => Testify { list: Plain, subject: Plain, testimony: Plain, founded: Maybe(Plain) },
+    7 => Status { list: Plain, subject: Plain, status: Plain, founded: Maybe(Plain) },
     8 => MapPull { held: Plain },
     9 => Map(map: Plain),
     10 => MapDelta(delta: Plain),
 });
 
-tagged!(Testimony {
+tagged!(ProposalStatus {
     1 => Founded,
     2 => Granted,
     3 => Counting,
@@ -74,7 +74,7 @@ record!(NodeInfo {
 });
 record!(NodeRecord { info: Plain, state: Plain });
 record!(GroupView { view: Plain, replicas: ids(REPLICAS_LIMIT) });
-record!(FoundingList {
+record!(BootstrapProposal {
     proposer: Plain,
     cluster: Plain,
     partitions: Partitions { allows_auto: false },

@@ -187,7 +187,7 @@ fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
         |(
             nonce,
             [promised, round, leader],
-            [same_round, same_leader, quorum_connected, happy, lends],
+            [same_round, same_leader, quorum_connected, happy, grants_lease],
             len,
             decided,
         )| {
@@ -200,7 +200,7 @@ fn heartbeat_ack() -> impl Strategy<Value = HeartbeatAck> {
                 leader: if same_leader { promised } else { leader },
                 quorum_connected,
                 happy,
-                lends,
+                grants_lease,
             }
         },
     )
@@ -234,9 +234,9 @@ fn list_id() -> impl Strategy<Value = ListId> {
     any::<u64>().prop_map(ListId)
 }
 
-fn founding_list() -> BoxedStrategy<FoundingList> {
+fn bootstrap_proposal() -> BoxedStrategy<BootstrapProposal> {
     (node(), cluster(), 1..=GROUPS_LIMIT as u32, 1..=REPLICAS_LIMIT as u32, vec(info(), 0..5))
-        .prop_map(|(proposer, cluster, partitions, degree, founders)| FoundingList {
+        .prop_map(|(proposer, cluster, partitions, degree, founders)| BootstrapProposal {
             proposer,
             cluster,
             partitions,
@@ -255,8 +255,8 @@ fn node_state() -> impl Strategy<Value = NodeState> {
     select(vec![Joining, Up, Suspect, Down, Draining, Gone])
 }
 
-fn testimony() -> impl Strategy<Value = Testimony> {
-    use Testimony::*;
+fn proposal_status() -> impl Strategy<Value = ProposalStatus> {
+    use ProposalStatus::*;
     select(vec![Founded, Granted, Counting, Dead, Unknown])
 }
 
@@ -297,13 +297,13 @@ fn directory() -> BoxedStrategy<DirectoryMessage> {
                 degree,
                 succeeds
             }),
-        founding_list().prop_map(Propose),
+        bootstrap_proposal().prop_map(Propose),
         list_id().prop_map(|list| Grant { list }),
         list_id().prop_map(|list| Refuse { list }),
-        founding_list().prop_map(Founded),
+        bootstrap_proposal().prop_map(Founded),
         (list_id(), node(), node()).prop_map(|(list, subject, proposer)| Query { list, subject, proposer }),
-        (list_id(), node(), testimony(), option::of(founding_list()))
-            .prop_map(|(list, subject, testimony, founded)| Testify { list, subject, testimony, founded }),
+        (list_id(), node(), proposal_status(), option::of(bootstrap_proposal()))
+            .prop_map(|(list, subject, status, founded)| Status { list, subject, status, founded }),
         epoch().prop_map(|held| MapPull { held }),
         map().prop_map(Map),
         (map(), vec(node(), 0..3), any::<u64>()).prop_map(|(map, removed, checksum)| {

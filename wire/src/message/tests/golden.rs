@@ -184,7 +184,7 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
         leader: BALLOT,
         quorum_connected: true,
         happy: true,
-        lends: false,
+        grants_lease: false,
     };
     let of = |body| GroupHeartbeat { group: GROUP, view: VIEW, body };
     let ask = Heartbeat { nonce: NONCE, ballot: BALLOT, len: LogIndex(100), decided: LogIndex(99), lease: 0 };
@@ -195,7 +195,7 @@ fn heartbeats() -> Vec<(GroupHeartbeat, &'static str)> {
             "05 02 05 0102030405060708 412c 07 aa*16 4064 4063 012c",
         ),
         (
-            of(HeartbeatBody::Answer(HeartbeatAck { lends: true, ..ack })),
+            of(HeartbeatBody::Answer(HeartbeatAck { grants_lease: true, ..ack })),
             "05 02 7e 0102030405060708 412c 07 aa*16 4064 4063",
         ),
         (of(HeartbeatBody::ReleaseLease { ballot: BALLOT }), "05 02 07 412c 07 aa*16"),

@@ -14,7 +14,7 @@ const MOMENT: Duration = Duration::from_millis(1);
 /// A follower that has just granted node 1 a lease.
 fn lease_grantor() -> Solo {
     let mut solo = Solo::follower(3, &[10, 11]);
-    solo.core.lend(id(1), LENGTH);
+    solo.core.grant_lease(id(1), LENGTH);
     // The process stalls between reading the clock and sending the grant.
     solo.now += LENGTH;
     assert!(solo.say().is_empty());
@@ -52,9 +52,9 @@ fn lease_holder_may_raise_its_ballot() {
 fn release_ends_lease_only_for_matching_ballot() {
     let mut solo = lease_grantor();
     assert!(solo.hear(2, prepare(ballot(5, 2))).is_empty());
-    solo.core.give_back(solo.now, ballot(0, 1));
+    solo.core.release_lease(solo.now, ballot(0, 1));
     assert!(solo.say().is_empty(), "a release for an earlier ballot is ignored");
-    solo.core.give_back(solo.now, ballot(1, 1));
+    solo.core.release_lease(solo.now, ballot(1, 1));
     assert_eq!(solo.say().len(), 1);
     assert_eq!(solo.core.promised(), ballot(5, 2));
 }

@@ -106,7 +106,7 @@ fn act(sim: &mut BroadcastSim, rng: &mut Rng, chaos: &Chaos, value: &mut u64) {
             if let Role::Follower { leader } = core.role()
                 && leader.n > 0
             {
-                core.lend(leader.node, length);
+                core.grant_lease(leader.node, length);
             }
         });
     }

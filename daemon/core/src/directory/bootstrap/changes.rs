@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, NodeId};
 
-use super::{Bootstrap, Output, Phase, founders_hash, told};
+use super::{Bootstrap, Output, Phase, announced, founders_hash};
 
 impl Bootstrap {
     /// Whether there is a cluster or proposal to [`abandon`](Self::abandon).
@@ -28,9 +28,9 @@ impl Bootstrap {
     /// Sets or lifts the fence. It takes effect at once, so that a slow disk cannot keep a second cluster serving.
     pub fn set_fenced(&mut self, is_fenced: bool) {
         if core::mem::replace(&mut self.is_fenced, is_fenced) != is_fenced {
-            self.life.set_fenced(is_fenced);
+            self.identity.set_fenced(is_fenced);
             self.save();
-            let (standing, cluster) = told(&self.phase);
+            let (standing, cluster) = announced(&self.phase);
             self.push(Output::Announce(standing, cluster));
         }
     }
@@ -48,7 +48,7 @@ impl Bootstrap {
     /// Changes the advertised address.
     pub fn set_addr(&mut self, addr: SocketAddr) {
         self.me.addr = addr;
-        let (standing, cluster) = told(&self.phase);
+        let (standing, cluster) = announced(&self.phase);
         self.push(Output::Announce(standing, cluster));
     }
 
@@ -62,7 +62,7 @@ impl Bootstrap {
         if self.config.founders != founders {
             self.config.founders = founders.to_vec();
             self.founders_hash = founders_hash(founders);
-            let (standing, cluster) = told(&self.phase);
+            let (standing, cluster) = announced(&self.phase);
             self.push(Output::Announce(standing, cluster));
             self.reconsider(now);
         }
@@ -72,12 +72,12 @@ impl Bootstrap {
     /// Stops treating `old` as a predecessor. Called when `old` turns out to be alive, which means that this process
     /// runs in a copy of the state directory of `old`.
     pub fn disown(&mut self, old: NodeId) {
-        if old == self.me.node || !self.life.knows(old) {
+        if old == self.me.node || !self.identity.knows(old) {
             return;
         }
-        self.life.nodes.retain(|node| *node != old);
+        self.identity.nodes.retain(|node| *node != old);
         self.save();
-        let (standing, cluster) = told(&self.phase);
+        let (standing, cluster) = announced(&self.phase);
         self.push(Output::Announce(standing, cluster));
     }
 }

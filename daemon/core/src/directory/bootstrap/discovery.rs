@@ -19,7 +19,7 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::message::membership::Gossip;
 
 use super::{Bootstrap, Output, Phase, QUERY_PERIOD};
-use crate::directory::life::MEMBERS_LIMIT;
+use crate::directory::identity_file::MEMBERS_LIMIT;
 
 /// How long a silent or unresolved seed delays a bootstrap. Covers the longest pause between name lookups, 10 s.
 pub(super) const SEED_TIMEOUT: Duration = Duration::from_secs(15);
@@ -131,7 +131,7 @@ impl Bootstrap {
     }
 
     fn silent_seeds(&self) -> Vec<String> {
-        let seeds: BTreeSet<_> = self.config.seeds.iter().chain(&self.life.members).copied().collect();
+        let seeds: BTreeSet<_> = self.config.seeds.iter().chain(&self.identity.members).copied().collect();
         let answers = |addr| addr == self.me.addr || self.seen_at(addr).is_some_and(|seen| seen.up);
         let silent = seeds.into_iter().filter(|addr| !answers(*addr)).map(|addr| addr.to_string());
         silent.chain(self.config.unresolved_seeds.iter().map(|name| format!("{name} (unresolved)"))).collect()
@@ -139,16 +139,16 @@ impl Bootstrap {
 
     /// Remembers the member through which the cluster was found: a founder may have no other seed.
     pub(super) fn remember_member(&mut self, addr: SocketAddr) {
-        if !self.life.members.contains(&addr) {
-            self.life.members.truncate(MEMBERS_LIMIT - 1);
-            self.life.members.push(addr);
+        if !self.identity.members.contains(&addr) {
+            self.identity.members.truncate(MEMBERS_LIMIT - 1);
+            self.identity.members.push(addr);
         }
     }
 
     /// Remembers the current members for the next restart. The earliest addresses stay even after their nodes are removed,
     /// so that SWIM keeps probing them.
     pub(super) fn remember_members(&mut self, map: &PartitionMap) {
-        let mut members: Vec<_> = self.life.members.iter().copied().take(EARLIEST_MEMBERS).collect();
+        let mut members: Vec<_> = self.identity.members.iter().copied().take(EARLIEST_MEMBERS).collect();
         for record in &map.nodes {
             let info = &record.info;
             let wanted = record.state == NodeState::Up || members.len() < EARLIEST_MEMBERS;
@@ -157,8 +157,8 @@ impl Bootstrap {
                 members.push(info.addr);
             }
         }
-        if members != self.life.members {
-            self.life.members = members;
+        if members != self.identity.members {
+            self.identity.members = members;
             // Save without making outputs wait for the write, so that a failing disk cannot stop a running daemon.
             self.unsaved = true;
         }

@@ -33,7 +33,7 @@ impl Bootstrap {
     pub fn is_member(&self, node: NodeId) -> bool {
         self.seen
             .get(&node)
-            .is_some_and(|seen| seen.standing == Standing::Member && seen.cluster == self.told.1)
+            .is_some_and(|seen| seen.standing == Standing::Member && seen.cluster == self.announced.1)
     }
 
     /// The phase that a peer last reported.
@@ -43,7 +43,7 @@ impl Bootstrap {
 
     /// The peer in this cluster that claims to have taken over `node`'s state directory.
     pub fn successor_of(&self, node: NodeId) -> Option<NodeId> {
-        let mut ours = self.seen.iter().filter(|(_, seen)| seen.up && seen.cluster == self.told.1);
+        let mut ours = self.seen.iter().filter(|(_, seen)| seen.up && seen.cluster == self.announced.1);
         ours.find(|(_, seen)| seen.succeeds.contains(&node)).map(|(successor, _)| *successor)
     }
 
@@ -62,7 +62,7 @@ impl Bootstrap {
     }
 
     /// The peers that answer.
-    pub fn in_sight(&self) -> impl Iterator<Item = &NodeInfo> {
+    pub fn known_peers(&self) -> impl Iterator<Item = &NodeInfo> {
         self.seen.values().filter(|seen| seen.up).map(|seen| &seen.info)
     }
 

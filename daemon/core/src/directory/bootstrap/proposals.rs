@@ -2,9 +2,9 @@
 
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
-use haystack_wire::message::directory::{DirectoryMessage, FoundingList, ListId, Testimony};
+use haystack_wire::message::directory::{BootstrapProposal, DirectoryMessage, ListId, ProposalStatus};
 
-use super::super::life::{Grant, Intent, list_id};
+use super::super::identity_file::{Grant, Intent, list_id};
 use super::{Bootstrap, Discovery, Phase};
 
 /// How many bootstraps one process may abandon. Each requires an administrator's command, so the limit is rarely
@@ -13,65 +13,65 @@ const GIVEN_UP_MAX: usize = 64;
 
 impl Bootstrap {
     pub(super) fn on_query(&mut self, from: NodeId, id: ListId, subject: NodeId, proposer: NodeId) {
-        if !self.life.knows(subject) {
+        if !self.identity.knows(subject) {
             return;
         }
         let mut founded = None;
-        let testimony = match &self.life.grant {
+        let status = match &self.identity.grant {
             Grant::Founded { list } if list_id(list) == id => {
                 founded = Some(list.clone());
-                Testimony::Founded
+                ProposalStatus::Founded
             }
             Grant::Granted { list, by } if list_id(list) == id => {
                 if subject == proposer {
                     // Proposals from before a restart were aborted at startup, so the running process made this
                     // proposal and is still collecting grants.
-                    Testimony::Counting
+                    ProposalStatus::Counting
                 } else if *by == subject {
-                    Testimony::Granted
+                    ProposalStatus::Granted
                 } else {
-                    Testimony::Unknown
+                    ProposalStatus::Unknown
                 }
             }
-            _ if subject == self.me.node && self.may_still_grant(id, proposer) => Testimony::Unknown,
+            _ if subject == self.me.node && self.may_still_grant(id, proposer) => ProposalStatus::Unknown,
             _ => {
                 // The proposal was never granted here, or was abandoned. Persist a refusal, so that it cannot be
                 // granted after being reported as dead.
-                if !self.life.refused.contains(&id) {
-                    self.life.refuse(id);
+                if !self.identity.refused.contains(&id) {
+                    self.identity.refuse(id);
                     self.save();
                 }
-                Testimony::Dead
+                ProposalStatus::Dead
             }
         };
-        self.send(from, DirectoryMessage::Testify { list: id, subject, testimony, founded });
+        self.send(from, DirectoryMessage::Status { list: id, subject, status, founded });
     }
 
     /// Whether this process may still grant the proposal, and so should not refuse it yet.
     fn may_still_grant(&self, list: ListId, proposer: NodeId) -> bool {
         self.phase == Phase::Seeking
-            && !self.life.refused.contains(&list)
+            && !self.identity.refused.contains(&list)
             && self.seen.get(&proposer).is_some_and(|seen| seen.up)
     }
 
-    pub(super) fn on_testify(
+    pub(super) fn on_status(
         &mut self,
         now: Instant,
         id: ListId,
         subject: NodeId,
-        testimony: Testimony,
-        founded: Option<FoundingList>,
+        status: ProposalStatus,
+        founded: Option<BootstrapProposal>,
     ) {
-        if testimony == Testimony::Dead && self.proposal.as_ref().is_some_and(|list| list_id(list) == id) {
+        if status == ProposalStatus::Dead && self.proposal.as_ref().is_some_and(|list| list_id(list) == id) {
             self.proposal = None;
         }
         let Phase::Granted { list } = &self.phase else { return };
         if list_id(list) != id || !list.founders.iter().any(|founder| founder.node == subject) {
             return;
         }
-        match (testimony, founded) {
-            (Testimony::Founded, Some(founded)) if founded == *list => self.on_founded(founded),
-            (Testimony::Dead, _) => {
+        match (status, founded) {
+            (ProposalStatus::Founded, Some(founded)) if founded == *list => self.on_founded(founded),
+            (ProposalStatus::Dead, _) => {
                 self.drop_grant(id);
                 self.reconsider(now);
             }
@@ -80,21 +80,21 @@ impl Bootstrap {
     }
 
     /// Aborts this process's proposal. The abort is persisted before it is announced.
-    pub(super) fn give_up(&mut self, list: FoundingList) {
+    pub(super) fn give_up(&mut self, list: BootstrapProposal) {
         let id = list_id(&list);
         self.drop_grant(id);
-        let dead = DirectoryMessage::Testify {
+        let dead = DirectoryMessage::Status {
             list: id,
             subject: self.me.node,
-            testimony: Testimony::Dead,
+            status: ProposalStatus::Dead,
             founded: None,
         };
         self.tell_all(&list, &dead);
     }
 
     pub(super) fn drop_grant(&mut self, list: ListId) {
-        self.life.grant = Grant::None;
-        self.life.refuse(list);
+        self.identity.grant = Grant::None;
+        self.identity.refuse(list);
         self.save();
         self.enter(Phase::Seeking);
     }
@@ -127,15 +127,15 @@ impl Bootstrap {
                 Err("this process has abandoned too many bootstrap attempts: restart this daemon".to_owned())
             }
             Phase::Standby { .. } | Phase::Granted { .. } => {
-                if let Grant::Founded { list } | Grant::Granted { list, .. } = &self.life.grant {
+                if let Grant::Founded { list } | Grant::Granted { list, .. } = &self.identity.grant {
                     let ours = list.founders.iter().any(|founder| founder.node == self.me.node);
                     if ours {
                         self.given_up.push(list.cluster);
                     }
                     let list = list_id(list);
-                    self.life.refuse(list);
+                    self.identity.refuse(list);
                 }
-                self.life.grant = Grant::None;
+                self.identity.grant = Grant::None;
                 self.discovery = Discovery::default();
                 self.save();
                 self.enter(Phase::Seeking);

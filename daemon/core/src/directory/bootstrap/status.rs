@@ -7,7 +7,7 @@ use haystack_wire::message::directory::{AUTO_PARTITIONS, Standing};
 
 use super::discovery::{Blocker, SEED_TIMEOUT};
 use super::{Bootstrap, Phase};
-use crate::directory::life::Intent;
+use crate::directory::identity_file::Intent;
 
 impl fmt::Display for Blocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -62,15 +62,15 @@ impl BootstrapSim {
         let founders = self.hosts.iter().map(|host| host.addr).collect();
         let mut config = Config::new(&format!("n{at}"), self.hosts[at].addr, founders);
         (config.partitions, config.bootstrap_delay) = (AUTO_PARTITIONS, Duration::ZERO);
-        let mut life = match &self.hosts[at].disk {
-            Some(bytes) => Life::decode(bytes).unwrap(),
-            None => Life::fresh(&config.name),
+        let mut identity = match &self.hosts[at].disk {
+            Some(bytes) => IdentityRecord::decode(bytes).unwrap(),
+            None => IdentityRecord::fresh(&config.name),
         };
         let node = NodeId(self.rng.bytes());
-        life.begin(node);
+        identity.begin(node);
         self.lived.insert(node, at);
-        self.hosts[at].disk = Some(life.encode());
-        let process = Bootstrap::new(&config, node, life, Intent::Any, self.now, self.rng.fork());
+        self.hosts[at].disk = Some(identity.encode());
+        let process = Bootstrap::new(&config, node, identity, Intent::Any, self.now, self.rng.fork());
         self.hosts[at].process = Some(process);
         self.hosts[at].writing = None;
         for other in 0..self.hosts.len() {
@@ -130,7 +130,7 @@ impl BootstrapSim {
         let Some(process) = self.hosts[at].process.as_mut().filter(|one| one.me.node == to) else { return };
         if matches!(message, DirectoryMessage::Introduce { .. }) {
             process.on_introduce(now, from, addr, &message);
-        } else if let DirectoryMessage::Propose(list @ FoundingList { partitions: 1, .. }) = &message
+        } else if let DirectoryMessage::Propose(list @ BootstrapProposal { partitions: 1, .. }) = &message
             && self.refuses_one_partition
         {
             process.send(from, DirectoryMessage::Refuse { list: list_id(list) });
@@ -148,7 +148,7 @@ impl BootstrapSim {
             host.writing = Some(record);
         }
         if !slow && let Some((lsn, bytes)) = host.writing.take() {
-            if let Grant::Founded { list } = Life::decode(&bytes).unwrap().grant {
+            if let Grant::Founded { list } = IdentityRecord::decode(&bytes).unwrap().grant {
                 self.founded.insert(list.cluster);
             }
             host.disk = Some(bytes);
@@ -241,12 +241,13 @@ fn process_in_a_copied_state_directory_does_not_replace_the_original() {
     let addr = sim.hosts[0].addr;
     let founder = sim.hosts[0].process.as_ref().unwrap();
     let (node, word) = (founder.me.node, founder.introduction());
-    let mut life = founder.life.clone();
+    let mut identity = founder.identity.clone();
     let elsewhere = SocketAddr::from(([10, 0, 9, 9], 7400));
     let config = Config { seeds: vec![addr], ..Config::new("copy", elsewhere, Vec::new()) };
     let copy = NodeId([9; 16]);
-    life.begin(copy);
-    let copied = Bootstrap::new(&config, copy, life, Intent::Any, sim.now, Rng::from_u64(9)).introduction();
+    identity.begin(copy);
+    let copied =
+        Bootstrap::new(&config, copy, identity, Intent::Any, sim.now, Rng::from_u64(9)).introduction();
     let now = sim.now;
     let process = sim.hosts[1].process.as_mut().unwrap();
     process.on_introduce(now, copy, elsewhere, &copied);
@@ -331,11 +332,11 @@ fn node_does_not_wait_for_the_disk_when_saving_member_addresses() {
     (0..3).for_each(|at| sim.start(at));
     (0..300).for_each(|_| sim.turn());
     let process = sim.hosts[0].process.as_mut().unwrap();
-    let Grant::Founded { list } = &process.life.grant else { panic!("{:?}", process.life.grant) };
+    let Grant::Founded { list } = &process.identity.grant else { panic!("{:?}", process.identity.grant) };
     process.on_map(&bootstrap_map(list));
     let (lsn, bytes) = process.poll_persist().unwrap();
     assert!(!process.awaits(lsn), "a failed disk must not stop the node");
-    assert_eq!(Life::decode(&bytes).unwrap().members.len(), 2);
+    assert_eq!(IdentityRecord::decode(&bytes).unwrap().members.len(), 2);
 }
 
 #[test]
@@ -365,16 +366,16 @@ fn bootstrap_under_random_faults_forms_exactly_one_cluster() {
 
 #[test]
 fn identity_file_round_trips_and_rejects_damage() {
-    let mut life = Life::fresh("n1");
-    life.begin(NodeId([1; 16]));
-    life.refuse(ListId(7));
-    let bytes = life.encode();
-    assert_eq!(Life::decode(&bytes), Ok(life));
+    let mut identity = IdentityRecord::fresh("n1");
+    identity.begin(NodeId([1; 16]));
+    identity.refuse(ListId(7));
+    let bytes = identity.encode();
+    assert_eq!(IdentityRecord::decode(&bytes), Ok(identity));
     for at in 0..bytes.len() {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
-        assert!(Life::decode(&damaged).is_err(), "a flipped bit at {at} passed");
-        assert!(Life::decode(&bytes[..at]).is_err());
+        assert!(IdentityRecord::decode(&damaged).is_err(), "a flipped bit at {at} passed");
+        assert!(IdentityRecord::decode(&bytes[..at]).is_err());
     }
 }
 
@@ -385,7 +386,7 @@ fn auto_starts_with_one_partition_unless_an_older_founder_refuses_that() {
         (0..6).for_each(|at| sim.start(at));
         (0..1000).for_each(|_| sim.turn());
         for host in &sim.hosts {
-            assert_eq!(host.process.as_ref().unwrap().founding_list().unwrap().partitions, expected);
+            assert_eq!(host.process.as_ref().unwrap().bootstrap_proposal().unwrap().partitions, expected);
         }
     }
 }

@@ -96,14 +96,14 @@ impl Changes {
     pub(super) fn views(&mut self, directory: &DirectoryMachine) -> Vec<DirectoryCommand> {
         let Some(map) = directory.map() else { return Vec::new() };
         self.reports.retain(|group, report| {
-            let told = (report.history, report.view);
+            let reported = (report.history, report.view);
             if *group == GroupId::DIRECTORY {
-                return told > (map.history, map.directory.view);
+                return reported > (map.history, map.directory.view);
             }
             // Keep the report of an unknown group until its parent reports the split.
             map.partition(*group).is_none_or(|known| {
                 let same = report.slots == Some(known.slots());
-                told > (known.history, known.view) || (told == (known.history, known.view) && !same)
+                reported > (known.history, known.view) || (reported == (known.history, known.view) && !same)
             })
         });
         self.reports.values().filter_map(|report| self.recorded(directory, map, report)).collect()

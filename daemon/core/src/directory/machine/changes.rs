@@ -178,17 +178,17 @@ impl DirectoryMachine {
             return Err(Rejection::Replicas);
         }
         let map = self.map.as_ref().ok_or(Rejection::Founding)?;
-        let told = (report.history, report.view);
+        let reported = (report.history, report.view);
         let known = match map.partition(group) {
             _ if group == GroupId::DIRECTORY => (map.history, map.directory.view),
             Some(partition) => (partition.history, partition.view),
             None => return Err(Rejection::GroupUnknown),
         };
         let parts = parts(map, report, new)?;
-        if told < known || (told == known && parts.is_empty()) {
+        if reported < known || (reported == known && parts.is_empty()) {
             return Err(Rejection::Unchanged);
         }
-        let newer = told > known;
+        let newer = reported > known;
         let named = report.replicas.iter().chain(parts.iter().flat_map(|part| &part.replicas)).copied();
         let strangers: BTreeSet<NodeId> = named.filter(|node| map.record(*node).is_none()).collect();
         if map.nodes.len() + strangers.len() > NODES_LIMIT {

@@ -5,7 +5,7 @@ use haystack_wire::ids::ClusterId;
 use super::*;
 
 /// A proposal of `count` nodes with distinct addresses, spread over `zones` and `hosts` (0 for no labels).
-fn list(count: usize, zones: usize, hosts: usize, partitions: u32, degree: u32) -> FoundingList {
+fn list(count: usize, zones: usize, hosts: usize, partitions: u32, degree: u32) -> BootstrapProposal {
     let word = |at: usize, of: usize, letter: char| match of {
         0 => String::new(),
         of => format!("{letter}{}", at % of),
@@ -22,11 +22,11 @@ fn list(count: usize, zones: usize, hosts: usize, partitions: u32, degree: u32) 
         })
         .collect();
     let proposer = founders.iter().map(|info| info.node).min().unwrap();
-    FoundingList { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders }
+    BootstrapProposal { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders }
 }
 
 /// Replicas and preferred leaderships of each founder.
-fn loads(list: &FoundingList) -> (Vec<usize>, Vec<usize>) {
+fn loads(list: &BootstrapProposal) -> (Vec<usize>, Vec<usize>) {
     let map = bootstrap_map(list);
     assert_eq!(map.validate(), Ok(()));
     let count = |of: &dyn Fn(&Partition, NodeId) -> bool| -> Vec<usize> {

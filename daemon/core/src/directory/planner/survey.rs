@@ -22,7 +22,7 @@ const REPAIR_FILL_MAX: u128 = FULL + FULL / 4;
 
 /// A node's availability for placement.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Standing {
+pub(super) struct Availability {
     pub(super) state: NodeState,
     pub(super) answers: bool,
     /// Declared dead by gossip, or proven to have ended.
@@ -33,7 +33,7 @@ pub(super) struct Standing {
     pub(super) leaves: bool,
 }
 
-impl Standing {
+impl Availability {
     fn new(state: NodeState, health: Health, paused: bool) -> Self {
         let gone = state == NodeState::Gone;
         let silent = gone || matches!(health, Health::Silent | Health::Ended);
@@ -95,7 +95,7 @@ enum Step {
 pub(super) struct Survey<'a> {
     pub(super) map: &'a PartitionMap,
     pub(super) infos: Vec<&'a NodeInfo>,
-    pub(super) nodes: Vec<Standing>,
+    pub(super) nodes: Vec<Availability>,
     /// Whether missing nodes are no longer expected back.
     pub(super) settled: bool,
     pub(super) avoided: &'a BTreeMap<GroupId, BTreeSet<NodeId>>,
@@ -125,7 +125,8 @@ impl<'a> Survey<'a> {
     ) -> Self {
         let health = |node| situation.health.get(node).copied().unwrap_or(Health::Silent);
         let paused = map.settings.pause_repairs;
-        let standing = map.nodes.iter().map(|row| Standing::new(row.state, health(&row.info.node), paused));
+        let availability =
+            map.nodes.iter().map(|row| Availability::new(row.state, health(&row.info.node), paused));
         let settled = situation.calm == Calm::Long;
         let counted = map.nodes.iter().zip(infos).filter(|(row, _)| match row.state {
             // In memory mode a node is gone as soon as it stops, although its host may only be rebooting.
@@ -137,7 +138,7 @@ impl<'a> Survey<'a> {
         Self {
             map,
             infos: infos.iter().map(|info| &**info).collect(),
-            nodes: standing.collect(),
+            nodes: availability.collect(),
             settled,
             avoided: situation.avoided,
             heirs: situation.directory.heirs(),

@@ -2,7 +2,9 @@ use std::net::SocketAddr;
 
 use haystack_wire::ids::{ClusterId, HistoryId};
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::directory::{FoundingList, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT};
+use haystack_wire::message::directory::{
+    BootstrapProposal, NodeInfo, NodeState, PartitionMap, REPLICAS_LIMIT,
+};
 use haystack_wire::message::plan::Settings;
 use haystack_wire::message::view::GroupReport;
 use haystack_wire::rng::Rng;
@@ -45,7 +47,7 @@ impl Model {
         };
         let founders: Vec<NodeInfo> = (0..nodes).map(|_| model.make()).collect();
         let proposer = founders.iter().map(|info| info.node).min().unwrap();
-        let list = FoundingList { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders };
+        let list = BootstrapProposal { proposer, cluster: ClusterId([7; 16]), partitions, degree, founders };
         model.run(DirectoryCommand::Found(bootstrap_map(&list)));
         model
     }

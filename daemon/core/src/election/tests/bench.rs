@@ -38,7 +38,7 @@ impl Bench {
             leading: None,
             progressing: true,
             may_lead: true,
-            lent: None,
+            leased_until: None,
         };
         let mut bench =
             Self { now, election: Election::new(config, now, Rng::from_u64(1)), state, outputs: Vec::new() };
@@ -121,6 +121,6 @@ pub(super) fn ack(nonce: u64, promised: Ballot, happy: bool) -> HeartbeatAck {
         leader: promised,
         quorum_connected: true,
         happy,
-        lends: false,
+        grants_lease: false,
     }
 }

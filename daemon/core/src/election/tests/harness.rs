@@ -79,7 +79,7 @@ impl Process for Replica {
             receive(sim, from, index, message);
         }
         let (now, replica) = (sim.now, &mut sim.nodes[index]);
-        if replica.election.rests() {
+        if replica.election.is_quiescent() {
             replica.election.look(now, &replica.state);
         }
         while let Some(output) = sim.nodes[index].election.poll_output() {
@@ -169,7 +169,7 @@ impl Harness for ElectionSim {
                 leading: None,
                 progressing: false,
                 may_lead: true,
-                lent: None,
+                leased_until: None,
             };
             let (ready, adoption, promises, received, confirmed) = Default::default();
             sim.add(Replica { election, state, ready, adoption, promises, received, confirmed });

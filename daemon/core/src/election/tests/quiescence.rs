@@ -16,11 +16,11 @@ fn quiescent_among(count: usize, leader: usize) -> Bench {
     let mut bench = Bench::new(count).follows(3, leader);
     bench.state.leading = (leader == 0).then_some(bench.state.promised);
     for _ in 0..3 {
-        assert!(!bench.election.rests());
+        assert!(!bench.election.is_quiescent());
         (1..count).for_each(|from| bench.ack(from, ballot(3, leader), true));
         bench.end_round();
     }
-    assert!(bench.election.rests());
+    assert!(bench.election.is_quiescent());
     bench.outputs.clear();
     bench
 }
@@ -42,10 +42,10 @@ fn quiescent_replica_runs_one_round_per_second() {
     assert!(next >= bench.now + ms(500) && next.as_nanos().is_multiple_of(1_000_000_000));
     bench.now = next;
     bench.tick();
-    assert_eq!((asked(&mut bench, false), bench.election.rests()), (2, false));
+    assert_eq!((asked(&mut bench, false), bench.election.is_quiescent()), (2, false));
     (1..3).for_each(|from| bench.ack(from, ballot(3, 1), true));
     bench.end_round();
-    assert!(bench.election.rests());
+    assert!(bench.election.is_quiescent());
 }
 
 #[test]
@@ -62,12 +62,12 @@ fn follower_polls_suspected_leader_and_reports_unhappy_until_it_responds() {
 
 #[test]
 fn heartbeat_request_ends_quiescence_only_if_its_sender_reports_a_failed_round() {
-    for (nonce, rests) in [(0b100, true), (0b110, false)] {
+    for (nonce, is_quiescent) in [(0b100, true), (0b110, false)] {
         let mut bench = quiescent(1);
         let ask =
             Heartbeat { nonce, ballot: ballot(3, 1), len: LogIndex::ZERO, decided: LogIndex::ZERO, lease: 0 };
         bench.handle(2, HeartbeatBody::Ask(ask));
-        assert_eq!(bench.election.rests(), rests);
+        assert_eq!(bench.election.is_quiescent(), is_quiescent);
     }
 }
 
@@ -77,7 +77,7 @@ fn leader_leaves_quiescence_when_it_stops_making_progress() {
     bench.state.progressing = false;
     bench.election.look(bench.now, &bench.state);
     bench.drain();
-    assert_eq!((asked(&mut bench, false), bench.election.rests()), (2, false));
+    assert_eq!((asked(&mut bench, false), bench.election.is_quiescent()), (2, false));
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn unconfirmed_read_is_still_retried_after_quiescence_begins() {
     (1..3).for_each(|from| bench.ack(from, ballot(3, 0), true));
     let nonce = bench.election.read_round(bench.now, &bench.state);
     bench.end_round();
-    assert!(bench.election.rests());
+    assert!(bench.election.is_quiescent());
     let next = bench.election.poll_timeout().unwrap();
     assert!(next <= bench.now + ms(100));
     bench.now = next;
@@ -125,7 +125,7 @@ fn quiescent_leader_keeps_read_retry_timer_if_only_a_minority_responded() {
         leader: ballot(3, 0),
         quorum_connected: true,
         happy: true,
-        lends: false,
+        grants_lease: false,
     };
     bench.handle(1, HeartbeatBody::Answer(ack));
     assert!(bench.election.poll_timeout().unwrap() <= bench.now + ms(100));

@@ -154,7 +154,7 @@ fn answer(sim: &mut ElectionSim, leader: usize, from: usize, nonce: u64, promise
         leader: promised,
         quorum_connected: true,
         happy: true,
-        lends: false,
+        grants_lease: false,
     };
     let now = sim.now;
     sim.nodes[leader].election.handle(now, node(from), HeartbeatBody::Answer(ack), &state);

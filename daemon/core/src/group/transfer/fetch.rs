@@ -42,7 +42,7 @@ const RETRY: Duration = Duration::from_secs(3);
 /// interval between checks for overdue parts.
 const LATE: Duration = Duration::from_millis(100);
 /// How long a source is skipped after it was silent or lacked the snapshot.
-const REST: Duration = Duration::from_secs(1);
+const BACKOFF: Duration = Duration::from_secs(1);
 /// The fetch fails after this long without any piece. One piece can take two seconds on a slow link.
 const GIVE_UP: Duration = Duration::from_secs(10);
 
@@ -51,11 +51,11 @@ const GIVE_UP: Duration = Duration::from_secs(10);
 struct Source {
     node: NodeId,
     /// Maximum outstanding requests.
-    room: usize,
+    window: usize,
     /// The shortest response time so far.
     best: Option<Duration>,
     /// The source is skipped until this time.
-    rests: Instant,
+    skipped_until: Instant,
 }
 
 /// An outstanding request for a part.
@@ -108,7 +108,7 @@ impl Fetch {
         others: &[NodeId],
         snapshot: SnapshotId,
     ) -> Self {
-        let peer = |node| Source { node, room: 2, best: None, rests: now };
+        let peer = |node| Source { node, window: 2, best: None, skipped_until: now };
         let mut fetch = Self {
             group: shape.group,
             snapshot,
@@ -135,7 +135,7 @@ impl Fetch {
     pub(super) fn set_source(&mut self, source: NodeId) {
         self.source = source;
         if !self.sources.iter().any(|peer| peer.node == source) {
-            self.sources.push(Source { node: source, room: 2, best: None, rests: self.heard });
+            self.sources.push(Source { node: source, window: 2, best: None, skipped_until: self.heard });
         }
     }
 
@@ -168,8 +168,10 @@ impl Fetch {
     /// The least loaded source with room in its window. The table of contents comes only from the offering source.
     fn idlest(&self, now: Instant) -> Option<NodeId> {
         let begun = self.next_mark > 0;
-        let free =
-            self.sources.iter().filter(|peer| peer.rests <= now && (begun || peer.node == self.source));
+        let free = self
+            .sources
+            .iter()
+            .filter(|peer| peer.skipped_until <= now && (begun || peer.node == self.source));
         let owing = free.map(|peer| (self.outstanding(peer.node), peer));
         let weight = |peer: &Source| match peer.node == self.source {
             // The leader paces writes by the progress that requests report, so it must get some of them.
@@ -178,7 +180,7 @@ impl Fetch {
             false => 1,
         };
         owing
-            .filter(|(outstanding, peer)| *outstanding < peer.room)
+            .filter(|(outstanding, peer)| *outstanding < peer.window)
             .min_by_key(|(outstanding, peer)| (outstanding + 1) * weight(peer))
             .map(|(_, peer)| peer.node)
     }
@@ -209,11 +211,11 @@ impl Fetch {
     /// The least loaded source that has not been asked for this part.
     fn another(&self, now: Instant, mark: u64) -> Option<NodeId> {
         let asked = self.asked.get(&mark)?;
-        let others = self.sources.iter().filter(|peer| peer.rests <= now);
+        let others = self.sources.iter().filter(|peer| peer.skipped_until <= now);
         others
             .filter(|peer| !asked.of.iter().any(|(of, _)| *of == peer.node))
             .map(|peer| (self.outstanding(peer.node), peer))
-            .filter(|(outstanding, peer)| *outstanding < peer.room)
+            .filter(|(outstanding, peer)| *outstanding < peer.window)
             .min_by_key(|(outstanding, _)| *outstanding)
             .map(|(_, peer)| peer.node)
     }
@@ -247,7 +249,7 @@ impl Fetch {
         if let (Some(since), Some(peer)) = (since, self.sources.iter_mut().find(|peer| peer.node == from)) {
             peer.answered(now.saturating_since(since));
             if self.collected.received() > LONG_TRANSFER && now < since + LATE {
-                peer.room = peer.room.max(LONG_WINDOW_MIN);
+                peer.window = peer.window.max(LONG_WINDOW_MIN);
             }
         }
         // A source that was asked much earlier and still has not replied is slow or dead.
@@ -265,7 +267,7 @@ impl Fetch {
     /// Stops requesting parts from a source for a while, and shrinks its window.
     fn leave_out(&mut self, now: Instant, node: NodeId) {
         for peer in self.sources.iter_mut().filter(|peer| peer.node == node) {
-            (peer.rests, peer.room) = (now + REST, 1);
+            (peer.skipped_until, peer.window) = (now + BACKOFF, 1);
         }
     }
 
@@ -330,9 +332,9 @@ impl Source {
         let best = self.best.map_or(took, |best| best.min(took));
         self.best = Some(best);
         if took <= best * 2 + SLACK {
-            self.room = (self.room + 1).min(WINDOW_MAX);
+            self.window = (self.window + 1).min(WINDOW_MAX);
         } else if took > best * 4 + 2 * SLACK {
-            self.room = (self.room - 1).max(1);
+            self.window = (self.window - 1).max(1);
         }
     }
 }
@@ -343,10 +345,10 @@ mod tests {
 
     #[test]
     fn slow_source_gets_a_smaller_window() {
-        let mut peer = Source { node: NodeId([1; 16]), room: 2, best: None, rests: Instant::ZERO };
+        let mut peer = Source { node: NodeId([1; 16]), window: 2, best: None, skipped_until: Instant::ZERO };
         let mut room = |answers, millis| {
             (0..answers).for_each(|_| peer.answered(Duration::from_millis(millis)));
-            peer.room
+            peer.window
         };
         assert_eq!((room(10, 1), room(10, 8), room(5, 11), room(10, 11)), (12, 12, 7, 1));
         assert_eq!(room(100, 1), WINDOW_MAX);

@@ -38,7 +38,7 @@ use crate::config::Config;
 use crate::directory::bootstrap::Bootstrap;
 use crate::directory::deltas::Changes;
 use crate::directory::fork::Inventories;
-use crate::directory::life::Intent;
+use crate::directory::identity_file::Intent;
 use crate::group::Group;
 use crate::membership::detector;
 use crate::membership::swim::{self, Conflict};
@@ -109,7 +109,7 @@ impl Cluster {
         names.remember(&config.info(identity.node));
         Self {
             inventories: intent.inventory().map(|own| (identity.node, own.clone())).into_iter().collect(),
-            bootstrap: Bootstrap::new(&config, identity.node, identity.life, intent, now, rng.fork()),
+            bootstrap: Bootstrap::new(&config, identity.node, identity.persisted, intent, now, rng.fork()),
             vetting: Vetting::new(identity.node, Situation::default(), 0, now),
             profiles: Profiles::new(identity.node, config.feature_level),
             // Keep no copy of the keys here: it would stay in memory after a key rotation.

@@ -247,7 +247,7 @@ fn node_statuses(
     let mut founders: &[SocketAddr] = &[];
     if cluster.map().is_none() {
         founders = &cluster.config().founders;
-        known.extend(bootstrap.in_sight().map(|info| (info.node, info.clone())));
+        known.extend(bootstrap.known_peers().map(|info| (info.node, info.clone())));
     }
     for addr in founders {
         if let Some((info, _)) = bootstrap.process_at(*addr) {

@@ -78,8 +78,8 @@ fn node_pulls_the_map_from_a_peer_after_the_directory_dies() {
 fn split_is_recorded_although_the_first_relay_cannot_reach_the_coordinator() {
     let mut sim = NodeSim::founders(7, 7, 1);
     sim.pass(Duration::from_secs(3));
-    let office = sim.place_of(sim.node(0).coordinator().unwrap().node);
-    if sim.leader() == office {
+    let coordinator_at = sim.place_of(sim.node(0).coordinator().unwrap().node);
+    if sim.leader() == coordinator_at {
         let node = sim.node(sim.followers()[0]).id();
         sim.order(Order::Lead { group: GROUP, node });
         sim.pass(Duration::from_secs(2));
@@ -90,10 +90,12 @@ fn split_is_recorded_although_the_first_relay_cannot_reach_the_coordinator() {
         sim.pass(TURN);
     }
     let directory = sim.node(0).map().unwrap().directory.replicas.clone();
-    let first =
-        directory.into_iter().map(|node| sim.place_of(node)).find(|at| ![leader, office].contains(at));
-    sim.network.cut_both(leader, office);
-    sim.network.cut_both(first.unwrap(), office);
+    let first = directory
+        .into_iter()
+        .map(|node| sim.place_of(node))
+        .find(|at| ![leader, coordinator_at].contains(at));
+    sim.network.cut_both(leader, coordinator_at);
+    sim.network.cut_both(first.unwrap(), coordinator_at);
     sim.pass(Duration::from_secs(60));
     assert!(sim.live().any(|node| node.map().unwrap().partition(new).is_some()));
 }

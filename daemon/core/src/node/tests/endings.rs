@@ -45,12 +45,12 @@ fn removed_node_cannot_link_to_newer_members() {
     // Start a process at the second node's address that has never linked to the removed node.
     let mut config = Config::new("n1", addr(1), Vec::new());
     config.seeds = vec![addr(0)];
-    let grant = crate::directory::life::Grant::Joined { cluster: sim.node(0).cluster().unwrap() };
-    let mut life = Life { grant, ..Life::fresh("n1") };
-    life.begin(late);
+    let grant = crate::directory::identity_file::Grant::Joined { cluster: sim.node(0).cluster().unwrap() };
+    let mut persisted = IdentityRecord { grant, ..IdentityRecord::fresh("n1") };
+    persisted.begin(late);
     let node = NodeId([77; 16]);
-    life.begin(node);
-    let identity = Identity { node, boot: Boot::default(), life };
+    persisted.begin(node);
+    let identity = Identity { node, boot: Boot::default(), persisted };
     let log = Logger::root(slog::Discard, o!());
     sim.nodes[1] = Some(Node::new(config, identity, sim.now, Rng::from_u64(77), log));
     sim.pass(Duration::from_secs(3));

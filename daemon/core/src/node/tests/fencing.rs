@@ -9,15 +9,15 @@ const TODAY_MS: u64 = 500_000 * HOUR_MS;
 
 impl NodeSim {
     /// Starts a process at `at` with the default bootstrap delay. Its wall clock showed `clock` at time zero.
-    fn boot(&mut self, at: usize, founders: &Range<usize>, mut life: Life, clock: u64) {
+    fn boot(&mut self, at: usize, founders: &Range<usize>, mut persisted: IdentityRecord, clock: u64) {
         let addrs: Vec<_> = founders.clone().map(addr).collect();
         let (founders, seeds) =
             if founders.contains(&at) { (addrs, Vec::new()) } else { (Vec::new(), addrs) };
         let config = Config { seeds, partitions: 2, ..Config::new(&format!("n{at}"), addr(at), founders) };
         let mut rng = Rng::from_u64(self.now.as_nanos() + at as u64);
         let id = NodeId::new(rng.bytes(), false);
-        life.begin(id);
-        let identity = Identity { node: id, boot: Boot::default(), life };
+        persisted.begin(id);
+        let identity = Identity { node: id, boot: Boot::default(), persisted };
         let mut node = Node::new(config, identity, self.now, rng, Logger::root(slog::Discard, o!()));
         node.note_wall_clock(Instant::ZERO, clock);
         self.nodes.resize_with(self.nodes.len().max(at + 1), || None);
@@ -26,7 +26,7 @@ impl NodeSim {
     }
 
     fn boot_all(&mut self, hosts: Range<usize>, founders: &Range<usize>, clock: u64) {
-        hosts.clone().for_each(|at| self.boot(at, founders, Life::default(), clock));
+        hosts.clone().for_each(|at| self.boot(at, founders, IdentityRecord::default(), clock));
         self.wait(20);
         assert!(hosts.into_iter().all(|at| self.node(at).readiness().is_ok()));
     }
@@ -83,7 +83,7 @@ fn late_dns_fences_the_second_cluster_and_its_joiner_and_no_other_node_joins_it(
         sim.wait(2);
         assert_eq!(sim.fenced(), [3, 4]);
         assert!((1..3).all(|at| sim.node(at).readiness().is_ok()));
-        sim.boot(5, &(3..4), Life::default(), TODAY_MS);
+        sim.boot(5, &(3..4), IdentityRecord::default(), TODAY_MS);
         sim.wait(5);
         assert_eq!(sim.node(5).cluster(), None);
     }
@@ -107,11 +107,11 @@ fn a_fence_can_be_lifted_only_while_the_older_cluster_is_silent() {
 #[test]
 fn the_successor_of_a_fenced_node_waits_for_the_older_cluster() {
     let mut sim = NodeSim::grown(1, 3);
-    let grant = crate::directory::life::Grant::Joined { cluster: ClusterId([9; 16]) };
-    let mut life = Life { grant, ..Life::default() };
-    life.set_fenced(true);
+    let grant = crate::directory::identity_file::Grant::Joined { cluster: ClusterId([9; 16]) };
+    let mut persisted = IdentityRecord { grant, ..IdentityRecord::default() };
+    persisted.set_fenced(true);
     sim.cut_below(1);
-    sim.boot(0, &(0..1), Life::decode(&life.encode()).unwrap(), TODAY_MS);
+    sim.boot(0, &(0..1), IdentityRecord::decode(&persisted.encode()).unwrap(), TODAY_MS);
     sim.wait(30);
     assert_eq!(sim.node(0).cluster(), None);
     sim.cut_below(0);
@@ -123,7 +123,7 @@ fn the_successor_of_a_fenced_node_waits_for_the_older_cluster() {
 fn a_returning_node_of_an_abandoned_cluster_does_not_fence_its_replacement() {
     let mut sim = NodeSim::grown(1, 2);
     sim.cut_below(1);
-    sim.boot(0, &(0..1), Life { members: vec![addr(1)], ..Life::default() }, TODAY_MS);
+    sim.boot(0, &(0..1), IdentityRecord { members: vec![addr(1)], ..IdentityRecord::default() }, TODAY_MS);
     sim.wait(20);
     sim.cut_below(0);
     sim.wait(5);

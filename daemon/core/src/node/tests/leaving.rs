@@ -50,9 +50,9 @@ fn leaving_node_or_coordinator_reports_when_it_is_drained() {
 fn leave_is_retried_until_the_coordinator_is_reachable() {
     let mut sim = grown(2, 4);
     let coordinator = sim.node(0).coordinator().unwrap().node;
-    let office = sim.live().position(|node| node.id() == coordinator).unwrap();
-    let at = (office + 1) % 5;
-    sim.network.cut_both(at, office);
+    let coordinator_at = sim.live().position(|node| node.id() == coordinator).unwrap();
+    let at = (coordinator_at + 1) % 5;
+    sim.network.cut_both(at, coordinator_at);
     sim.pass(Duration::from_secs(3));
     begin(&mut sim, at);
     sim.pass(Duration::from_secs(10));

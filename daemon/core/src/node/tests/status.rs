@@ -48,8 +48,8 @@ fn node_that_reaches_only_another_cluster_reports_it_without_suggesting_abandon(
     let own = ClusterId([9; 16]);
     let mut config = Config::new("n9", addr(3), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
-    let grant = crate::directory::life::Grant::Joined { cluster: own };
-    let at = sim.add_to(Life { grant, ..Life::fresh("n9") }, config, &[NodeId([99; 16])]);
+    let grant = crate::directory::identity_file::Grant::Joined { cluster: own };
+    let at = sim.add_to(IdentityRecord { grant, ..IdentityRecord::fresh("n9") }, config, &[NodeId([99; 16])]);
     sim.pass(Duration::from_secs(5));
     let word = sim.node(at).waits_for();
     let theirs = sim.node(0).cluster().unwrap();

@@ -151,12 +151,12 @@ fn restarted(drained: bool) -> NodeSim {
     (0..3).chain([5]).for_each(|at| sim.nodes[at] = None);
     let mut config = Config::new("m2", addr(5), Vec::new());
     config.seeds = vec![addr(0), addr(1)];
-    let grant = crate::directory::life::Grant::Joined { cluster: sim.node(3).cluster().unwrap() };
-    let mut life = Life { grant, members, ..Life::fresh(&config.name) };
-    life.begin(old);
+    let grant = crate::directory::identity_file::Grant::Joined { cluster: sim.node(3).cluster().unwrap() };
+    let mut persisted = IdentityRecord { grant, members, ..IdentityRecord::fresh(&config.name) };
+    persisted.begin(old);
     let node = NodeId([66; 16]);
-    life.begin(node);
-    let identity = Identity { node, boot: Boot::default(), life };
+    persisted.begin(node);
+    let identity = Identity { node, boot: Boot::default(), persisted };
     let log = Logger::root(slog::Discard, o!());
     sim.nodes[5] = Some(Node::new(config, identity, sim.now, Rng::from_u64(66), log));
     sim
@@ -375,13 +375,13 @@ fn split_is_recorded_although_its_leader_cannot_reach_the_coordinator() {
         sim.pass(Duration::from_secs(2));
     }
     let leader = (0..7).find(|at| sim.node(*at).worker.group(group).is_some_and(Group::leads)).unwrap();
-    let office = place(&sim, coordinator);
-    assert_ne!(leader, office);
+    let coordinator_at = place(&sim, coordinator);
+    assert_ne!(leader, coordinator_at);
     sim.order(Order::Split { group });
     while !sim.live().any(|node| node.hosts(new)) {
         sim.pass(TURN);
     }
-    sim.network.cut_both(leader, office);
+    sim.network.cut_both(leader, coordinator_at);
     sim.pass(Duration::from_secs(120));
     assert!(
         sim.live().any(|node| node.map().unwrap().partition(new).is_some()),

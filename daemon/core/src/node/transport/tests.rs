@@ -17,7 +17,7 @@ fn answer(magnitude: u32) -> GroupHeartbeat {
         leader: ballot(3),
         quorum_connected: true,
         happy: true,
-        lends: true,
+        grants_lease: true,
     };
     let (group, view) = (GroupId(1024), ViewId(u32::MAX));
     GroupHeartbeat { group, view, body: HeartbeatBody::Answer(ack) }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, NodeId, ViewId};
-use haystack_wire::message::directory::{FoundingList, PartitionMap};
+use haystack_wire::message::directory::{BootstrapProposal, PartitionMap};
 use haystack_wire::message::election::{GroupHeartbeat, HeartbeatBody};
 use haystack_wire::message::maintenance::{ClusterMode, DiskState};
 use haystack_wire::message::view::{Change, ViewMessage, ViewStart};
@@ -22,7 +22,7 @@ impl Worker {
     }
 
     /// Starts the first replica of the directory, if the initial members place one here.
-    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &FoundingList) {
+    pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &BootstrapProposal) {
         if directory_replicas(list).contains(&self.me) && !self.knows(GroupId::DIRECTORY) {
             let group = Group::directory(&self.config, self.me, list, now, self.rng.fork());
             self.insert(group, None);

@@ -11,10 +11,16 @@ pub(super) fn info() -> NodeInfo {
     }
 }
 
-pub(super) fn founding_list() -> FoundingList {
+pub(super) fn bootstrap_proposal() -> BootstrapProposal {
     let addr = SocketAddr::from(([0x20, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 2_u8], 1));
     let other = NodeInfo::new(B, "", addr);
-    FoundingList { proposer: A, cluster: CLUSTER, partitions: 8, degree: 3, founders: vec![info(), other] }
+    BootstrapProposal {
+        proposer: A,
+        cluster: CLUSTER,
+        partitions: 8,
+        degree: 3,
+        founders: vec![info(), other],
+    }
 }
 
 pub(super) const FOUNDING_LIST: &str = "aa*16 cc*16 0008 03 02 aa*16 02 'n1' 04 7f000001 1ce8 01 'z' 02 'h1' bb*16 00 06 2001 00*13 02 0001 00 00";
@@ -87,7 +93,7 @@ pub(in crate::message::tests) fn full_map() -> PartitionMap {
 pub(super) fn directories() -> Vec<(DirectoryMessage, String)> {
     use DirectoryMessage::*;
     let list = ListId(0x1112_1314_1516_1718);
-    let testify = |testimony, founded| Testify { list, subject: B, testimony, founded };
+    let testify = |status, founded| Status { list, subject: B, status, founded };
     let introduce = |standing, cluster, succeeds| Introduce {
         info: info(),
         standing,
@@ -112,19 +118,19 @@ pub(super) fn directories() -> Vec<(DirectoryMessage, String)> {
             "01 aa*16 02 'n1' 04 7f000001 1ce8 01 'z' 02 'h1' 03 01 cc*16 2122232425262728 0040 03 00"
                 .to_owned(),
         ),
-        (Propose(founding_list()), format!("02 {FOUNDING_LIST}")),
+        (Propose(bootstrap_proposal()), format!("02 {FOUNDING_LIST}")),
         (Grant { list }, "03 1112131415161718".to_owned()),
         (Refuse { list }, "04 1112131415161718".to_owned()),
-        (Founded(founding_list()), format!("05 {FOUNDING_LIST}")),
+        (Founded(bootstrap_proposal()), format!("05 {FOUNDING_LIST}")),
         (Query { list, subject: B, proposer: A }, "06 1112131415161718 bb*16 aa*16".to_owned()),
         (
-            testify(Testimony::Founded, Some(founding_list())),
+            testify(ProposalStatus::Founded, Some(bootstrap_proposal())),
             format!("07 1112131415161718 bb*16 01 01 {FOUNDING_LIST}"),
         ),
-        (testify(Testimony::Granted, None), "07 1112131415161718 bb*16 02 00".to_owned()),
-        (testify(Testimony::Counting, None), "07 1112131415161718 bb*16 03 00".to_owned()),
-        (testify(Testimony::Dead, None), "07 1112131415161718 bb*16 04 00".to_owned()),
-        (testify(Testimony::Unknown, None), "07 1112131415161718 bb*16 05 00".to_owned()),
+        (testify(ProposalStatus::Granted, None), "07 1112131415161718 bb*16 02 00".to_owned()),
+        (testify(ProposalStatus::Counting, None), "07 1112131415161718 bb*16 03 00".to_owned()),
+        (testify(ProposalStatus::Dead, None), "07 1112131415161718 bb*16 04 00".to_owned()),
+        (testify(ProposalStatus::Unknown, None), "07 1112131415161718 bb*16 05 00".to_owned()),
         (MapPull { held: Epoch(3) }, "08 03".to_owned()),
         (Map(map()), format!("09 {MAP}")),
         (

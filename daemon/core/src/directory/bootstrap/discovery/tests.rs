@@ -3,7 +3,7 @@ use haystack_wire::rng::Rng;
 
 use super::*;
 use crate::config::{BOOTSTRAP_DELAY, Config};
-use crate::directory::life::{Grant, Life};
+use crate::directory::identity_file::{Grant, IdentityRecord};
 
 const START: Instant = Instant::ZERO;
 const OLD: ClusterId = ClusterId([9; 16]);
@@ -13,12 +13,19 @@ fn addr(host: u8) -> SocketAddr {
 }
 
 /// A process configured as the only initial member.
-fn process(host: u8, change: impl Fn(&mut Config, &mut Life)) -> Bootstrap {
+fn process(host: u8, change: impl Fn(&mut Config, &mut IdentityRecord)) -> Bootstrap {
     let mut config = Config::new(&format!("n{host}"), addr(host), vec![addr(host)]);
-    let (node, mut life) = (NodeId([host; 16]), Life::fresh(&config.name));
-    life.begin(node);
-    change(&mut config, &mut life);
-    Bootstrap::new(&config, node, life, crate::directory::life::Intent::Any, START, Rng::from_u64(1))
+    let (node, mut identity) = (NodeId([host; 16]), IdentityRecord::fresh(&config.name));
+    identity.begin(node);
+    change(&mut config, &mut identity);
+    Bootstrap::new(
+        &config,
+        node,
+        identity,
+        crate::directory::identity_file::Intent::Any,
+        START,
+        Rng::from_u64(1),
+    )
 }
 
 fn introduce(other: &Bootstrap, to: &mut Bootstrap) {
@@ -70,15 +77,16 @@ fn gossip_from_existing_cluster_delays_bootstrap_until_the_contact_expires() {
 #[test]
 fn a_standby_daemon_blocks_the_bootstrap() {
     let mut founder = process(1, |_, _| {});
-    introduce(&process(2, |_, life| life.grant = Grant::Joined { cluster: OLD }), &mut founder);
+    introduce(&process(2, |_, identity| identity.grant = Grant::Joined { cluster: OLD }), &mut founder);
     assert_eq!(bootstraps_after(&mut founder), None);
     assert!(founder.waits_for().contains(&OLD.short()), "{}", founder.waits_for());
 }
 
 #[test]
 fn bootstrap_after_abandoning_a_cluster_waits_for_its_members_until_seed_timeout() {
-    let mut founder =
-        process(1, |_, life| (life.grant, life.members) = (Grant::Joined { cluster: OLD }, vec![addr(2)]));
+    let mut founder = process(1, |_, identity| {
+        (identity.grant, identity.members) = (Grant::Joined { cluster: OLD }, vec![addr(2)])
+    });
     founder.abandon(START).unwrap();
     assert_eq!(bootstraps_after(&mut founder), Some(SEED_TIMEOUT));
 }

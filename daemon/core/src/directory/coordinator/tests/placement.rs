@@ -1,7 +1,7 @@
 //! Placement by hosts, bytes and load, on a model cluster whose groups carry out the coordinator's plans.
 
 use haystack_wire::ids::ClusterId;
-use haystack_wire::message::directory::FoundingList;
+use haystack_wire::message::directory::BootstrapProposal;
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::{Order, Plan};
 use haystack_wire::rng::Rng;
@@ -59,7 +59,7 @@ impl Model {
             hosts.chars().zip(1..).map(|(host, number)| on_host(number, host)).collect();
         let members = founders.iter().map(|info| (info.node, member(info.clone(), Health::Alive))).collect();
         let list =
-            FoundingList { proposer: id(1), cluster: ClusterId([9; 16]), partitions, degree, founders };
+            BootstrapProposal { proposer: id(1), cluster: ClusterId([9; 16]), partitions, degree, founders };
         let mut model = Self {
             now: Instant::ZERO,
             coordinator: Coordinator::new(HOLD_DOWN),

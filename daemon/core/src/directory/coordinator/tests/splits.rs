@@ -1,7 +1,7 @@
 //! Automatic splits with the default thresholds, on a model cluster whose data is a number of bytes per slot.
 
 use haystack_wire::ids::ClusterId;
-use haystack_wire::message::directory::{FoundingList, Partition};
+use haystack_wire::message::directory::{BootstrapProposal, Partition};
 use haystack_wire::message::maintenance::{ClusterMode, LEVEL_MAX};
 use haystack_wire::message::plan::Plan;
 use haystack_wire::message::splitting::{Distribution, SAMPLE_LEN, SplitReason, SplitSettings};
@@ -34,7 +34,7 @@ impl Model {
     /// Three nodes with one partition.
     fn new(bytes: u64, mut weight: impl FnMut(u64) -> u64) -> Self {
         let founders = (1..=3).map(info).collect();
-        let list = FoundingList {
+        let list = BootstrapProposal {
             proposer: info(1).node,
             cluster: ClusterId([9; 16]),
             partitions: 1,

@@ -29,7 +29,7 @@ const SUPERSEDED_AFTER: Duration = Duration::from_secs(2);
 impl Cluster {
     pub(in crate::node) fn poll_persist(&mut self) -> Option<Record> {
         let (lsn, bytes) = self.bootstrap.poll_persist()?;
-        Some(Record::Life { lsn: Lsn(lsn), awaited: self.bootstrap.awaits(lsn), bytes })
+        Some(Record::Identity { lsn: Lsn(lsn), awaited: self.bootstrap.awaits(lsn), bytes })
     }
 
     pub(in crate::node) fn handle_persisted(&mut self, upto: Lsn) {

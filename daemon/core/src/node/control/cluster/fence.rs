@@ -65,7 +65,7 @@ impl Cluster {
         } else {
             // A daemon without a map only remembers a cluster. It holds no data and serves nothing.
             let both_run = self.map.is_some() && gossip.beacon.epoch > Epoch(0);
-            let is_initial = self.bootstrap.founding_list().is_some();
+            let is_initial = self.bootstrap.bootstrap_proposal().is_some();
             let yields =
                 |time| must_yield((own, self.epoch()), (other, gossip.beacon.epoch), is_initial, time);
             if !both_run || self.is_replacement() || !self.bootstrap.wall_clock().is_some_and(yields) {

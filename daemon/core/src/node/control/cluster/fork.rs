@@ -6,7 +6,7 @@ use haystack_wire::ids::NodeId;
 use haystack_wire::link::LinkId;
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::copies::Inventory;
-use haystack_wire::message::directory::{AUTO_PARTITIONS, FoundingList, PartitionMap};
+use haystack_wire::message::directory::{AUTO_PARTITIONS, BootstrapProposal, PartitionMap};
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::splitting::{LEVEL_SPLITTING, SplitSettings};
 use slog::warn;
@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Sets the map that the directory starts with. A fork has none until all inventories are known.
-    pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &FoundingList) {
+    pub(super) fn offer_first_map(&mut self, cx: &mut Context<'_>, list: &BootstrapProposal) {
         self.inventories.retain(|node, _| list.founders.iter().any(|founder| founder.node == *node));
         let levels = list.founders.iter().map(|founder| self.profiles.supported_by(founder.node));
         let mut level = levels.fold(self.config.feature_level, u32::min);
@@ -86,7 +86,7 @@ impl Cluster {
                 self.inventories.clear();
                 cx.worker.end_fork(cx.now);
             }
-        } else if let Some(list) = self.bootstrap.founding_list().cloned() {
+        } else if let Some(list) = self.bootstrap.bootstrap_proposal().cloned() {
             self.offer_first_map(cx, &list);
         } else {
             // Keep a peer's inventory for as long as it is linked or bootstrap remembers its introduction.
@@ -107,7 +107,8 @@ impl Cluster {
                 self.name_of(*other)
             ));
         }
-        let mut founders = self.bootstrap.founding_list().filter(|_| self.map.is_none())?.founders.iter();
+        let mut founders =
+            self.bootstrap.bootstrap_proposal().filter(|_| self.map.is_none())?.founders.iter();
         let missing = founders.find(|founder| {
             founder.node != self.me() && self.bootstrap.standing_of(founder.node).is_none()
         })?;

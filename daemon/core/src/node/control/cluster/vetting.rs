@@ -28,7 +28,7 @@ impl Cluster {
         let (me, own_addr) = (self.me(), self.config.advertise);
         let map = cx.worker.journal().and_then(|journal| journal.metadata().map.as_ref());
         let records = || map.iter().flat_map(|map| &map.nodes).filter(|record| record.info.is_located());
-        let founders = self.bootstrap.founding_list().map_or(&[][..], |list| &list.founders);
+        let founders = self.bootstrap.bootstrap_proposal().map_or(&[][..], |list| &list.founders);
         let known = founders.iter().chain(records().map(|record| &record.info)).map(|info| info.addr);
         let known: BTreeSet<SocketAddr> = known.chain(self.bootstrap.members().iter().copied()).collect();
         // A changed configuration can be detected only if it names other nodes. The sole initial member of a cluster

@@ -10,7 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use haystack_wire::codec::{Decode, DecodeError, Encode, Reader, put_bytes, put_varint};
 use haystack_wire::ids::{ClusterId, NodeId};
 use haystack_wire::message::copies::Inventory;
-use haystack_wire::message::directory::{FoundingList, ListId, NAME_LIMIT, SUCCEEDS_LIMIT};
+use haystack_wire::message::directory::{BootstrapProposal, ListId, NAME_LIMIT, SUCCEEDS_LIMIT};
 use thiserror::Error;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
@@ -63,14 +63,14 @@ pub enum Grant {
     /// A proposal was granted, and its outcome is unknown.
     Granted {
         /// The proposal.
-        list: FoundingList,
+        list: BootstrapProposal,
         /// The process that granted.
         by: NodeId,
     },
     /// The proposal has committed.
     Founded {
         /// The proposal.
-        list: FoundingList,
+        list: BootstrapProposal,
     },
     /// The node has asked to join an existing cluster.
     Joined {
@@ -112,7 +112,7 @@ impl Intent {
 
 /// The contents of `state_dir/life`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Life {
+pub struct IdentityRecord {
     /// The daemon's name when the file was made, or at a durable node's last start.
     pub name: String,
     /// The IDs of the processes that have used this directory, ending with the current one.
@@ -125,7 +125,7 @@ pub struct Life {
     pub members: Vec<SocketAddr>,
 }
 
-impl Life {
+impl IdentityRecord {
     /// The contents for a new state directory.
     pub fn fresh(name: &str) -> Self {
         Self { name: name.to_owned(), ..Self::default() }
@@ -252,7 +252,8 @@ impl Life {
 
     /// Whether a damaged file still appears to list other members. Nothing else in it can be trusted.
     pub fn lists_members(bytes: &[u8]) -> bool {
-        Self::decode_body(&bytes[..bytes.len().saturating_sub(8)]).is_ok_and(|life| !life.members.is_empty())
+        Self::decode_body(&bytes[..bytes.len().saturating_sub(8)])
+            .is_ok_and(|persisted| !persisted.members.is_empty())
     }
 
     fn decode_body(body: &[u8]) -> Result<Self, IdentityFileError> {
@@ -266,10 +267,10 @@ impl Life {
         let grant = match reader.u8("grant")? {
             0 => Grant::None,
             1 => Grant::Granted {
-                list: FoundingList::decode(&mut reader)?,
+                list: BootstrapProposal::decode(&mut reader)?,
                 by: NodeId(reader.array("granted by")?),
             },
-            2 => Grant::Founded { list: FoundingList::decode(&mut reader)? },
+            2 => Grant::Founded { list: BootstrapProposal::decode(&mut reader)? },
             3 => Grant::Joined { cluster: ClusterId::decode(&mut reader)? },
             _ => return Err(IdentityFileError::Damaged("grant")),
         };
@@ -291,7 +292,7 @@ fn address(reader: &mut Reader<'_>) -> Result<SocketAddr, IdentityFileError> {
 }
 
 /// A proposal's ID: a hash of its proposer, cluster and members.
-pub fn list_id(list: &FoundingList) -> ListId {
+pub fn list_id(list: &BootstrapProposal) -> ListId {
     let mut hash = Xxh3::new();
     hash.update(&list.proposer.0);
     hash.update(&list.cluster.0);

@@ -9,7 +9,7 @@ use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use haystack_core::directory::life::{IdentityFileError, Life};
+use haystack_core::directory::identity_file::{IdentityFileError, IdentityRecord};
 use haystack_core::node::Identity;
 use haystack_core::storage::{Error, IDENTITY};
 use haystack_wire::ids::{Boot, NodeId};
@@ -21,7 +21,7 @@ pub(crate) use startup::{interruptible, interruptible_with};
 pub(crate) use writer::Writer;
 
 /// The size limit of the identity file in bytes, far above any valid size.
-const LIFE_LIMIT: u64 = 1024 * 1024;
+const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Disk access that takes longer than this is logged (a hundred times a usual sync).
 const SLOW_DISK: Duration = Duration::from_secs(1);
 
@@ -52,32 +52,32 @@ impl IdentityFile {
     ///
     /// # Errors
     /// As [`Self::lock`], or if the file is damaged.
-    pub(crate) fn open(state_dir: &Path, name: &str) -> Result<(Self, Life), Failure> {
+    pub(crate) fn open(state_dir: &Path, name: &str) -> Result<(Self, IdentityRecord), Failure> {
         let file = Self::lock(state_dir)?;
         let bytes =
             read(&file.path).map_err(|source| Failure::StateDir { dir: state_dir.to_owned(), source })?;
-        let life = match bytes.as_deref().map(Life::decode) {
-            None => Life::fresh(name),
-            Some(Ok(life)) => life,
+        let persisted = match bytes.as_deref().map(IdentityRecord::decode) {
+            None => IdentityRecord::fresh(name),
+            Some(Ok(persisted)) => persisted,
             Some(Err(IdentityFileError::Newer)) => {
                 return Err(Failure::storage(state_dir)(Error::Newer { path: IDENTITY.to_owned() }));
             }
             Some(Err(error)) => {
-                return Err(Failure::LifeDamaged { path: file.path, problem: error.to_string() });
+                return Err(Failure::IdentityDamaged { path: file.path, problem: error.to_string() });
             }
         };
-        Ok((file, life))
+        Ok((file, persisted))
     }
 
     /// Generates a new node ID, and persists it before any peer can learn it.
     ///
     /// # Errors
     /// If there is no randomness, or the file cannot be written.
-    pub(crate) fn begin(&self, mut life: Life) -> Result<Identity, Failure> {
+    pub(crate) fn begin(&self, mut persisted: IdentityRecord) -> Result<Identity, Failure> {
         let node = NodeId::new(random::bytes()?, false);
-        life.begin(node);
-        self.store(&life.encode())?;
-        Ok(Identity { node, boot: Boot::default(), life })
+        persisted.begin(node);
+        self.store(&persisted.encode())?;
+        Ok(Identity { node, boot: Boot::default(), persisted })
     }
 
     /// Replaces the contents; they are on disk when this returns.
@@ -85,7 +85,7 @@ impl IdentityFile {
     /// # Errors
     /// If the contents may not be durable. Retrying is safe, since each call writes a new file.
     pub(crate) fn store(&self, bytes: &[u8]) -> Result<(), Failure> {
-        self.replace(bytes).map_err(|source| Failure::LifeWrite { path: self.path.clone(), source })
+        self.replace(bytes).map_err(|source| Failure::IdentityWrite { path: self.path.clone(), source })
     }
 
     fn replace(&self, bytes: &[u8]) -> io::Result<()> {
@@ -119,13 +119,13 @@ pub(crate) fn lock(state_dir: &Path) -> Result<File, Failure> {
 }
 
 /// The identity file of a state directory, if it can be read.
-pub(crate) fn peek(state_dir: &Path) -> Option<Life> {
-    Life::decode(&read(&state_dir.join(IDENTITY)).ok()??).ok()
+pub(crate) fn peek(state_dir: &Path) -> Option<IdentityRecord> {
+    IdentityRecord::decode(&read(&state_dir.join(IDENTITY)).ok()??).ok()
 }
 
 /// Whether the identity file records cluster membership. False if it is unreadable.
 pub(crate) fn belongs(state_dir: &Path) -> bool {
-    peek(state_dir).is_some_and(|life| life.grant.cluster().is_some())
+    peek(state_dir).is_some_and(|persisted| persisted.grant.cluster().is_some())
 }
 
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
@@ -135,7 +135,7 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     };
     let mut bytes = Vec::new();
     // One byte beyond the limit is enough to detect an oversized file.
-    file.take(LIFE_LIMIT + 1).read_to_end(&mut bytes)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok(Some(bytes))
 }
 
@@ -177,22 +177,25 @@ mod tests {
     fn new_node_id_is_persisted_and_becomes_the_next_predecessor() {
         let dir = tempfile::tempdir().unwrap();
         let state = dir.path().join("made/on/the/way");
-        let (file, life) = IdentityFile::open(&state, "n1").unwrap();
-        let first = file.begin(life).unwrap();
-        assert_eq!(Life::decode(&std::fs::read(state.join("life")).unwrap()).unwrap(), first.life);
+        let (file, persisted) = IdentityFile::open(&state, "n1").unwrap();
+        let first = file.begin(persisted).unwrap();
+        assert_eq!(
+            IdentityRecord::decode(&std::fs::read(state.join("life")).unwrap()).unwrap(),
+            first.persisted
+        );
         drop(file);
-        let (file, life) = IdentityFile::open(&state, "n1").unwrap();
-        assert_eq!(life, first.life);
-        let second = file.begin(life).unwrap();
+        let (file, persisted) = IdentityFile::open(&state, "n1").unwrap();
+        assert_eq!(persisted, first.persisted);
+        let second = file.begin(persisted).unwrap();
         assert_ne!(first.node, second.node);
-        assert_eq!(second.life.predecessors().collect::<Vec<_>>(), [first.node]);
+        assert_eq!(second.persisted.predecessors().collect::<Vec<_>>(), [first.node]);
     }
 
     #[test]
     fn state_directory_cannot_be_opened_while_another_daemon_holds_its_lock() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, life) = IdentityFile::open(dir.path(), "n1").unwrap();
-        file.begin(life).unwrap();
+        let (file, persisted) = IdentityFile::open(dir.path(), "n1").unwrap();
+        file.begin(persisted).unwrap();
         let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
         assert!(matches!(&refused, Failure::Locked { .. }), "{refused}");
         drop(file);
@@ -202,8 +205,8 @@ mod tests {
     #[test]
     fn damaged_identity_file_is_refused_and_kept() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, life) = IdentityFile::open(dir.path(), "n1").unwrap();
-        file.begin(life).unwrap();
+        let (file, persisted) = IdentityFile::open(dir.path(), "n1").unwrap();
+        file.begin(persisted).unwrap();
         drop(file);
         let path = dir.path().join("life");
         let mut bytes = std::fs::read(&path).unwrap();
@@ -211,7 +214,7 @@ mod tests {
         for damaged in [bytes, Vec::new(), b"hello".to_vec()] {
             std::fs::write(&path, &damaged).unwrap();
             let refused = IdentityFile::open(dir.path(), "n1").unwrap_err();
-            assert!(matches!(&refused, Failure::LifeDamaged { .. }), "{refused}");
+            assert!(matches!(&refused, Failure::IdentityDamaged { .. }), "{refused}");
             assert_eq!(std::fs::read(&path).unwrap(), damaged);
         }
     }

@@ -58,7 +58,7 @@ impl Writer {
     }
 
     /// Queues a record. Never blocks.
-    pub(crate) fn submit(&mut self, now: Instant, Record::Life { lsn, awaited, bytes }: Record) {
+    pub(crate) fn submit(&mut self, now: Instant, Record::Identity { lsn, awaited, bytes }: Record) {
         let replaced = self.next.take().and_then(|(_, awaited)| awaited);
         self.next = Some((bytes, awaited.then_some(lsn).or(replaced)));
         self.dispatch(now);
@@ -106,7 +106,7 @@ impl Writer {
         let Some(InFlight { bytes, awaited, .. }) = self.in_flight.take() else { return Ok(None) };
         let was_full = self.retry_at.take().is_some();
         match result {
-            Err(Failure::LifeWrite { path, source })
+            Err(Failure::IdentityWrite { path, source })
                 if matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
                 if !was_full {
@@ -117,7 +117,7 @@ impl Writer {
                 (self.next, self.retry_at) = (Some((bytes, newer.or(awaited))), Some(now + RETRY_PAUSE));
                 return Ok(None);
             }
-            Err(Failure::LifeWrite { path, source }) if awaited.is_none() => {
+            Err(Failure::IdentityWrite { path, source }) if awaited.is_none() => {
                 warn!(self.log, "cannot write the identity file; a restart will use older peer addresses";
                     "path" => %path.display(), "error" => %source);
             }
@@ -145,7 +145,7 @@ mod tests {
     const NOW: Instant = Instant::ZERO;
 
     fn record(lsn: u64, awaited: bool, text: &str) -> Record {
-        Record::Life { lsn: Lsn(lsn), awaited, bytes: text.into() }
+        Record::Identity { lsn: Lsn(lsn), awaited, bytes: text.into() }
     }
 
     /// A writer on a stalled disk, and a function that lets one write end and returns its contents.
@@ -159,7 +159,7 @@ mod tests {
                 b"large" => io::ErrorKind::StorageFull,
                 _ => return Ok(()),
             };
-            Err(Failure::LifeWrite { path: "life".into(), source: kind.into() })
+            Err(Failure::IdentityWrite { path: "life".into(), source: kind.into() })
         };
         let log = Logger::root(slog::Discard, slog::o!());
         let finish = move || written.recv().inspect(|_| woken.recv().unwrap()).unwrap();
