@@ -47,7 +47,7 @@ fn running(lua: &Lua) -> Result<mlua::AppDataRefMut<'_, Running>> {
 
 /// What a script may copy out of Lua at once. Its strings can be repeated, but should not take more than its memory.
 fn budget(limits: &Limits) -> Budget {
-    Budget::new(limits.result_bytes.min(2 * limits.script_bytes))
+    Budget::new(limits.result_bytes.min(limits.script_bytes))
 }
 
 /// Runs a command for the script. Returns the reply, and whether it is an error. An error without a reply means that the

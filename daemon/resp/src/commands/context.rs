@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use haystack_wire::database::Database;
-use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::client::{VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::data::parse_number;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
@@ -32,7 +32,8 @@ pub(crate) struct Context {
 impl Context {
     /// Checks the length of a value or an element.
     pub(crate) fn check_value(self, bytes: usize) -> Result<(), Reply> {
-        let fits = bytes <= self.value_limit && (bytes <= VALUE_LIMIT || self.has_large_values);
+        let fits = bytes <= self.value_limit
+            && (self.has_large_values || bytes <= value_limit_below_level_5(self.value_limit));
         if fits { Ok(()) } else { Err(value_too_long(bytes, self.value_limit)) }
     }
 
@@ -93,8 +94,9 @@ pub(crate) fn timeout(word: &[u8]) -> Result<Option<Duration>, Reply> {
 fn value_too_long(bytes: usize, limit: usize) -> Reply {
     if bytes <= limit {
         return Limit::ValueSize.error(format!(
-            "ERR string exceeds maximum allowed size ({bytes} > {VALUE_LIMIT} bytes). Longer ones need feature level 5: \
-             upgrade all daemons, then run `haystackctl upgrade finalize`"
+            "ERR string exceeds maximum allowed size ({bytes} > {} bytes). Longer ones need feature level 5: \
+             upgrade all daemons, then run `haystackctl upgrade finalize`",
+            value_limit_below_level_5(limit)
         ));
     }
     let setting = if bytes <= LARGE_VALUE_LIMIT {

@@ -21,7 +21,13 @@ impl Limits {
     /// The bytes of all writes to one view, including those that later ones replace. This bounds the view's memory, and
     /// the time of repeated appends.
     pub const fn written_bytes(&self) -> usize {
-        if self.is_bulk { 3 * self.commit_bytes } else { WRITTEN_BYTES_MAX }
+        if !self.is_bulk {
+            return WRITTEN_BYTES_MAX;
+        }
+        // A write takes about 100 bytes beyond its data. The memory of scripts shows how much the node can spare for that.
+        let overhead =
+            if self.script_bytes < 2 * self.commit_bytes { self.script_bytes } else { 2 * self.commit_bytes };
+        self.commit_bytes + overhead
     }
 
     /// How often rows may be read or written in one view. This bounds the time of an evaluation.

@@ -31,6 +31,8 @@ pub(super) struct Removal {
     /// Their ranks after the draft's earlier cuts.
     pub(super) ranks: Range<u64>,
     cut: Cut,
+    /// The read that would have completed a sorted set's names just before the cut.
+    unread_names: Option<Select>,
 }
 
 impl Removal {
@@ -78,6 +80,8 @@ impl Draft {
         // An interpreter is not trusted.
         let end = removal.ranks.end.min(self.stored.index(Index::Order).len);
         removal.ranks = removal.ranks.start.min(end)..end;
+        let all_names = Select::Range { index: Index::Names, from: End::Front, skip: 0, count: u64::MAX };
+        removal.unread_names = self.stored.rest_of(&all_names);
         let work = self.facts();
         if self.stored.kind == Type::SortedSet {
             // A stored name changes only after it was read, or was implied by a row that was read.
@@ -117,10 +121,8 @@ impl Draft {
         };
         match select {
             // The removed names are scattered, so only a read of all names gives the ranks of the others.
-            Select::Range { index: index @ Index::Names, .. }
-            | Select::Rank { index: index @ Index::Names, .. } => {
-                let count = self.stored.index(index).len + cut_rows;
-                vec![Select::Range { index, from: End::Front, skip: 0, count }]
+            Select::Range { index: Index::Names, .. } | Select::Rank { index: Index::Names, .. } => {
+                self.cuts.first().and_then(|first| first.unread_names.clone()).into_iter().collect()
             }
             Select::Range { index, from, skip, count } => parts(from, skip, count)
                 .map(|(skip, count)| Select::Range { index, from, skip, count })
@@ -155,17 +157,13 @@ impl Collection<'_> {
             return Ok(None);
         }
         let ends = [ranks.start, ranks.end - 1];
-        match ends.map(|rank| stored.range(&(rank..rank + 1))) {
-            [Some([(_, first)]), Some([(_, last)])] => Ok(Some(Removal {
-                ranks,
-                cut: Cut { first: first.subkey.clone(), last: last.subkey.clone() },
-            })),
-            _ => {
-                Err(self.interrupt(ends.map(|skip| {
-                    (Select::Range { index: Index::Order, from: End::Front, skip, count: 1 }, 0)
-                })))
-            }
+        let known = ends.map(|rank| Some(stored.range(&(rank..rank + 1))?.first()?.1.subkey.clone()));
+        if let [Some(first), Some(last)] = known {
+            return Ok(Some(Removal { ranks, cut: Cut { first, last }, unread_names: None }));
         }
+        let unknown = ends.into_iter().zip(known).filter(|(_, subkey)| subkey.is_none());
+        let row = |(skip, _)| (Select::Range { index: Index::Order, from: End::Front, skip, count: 1 }, 0);
+        Err(self.interrupt(unknown.map(row)))
     }
 
     /// Asks for the rows that [`Self::cut`] needs, so that those of two cuts are read together.

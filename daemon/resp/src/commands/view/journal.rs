@@ -68,6 +68,10 @@ impl View {
         if self.limits.is_bulk && self.misses.needs.len() > GUESSED_KEYS_MAX {
             (self.journal, self.outbox.publications, self.misses.has_interrupted) = (None, Vec::new(), true);
         }
+        // An exhausted view is never committed, so its many writes need not travel.
+        if self.is_exhausted() {
+            (self.journal, self.outbox.publications) = (None, Vec::new());
+        }
         Effects {
             writes: self.journal.replace(Vec::new()).unwrap_or_default(),
             misses: std::mem::take(&mut self.misses),
