@@ -106,6 +106,19 @@ impl Daemons {
         if serves { Ok(()) } else { Err("the cluster did not start; see its log above".to_owned()) }
     }
 
+    /// Kills the daemons, and starts each again as the last arguments of another command.
+    pub(crate) fn restart_wrapped(
+        &mut self,
+        wrappers: impl Iterator<Item = Vec<String>>,
+        over: &AtomicBool,
+    ) -> Result<(), String> {
+        self.cluster.kill_all();
+        for (name, wrapper) in self.names.iter().zip(wrappers) {
+            self.cluster.wrap(name, &wrapper.iter().map(String::as_str).collect::<Vec<_>>());
+        }
+        self.start(over)
+    }
+
     /// Fails if a daemon has exited by itself.
     pub(crate) fn check(&mut self) -> Result<(), String> {
         let exited = self.cluster.running().into_iter().find(|name| self.cluster.has_exited(name));

@@ -1,5 +1,6 @@
 //! `haystack-bench`: closed-loop benchmarks of a cluster, with baselines from the same run.
 
+mod backlog;
 mod chart;
 mod collection;
 mod daemons;
@@ -47,6 +48,8 @@ enum Command {
     Redis(redis_port::Options),
     /// Compare the Redis port with Valkey or Redis in three zones, with a set round trip and sync time; needs root
     Zones(zones::Options),
+    /// Measure BullMQ's drain, large values and requests at the limits, and their cost to other clients; needs Valkey or Redis
+    Backlog(backlog::Options),
     /// Compare resident memory with Valkey or Redis, which must be installed
     Memory(memory::Options),
     /// Measure throughput by cluster size, with an equal CPU quota per daemon; needs the right to create cgroups
@@ -155,6 +158,7 @@ fn main() -> ExitCode {
         Command::Load(options) => load(&options),
         Command::Redis(options) => redis_port::run(&options),
         Command::Zones(options) => zones::run(&options).map_err(|error| error.to_string()),
+        Command::Backlog(options) => backlog::run(&options),
         Command::Memory(options) => memory::run(&options),
         Command::ScaleOut(options) => scale_out::run(&options),
         Command::Path(options) => path::run(&path::Path {

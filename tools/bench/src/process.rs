@@ -90,6 +90,19 @@ pub(crate) fn memory(process: u32, field: &str) -> Result<f64, String> {
     Ok(kib * 1024.0 / 1e6)
 }
 
+/// The resident memory of a process and its children, in MB. A process that has exited has none.
+pub(crate) fn family_resident(process: u32) -> f64 {
+    let tasks = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let children: String =
+        tasks.flat_map(|task| std::fs::read_to_string(task.path().join("children"))).collect();
+    children
+        .split_whitespace()
+        .flat_map(str::parse)
+        .chain([process])
+        .flat_map(|pid| memory(pid, "VmRSS:"))
+        .sum()
+}
+
 /// The CPU time of all threads of a process.
 ///
 /// # Errors
@@ -118,6 +131,11 @@ pub(crate) fn thread_times(process: u32) -> Result<Vec<(PathBuf, Duration)>, Str
 pub(crate) fn run_queue_time() -> Duration {
     let fields = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     Duration::from_nanos(fields.split(' ').nth(1).and_then(|nanos| nanos.parse().ok()).unwrap_or_default())
+}
+
+#[expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
+pub(crate) fn now() -> Instant {
+    Instant::now()
 }
 
 #[expect(clippy::disallowed_methods, reason = "what happens meanwhile is what is measured")]
