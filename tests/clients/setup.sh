@@ -2,7 +2,7 @@
 # Installs the client libraries and linters under target/, and puts them on the search paths. Source it in the repository's root.
 
 .ci/debian-packages openssl php-cli php-redis prometheus-redis-exporter python3-venv redis-tools ruby ruby-redis ruby-sidekiq
-.ci/debian-packages iproute2 nftables util-linux
+.ci/debian-packages iproute2 nftables php-illuminate-{events,queue,redis} util-linux
 command -v npm >/dev/null || .ci/debian-packages nodejs npm
 export HAYSTACK_TARGET
 HAYSTACK_TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")

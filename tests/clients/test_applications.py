@@ -73,6 +73,10 @@ def test_bullmq(urls):
     run("node", APPS / "bullmq_test.js", *urls)
 
 
+def test_laravel(urls):
+    run("php", APPS / "laravel_test.php", *(url.rpartition(":")[2] for url in urls[:2]), 10)
+
+
 def test_socket_io(urls):
     run("node", APPS / "socket_io_test.js", *urls[:2])
 

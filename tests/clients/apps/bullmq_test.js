@@ -80,7 +80,7 @@ test("a job whose result is refused does not complete without it", async (t) => 
   const job = await queue.add("job", {});
   const worker = work(null);
   const active = await worker.getNextJob("token");
-  await assert.rejects(active.moveToCompleted("x".repeat(1_100_000), "token"), /value_limit/);
+  await assert.rejects(active.moveToCompleted("x".repeat(17 << 20), "token"), /value_limit/);
   assert.equal(await job.getState(), "active");
   await active.moveToFailed(new Error("too large"), "token");
   assert.equal(await job.getState(), "failed");

@@ -1,6 +1,7 @@
 //! The Redis port of real daemons: against a real Redis server, with a stock client, through faults and with bad input.
 
 mod availability;
+mod backlogs;
 mod bad_input;
 mod batching;
 mod blocking;

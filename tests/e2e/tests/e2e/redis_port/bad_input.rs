@@ -71,17 +71,15 @@ fn malformed_requests_get_one_error_and_end_their_connection() {
 
 #[test]
 fn oversized_requests_and_line_breaks_get_one_error_and_keep_their_connection() {
-    let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(9 << 20), "x\r\n+OK\r\n");
-    let many: Vec<String> = (0..70_000).map(|number| number.to_string()).collect();
+    let (mib, huge, injected) = ("x".repeat(1 << 20), "x".repeat(137 << 20), "x\r\n+OK\r\n");
+    let many: Vec<String> = (0..2_100_000).map(|number| number.to_string()).collect();
     let many: Vec<&str> = ["DEL"].into_iter().chain(many.iter().map(String::as_str)).collect();
-    let cases: [(&[&str], &str); 22] = [
+    let cases: [(&[&str], &str); 20] = [
         (&["SET", "k", &huge], "too large"),
-        (&["SET", "k", &huge[..2 << 20]], "value_limit"),
+        (&["SET", "k", &huge[..17 << 20]], "value_limit"),
         (&["SETRANGE", "k", "536870911", "x"], "value_limit"),
         (&["GET", &mib], "key"),
         (&many, "too large"),
-        (&many[..40_000], "32000"),
-        (&["MSET", "{k}1", &mib, "{k}2", &mib, "{k}3", &mib, "{k}4", &mib], "the maximum is"),
         (&["KEYS", &mib], "pattern is longer"),
         (&["CONFIG", "GET", &mib], "patterns are longer"),
         (&["INCRBYFLOAT", "k", "1e4000"], "not a valid float"),
@@ -157,9 +155,14 @@ fn a_low_limit_on_open_files_lowers_the_limit_on_connections() {
     );
 }
 
+fn restrict_scripts(cluster: &mut Cluster) {
+    // A daemon gives its scripts memory in proportion to its own.
+    cluster.add_flags("n1", &["--resp-script-timeout", "200ms", "--memory-limit", "128MiB"]);
+}
+
 #[test]
 fn a_script_that_exceeds_a_limit_has_no_effect() {
-    let (time, memory) = ("ran for more than 100 ms", "more than 32 MiB");
+    let (time, memory) = ("ran for more than 200 ms", "MiB of memory");
     // Some scripts approach two limits, and the host's speed decides which they hit first.
     let either = "the script had no effect";
     let cases = [
@@ -176,37 +179,31 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
         ("local t = {} for i = 1, 100 do t = {t, t} end return t", either),
         ("local s = ('x'):rep(1e3):rep(1e3) while true do redis.call('set', KEYS[1], s) end", "ERR"),
     ];
-    survives(
-        |_| {},
-        |store| {
-            let mut redis = store.raw(0);
-            for (script, expected) in cases {
-                let script = format!("redis.call('set', KEYS[1], 1) {script}");
-                assert_error(&redis.ask(&["EVAL", &script, "1", "k"]), expected);
-                assert_eq!(
-                    redis.ask(&["EVAL", "return redis.call('exists', KEYS[1])", "1", "k"]),
-                    ":0",
-                    "{script}"
-                );
-            }
-        },
-    );
+    survives(restrict_scripts, |store| {
+        let mut redis = store.raw(0);
+        for (script, expected) in cases {
+            let script = format!("redis.call('set', KEYS[1], 1) {script}");
+            assert_error(&redis.ask(&["EVAL", &script, "1", "k"]), expected);
+            assert_eq!(
+                redis.ask(&["EVAL", "return redis.call('exists', KEYS[1])", "1", "k"]),
+                ":0",
+                "{script}"
+            );
+        }
+    });
 }
 
 #[test]
 fn looping_script_in_a_pipeline_fails_alone() {
-    survives(
-        |_| {},
-        |store| {
-            let mut redis = store.raw(0);
-            let good = encode(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]).repeat(20);
-            let looping = encode(&["EVAL", "redis.call('incr', KEYS[1]) while true do end", "1", "k"]);
-            redis.send(&[&good[..], &looping, &good].concat());
-            let mut replies: Vec<String> = (0..41).map(|_| redis.next().unwrap().line).collect();
-            assert_error(&replies.remove(20), "ran for more than 100 ms");
-            assert_eq!(replies, (1..=40).map(|count| format!(":{count}")).collect::<Vec<_>>());
-        },
-    );
+    survives(restrict_scripts, |store| {
+        let mut redis = store.raw(0);
+        let good = encode(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]).repeat(20);
+        let looping = encode(&["EVAL", "redis.call('incr', KEYS[1]) while true do end", "1", "k"]);
+        redis.send(&[&good[..], &looping, &good].concat());
+        let mut replies: Vec<String> = (0..41).map(|_| redis.next().unwrap().line).collect();
+        assert_error(&replies.remove(20), "ran for more than 200 ms");
+        assert_eq!(replies, (1..=40).map(|count| format!(":{count}")).collect::<Vec<_>>());
+    });
 }
 
 #[test]

@@ -192,15 +192,15 @@ fn long_times_to_live_survive_restarts_dumps_and_backups() {
 fn an_oversized_value_gets_advice_that_works() {
     let (mut cluster, connect) = start(1, "--durable=true");
     let set = |bytes| connect().ask(&["SET", "k", &"x".repeat(bytes)]);
-    assert!(set(1536 << 10).ends_with("restart them; it can be up to 1536KiB"));
-    assert!(set((1536 << 10) + 1).contains("split it across keys. No setting allows this size"));
+    assert!(set(17 << 20).ends_with("restart them; it can be up to 64MiB"));
+    assert!(set((64 << 20) + 1).contains("split it across keys. No setting allows this size"));
     let config = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&config, "value_limit = \"1536KiB\"").unwrap();
+    std::fs::write(&config, "value_limit = \"17MiB\"").unwrap();
     cluster.kill_all();
     cluster.add_flags("n1", &["--config", config.path().to_str().unwrap()]);
     cluster.start_all();
-    assert_eq!(set(1536 << 10), "+OK");
-    assert_eq!(connect().call(&["GETDEL", "k"]).body.len(), 1536 << 10);
+    assert_eq!(set(17 << 20), "+OK");
+    assert_eq!(connect().call(&["GETDEL", "k"]).body.len(), 17 << 20);
 }
 
 #[test]

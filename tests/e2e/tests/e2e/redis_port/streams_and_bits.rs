@@ -33,14 +33,15 @@ fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
 }
 
 #[test]
-fn approximate_trim_makes_progress_on_entries_that_are_too_large_to_read_together() {
+fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
     let store = Store::start(PATIENT);
     let (mut redis, value) = (store.raw(0), "x".repeat(1_000_000));
     redis.send(&encode(&["XADD", "s", "1-*", "f", &value]).repeat(18));
     (0..18).for_each(|seq| assert_eq!(redis.next().unwrap().body, format!("1-{seq}")));
     transaction(&mut redis, (0..400).map(|_| "XADD s * f v".to_owned()));
-    assert_eq!(redis.ask(&["XTRIM", "s", "MAXLEN", "~", "300"]), ":2");
-    assert_eq!(redis.ask(&["XTRIM", "s", "MAXLEN", "10"]), ":406");
+    assert_eq!(redis.ask(&["XTRIM", "s", "MAXLEN", "~", "300"]), ":100");
+    assert_eq!(redis.ask(&["XTRIM", "s", "MAXLEN", "10"]), ":308");
+    let value = value.repeat(9);
     assert!(
         redis.ask(&["XADD", "s", "*", &value, &value, &value, &value]).contains("split it across entries")
     );
@@ -48,13 +49,13 @@ fn approximate_trim_makes_progress_on_entries_that_are_too_large_to_read_togethe
 }
 
 #[test]
-fn transaction_can_set_many_bits_of_the_longest_string_but_not_count_them_without_bound() {
+fn transaction_can_set_many_bits_of_a_long_string_but_not_count_them_without_bound() {
     let store = Store::start(PATIENT);
     let mut redis = store.raw(0);
-    assert!(redis.ask(&["SETBIT", "b", "8388608", "1"]).contains("value_limit"));
+    assert!(redis.ask(&["SETBIT", "b", "134217728", "1"]).contains("value_limit"));
     assert!(
         redis
-            .ask(&["BITFIELD", "b", "SET", "u8", "0", "1", "SET", "u8", "8388601", "1"])
+            .ask(&["BITFIELD", "b", "SET", "u8", "0", "1", "SET", "u8", "134217721", "1"])
             .contains("value_limit")
     );
     assert_eq!(redis.ask(&["EXISTS", "b"]), ":0");
@@ -62,5 +63,5 @@ fn transaction_can_set_many_bits_of_the_longest_string_but_not_count_them_withou
     transaction(&mut redis, (0..1000).map(|bit| format!("SETBIT b {} 1", bit * 8000)));
     assert_eq!(redis.ask(&["EVAL", "for i = 1, 1000 do redis.call('setbit', 'b', i, 1) end", "0"]), "$-1");
     assert_eq!(redis.ask(&["BITCOUNT", "b"]), ":2001");
-    assert!(transaction(&mut redis, (0..1000).map(|_| "BITCOUNT b".to_owned())).contains("too much data"));
+    assert!(transaction(&mut redis, (0..10_000).map(|_| "BITCOUNT b".to_owned())).contains("too much data"));
 }

@@ -19,7 +19,7 @@ fn check_refused(redis: &mut Raw, commands: &str, error: &str) {
 }
 
 /// Runs a command for elements that are numbered from 0, in parts. `#` in `element` stands for the number.
-fn load(redis: &mut Raw, command: &str, element: &str, count: usize) {
+pub(super) fn load(redis: &mut Raw, command: &str, element: &str, count: usize) {
     let elements: Vec<String> = (0..count).map(|n| element.replace('#', &n.to_string())).collect();
     for part in elements.chunks(5000) {
         let reply = run(redis, &format!("{command} {}", part.join(" "))).line;
@@ -28,26 +28,23 @@ fn load(redis: &mut Raw, command: &str, element: &str, count: usize) {
 }
 
 #[test]
-fn huge_ranges_trims_and_counts_are_refused_without_effect() {
+fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
     let (_cluster, connect) = start(4, "--durable=false");
     let redis = &mut connect();
     load(redis, "RPUSH l", "#", 210_000);
     load(redis, "ZADD z", "# #", 70_000);
     check(redis, "SET kept 1; SADD s a; EXPIRE l 9000; WATCH l z s kept", "+OK");
-    let reads =
-        "LRANGE l 0 -1; LPOP l 300000; SORT l; ZUNIONSTORE kept 3 z z z; SRANDMEMBER s -9223372036854775807";
-    check_refused(redis, reads, "the maximum is 200000");
-    let writes = "LTRIM l 0 100000; RPOP l 70000; ZPOPMIN z 40000; ZREMRANGEBYSCORE z 0 35000; ZRANGESTORE kept z 0 -1; \
-                  COPY l kept REPLACE; RENAME z kept";
-    check_refused(redis, writes, "too many elements");
+    let (union, sample) = (format!("ZUNIONSTORE kept 30 {}", each(30, "z")), "SRANDMEMBER s -2000001");
+    let reads = format!("{union}; {sample}; SRANDMEMBER s -9223372036854775807");
+    check_refused(redis, &reads, "the maximum is 2000000");
     // Applications drain a key by reading and deleting it. The deletion must not apply without the read.
     for commands in [
-        "MULTI; LRANGE l 0 -1; DEL l; EXEC",
-        "MULTI; LRANGE l 0 -1; LLEN l; EXEC",
-        "MULTI; DEL kept; ZRANGESTORE kept z 0 -1; EXEC",
-        "MULTI; SRANDMEMBER s -300000; EVAL redis.call('del','s') 0; EXEC",
-        "EVAL redis.pcall('lrange','l',0,-1)redis.call('del','l') 0",
-        "SET other 1; EVAL redis.call('del','kept')redis.call('rename','z','kept') 0",
+        &format!("MULTI; {sample}; DEL l; EXEC"),
+        &format!("MULTI; {sample}; LLEN l; EXEC"),
+        &format!("MULTI; DEL kept; {union}; EXEC"),
+        &format!("MULTI; {sample}; EVAL redis.call('del','s') 0; EXEC"),
+        "EVAL redis.pcall('srandmember','s',-2000001)redis.call('del','l') 0",
+        "SET other 1; EVAL redis.call('del','kept')redis.call('srandmember','s',-2000001) 0",
     ] {
         let reply = run(&mut connect(), commands).line;
         assert!(
@@ -55,18 +52,15 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
             "{commands}: {reply}"
         );
     }
-    check(redis, "INCR {l}n; LRANGE l 0 -1; INCR {l}n; MGET {l}n other", "*2 $1 2 $1 1");
+    check(redis, &format!("INCR {{l}}n; {sample}; INCR {{l}}n; MGET {{l}}n other"), "*2 $1 2 $1 1");
     check(redis, "MULTI; LLEN l; ZCARD z; GET kept; EXEC", "*3 :210000 :70000 $1 1");
 
-    // A search may pass more elements than a command may read.
     check(redis, "LPOS l 209000", ":209000");
     check(redis, "LPOS l 7 RANK -1", ":7");
     check(redis, "MULTI; LREM l 0 205000; LREM l 1 205000; EXEC", "*2 :1 :0");
     check(redis, "EVAL return(redis.call('lpos','l',209000)) 0", ":208999");
-    // The searches of a transaction share one limit, and those of a pipeline do not.
     let searches = "LPOS l 209000; ".repeat(20);
-    let refusal = run(redis, &format!("MULTI; {searches}DEL l; EXEC")).line;
-    assert!(refusal.contains("too much data"), "{refusal}");
+    check(redis, &format!("MULTI; {searches}EXEC"), &format!("*20{}", " :208999".repeat(20)));
     check(redis, &format!("{searches}LPOS l 209000"), ":208999");
 
     check(redis, "LREM l -1 209990; LINSERT l AFTER 500 new; LPOS l new", ":501");
@@ -84,20 +78,21 @@ fn huge_ranges_trims_and_counts_are_refused_without_effect() {
 #[test]
 fn elements_may_be_as_large_as_values() {
     let (_cluster, connect) = start(1, "--durable=true");
-    let (redis, large) = (&mut connect(), "x".repeat(1 << 20));
+    let (redis, large) = (&mut connect(), "x".repeat(2 << 20));
+    let oversized = "x".repeat((16 << 20) + 1);
     for command in ["HSET h #", "RPUSH l", "SADD s", "ZADD z 1"].map(|it| it.replace('#', &large)) {
-        check_refused(redis, &format!("{command} {large}x"), "maximum allowed size");
+        check_refused(redis, &format!("{command} {oversized}"), "maximum allowed size");
         check(redis, &format!("{command} {large}"), ":1");
     }
     for command in ["HKEYS h", "HVALS h", "LRANGE l 0 0", "SMEMBERS s", "ZRANGE z 0 0"] {
-        check(redis, command, &format!("*1 $1048576 {large}"));
+        check(redis, command, &format!("*1 $2097152 {large}"));
     }
     check_refused(redis, "SRANDMEMBER s -100000; HRANDFIELD h -100000", "smaller count");
-    for len in 2..=20 {
+    for len in 2..=10 {
         assert_eq!(redis.ask(&["RPUSH", "l", &large]), format!(":{len}"));
     }
-    check_refused(redis, "LRANGE l 0 -1; LPOP l 19", "too much data");
-    check(redis, "LPUSH l a; LREM l 1 a; LLEN l", ":20");
+    assert_eq!(run(redis, "LRANGE l 0 -1").items.len(), 10);
+    check(redis, "LPUSH l a; LREM l 1 a; LLEN l", ":10");
     check(redis, "LTRIM l 0 1; LLEN l", ":2");
 }
 
@@ -214,13 +209,13 @@ fn no_transaction_causes_quadratic_work() {
     load(redis, "RPUSH l", "x", 30_000);
     check(redis, "LPUSH l a; RPUSH l b", ":30002");
     let reorder = |prefix| format!("SADD s {}; SRANDMEMBER s;", each(60_000, &format!("{prefix}#")));
-    for commands in [
-        format!("EXISTS {}; {}", each(2000, "#"), each(2000, "DBSIZE;")),
-        format!("{} {} DEL s;", reorder('a'), reorder('b')),
-        each(2, &format!("COPY l {} REPLACE;", "k".repeat(65_000))),
+    for (commands, expected) in [
+        (format!("EXISTS {}; {}", each(2000, "#"), each(2000, "DBSIZE;")), "*2001"),
+        (format!("{} {} DEL s;", reorder('a'), reorder('b')), "*5"),
+        (each(50, &format!("COPY l {} REPLACE;", "k".repeat(65_000))), "too much data"),
     ] {
         let reply = exec(redis, commands).line;
-        assert!(reply.contains("too much data"), "{reply}");
+        assert!(reply.contains(expected), "{reply}");
     }
 
     let replies = exec(redis, format!("LREM l 0 x; {}", each(20_000, "LRANGE l 0 1;")));

@@ -101,7 +101,7 @@ fn rights_apply_to_every_discovered_and_listed_key() {
 
 #[test]
 fn wrong_guesses_have_no_effect() {
-    on_both_layouts(&[], |store| {
+    on_both_layouts(&["--resp-script-timeout", "200ms"], |store| {
         let mut redis = store.raw(0);
         assert_eq!(redis.ask(&["SET", "flag", "1"]), "+OK");
         for number in 1..=20 {
