@@ -86,8 +86,9 @@ impl Resolver {
     }
 
     pub(super) fn poll_timeout(&self, replica: &Replica) -> Option<Instant> {
-        let has_work =
-            replica.store()?.locks().count() > 0 || !self.deliveries.is_empty() || !self.overdue.is_empty();
+        let has_work = replica.store()?.has_recoverable_locks()
+            || !self.deliveries.is_empty()
+            || !self.overdue.is_empty();
         (has_work && replica.is_settled()).then_some(self.next)
     }
 

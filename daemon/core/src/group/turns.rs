@@ -110,7 +110,8 @@ impl Turns {
             .and_then(|turn| self.ranks.get(&WriterId::Turn(turn)))
             .or_else(|| self.ranks.get(&writer.id));
         let rank = known.copied().unwrap_or((received, self.next_serial));
-        writer.keys.iter().any(|key| self.claims.blocks(key, rank) && !writer.has_locked(store, key))
+        !writer.ignores_claims()
+            && writer.keys.iter().any(|key| self.claims.blocks(key, rank) && !writer.has_locked(store, key))
     }
 
     /// Adds a place unless the queue is full. A blocked request may fill only half of the queue, so that the waiters

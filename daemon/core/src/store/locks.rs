@@ -41,8 +41,9 @@ impl Locks<'_> {
     /// releases its locks instead, unless it has left some without parts.
     pub fn overdue_transactions(self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
+        let staged: BTreeSet<_> = LargeCommits(self.0).staged().collect();
         for row in self.0.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
-            if let Some(id) = holder(&row).filter(|id| !LargeCommits(self.0).has_parts(*id)) {
+            if let Some(id) = holder(&row).filter(|id| !staged.contains(id)) {
                 overdue.entry(id).or_default().push(row.share_key());
             }
         }

@@ -76,6 +76,12 @@ impl Store {
         self.keys.large_commits()
     }
 
+    /// Whether a lock may need recovery. Scanning those of large commits is futile while parts still release them.
+    pub(crate) fn has_recoverable_locks(&self) -> bool {
+        let count = self.locks().count();
+        count > 0 && (count > self.keys.locker.large() || self.large_commits().is_empty())
+    }
+
     /// Reads collections.
     pub const fn collections(&self) -> Collections<'_> {
         self.keys.collections()

@@ -52,10 +52,10 @@ pub(super) struct Run {
 #[derive(Debug, Default)]
 struct Attempt {
     id: Option<TransactionId>,
-    /// Empty before the attempt begins.
+    /// In the order of slots. Empty before the attempt begins.
     shares: Vec<Staging>,
-    /// The shares with unsent parts, which take turns.
-    unsent: VecDeque<usize>,
+    /// The position of the share that is being staged.
+    current: usize,
     /// The `Open` or the `Stage` calls in flight.
     steps: Vec<Key>,
     has_staged: bool,
@@ -141,8 +141,8 @@ impl Run {
             staging.growth += growth;
             staging.parts.push_back(at);
         }
-        self.attempt.unsent = (0..shares.len()).collect();
         self.attempt.shares = shares.into_values().collect();
+        self.attempt.shares.sort_by_key(|staging| staging.share.slots.first);
         let slots = self.attempt.shares.iter().map(|staging| staging.share.slots).collect();
         Ok(self.home_step(Some(key), &LargeCall::Open { home: slot_of(&self.home_key), slots }))
     }
@@ -150,10 +150,10 @@ impl Run {
     /// The next `Stage`, if the window has room. The first travels alone, so that a commit that must wait for a lock
     /// usually holds none.
     fn next_stage(&mut self, key: Key) -> Option<LargeStep> {
-        let Attempt { id, shares, unsent, steps, has_staged, .. } = &mut self.attempt;
+        let Attempt { id, shares, current, steps, has_staged, .. } = &mut self.attempt;
         let id = id.filter(|_| steps.len() < if *has_staged { WINDOW } else { 1 })?;
-        let share = unsent.pop_front()?;
-        let (staging, mut size, mut parts) = (&mut shares[share], PartSize { work: 0, bytes: 0 }, Vec::new());
+        let staging = shares.get_mut(*current).filter(|staging| !staging.parts.is_empty())?;
+        let (mut size, mut parts) = (PartSize { work: 0, bytes: 0 }, Vec::new());
         while let Some(next) = staging.parts.front().map(|at| &self.parts[*at])
             && (parts.is_empty() || self.limit.holds(size.plus(next.size)))
         {
@@ -161,11 +161,10 @@ impl Run {
             parts.push(next.part.clone());
             staging.parts.pop_front();
         }
-        unsent.extend((!staging.parts.is_empty()).then_some(share));
         let call = LargeCall::Stage { id, growth: staging.growth, is_draining: self.is_draining, parts };
         Some(LargeStep {
             parent: Some(key),
-            share: Some(share),
+            share: Some(*current),
             slots: staging.share.slots,
             command: call.to_command(),
         })
@@ -282,7 +281,11 @@ impl Client {
             _ => return self.stats.malformed += 1,
         }
         attempt.steps.retain(|step| *step != key);
-        let is_staged = attempt.steps.is_empty() && attempt.unsent.is_empty();
+        // Like any transaction, the commit locks one partition after another in the order of slots, which rules out deadlocks.
+        if attempt.steps.is_empty() && attempt.shares[attempt.current].parts.is_empty() {
+            attempt.current += 1;
+        }
+        let is_staged = attempt.current == attempt.shares.len();
         attempt.is_deciding = is_staged;
         self.take(key);
         let Some(op) = self.ops.get_mut(parent) else { return };

@@ -17,6 +17,7 @@ mod collections;
 mod counts;
 mod fairness;
 mod guards;
+mod large;
 mod options;
 mod waits;
 

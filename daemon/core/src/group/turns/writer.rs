@@ -7,6 +7,7 @@ use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::SessionId;
 use haystack_wire::message::client::BorrowedWrite;
 use haystack_wire::message::data::{Call, TransactionId};
+use haystack_wire::message::large::LargeCall;
 use smallvec::{SmallVec, smallvec};
 
 use crate::store::Store;
@@ -18,6 +19,8 @@ pub(super) enum WriterId {
     Prepare(TransactionId),
     /// A plain write or an `Execute`, with its sequence number.
     Write(SessionId, u64),
+    /// A large commit's `Stage`, with the number of its first part.
+    Stage(SessionId, u32),
 }
 
 /// A request, with the keys of this partition that it needs.
@@ -28,11 +31,14 @@ pub(in crate::group) struct Writer {
 }
 
 impl Writer {
-    /// Decodes a plain write, an `Execute` or a `Prepare`. Other commands never wait.
+    /// Decodes a plain write, an `Execute`, a `Prepare` or a `Stage`. Other commands never wait.
     pub(in crate::group) fn of(command: &Bytes) -> Option<Self> {
         if let Some(write) = BorrowedWrite::of(command) {
             let keys = smallvec![command.slice_ref(write.change.key())];
             return Some(Self { id: WriterId::Write(write.session, write.seq), keys });
+        }
+        if LargeCall::is_stage(command) {
+            return Self::of_stage(command);
         }
         match decode_whole(command, "call").ok()? {
             Call::Prepare { id, keys, .. } => Some(Self {
@@ -55,13 +61,36 @@ impl Writer {
         }
     }
 
+    #[cold]
+    fn of_stage(command: &Bytes) -> Option<Self> {
+        let LargeCall::Stage { id, parts, .. } = LargeCall::of(command)? else { return None };
+        let pieces = parts.iter().flat_map(|part| &part.pieces).filter(|piece| piece.step.locks());
+        let keys: BTreeSet<&Bytes> = pieces.map(|piece| &piece.key).collect();
+        Some(Self {
+            id: WriterId::Stage(id.session, parts.first()?.number),
+            keys: keys.into_iter().cloned().collect(),
+        })
+    }
+
+    /// Whether the request takes unlocked keys whoever has claimed them. A `Stage` must, since the claim may be its own
+    /// client's turn.
+    pub(super) const fn ignores_claims(&self) -> bool {
+        matches!(self.id, WriterId::Stage(..))
+    }
+
     /// Copies the keys, so that a long wait does not keep a receive buffer alive.
     pub(super) fn detached(&self) -> Self {
         Self { id: self.id, keys: self.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect() }
     }
 
-    /// Whether this is a repeated `Prepare` whose transaction has already locked `key`.
+    /// Whether this is a repeated `Prepare`, or a `Stage`, whose transaction has already locked `key`.
     pub(super) fn has_locked(&self, store: &Store, key: &[u8]) -> bool {
-        matches!(self.id, WriterId::Prepare(id) if store.locks().lock_of(id, key).is_some())
+        match self.id {
+            WriterId::Prepare(id) => store.locks().lock_of(id, key).is_some(),
+            WriterId::Stage(commit, _) => {
+                store.large_commits().holder_of(key).is_some_and(|id| id.session == commit)
+            }
+            WriterId::Turn(_) | WriterId::Write(..) => false,
+        }
     }
 }

@@ -144,11 +144,16 @@ impl Admitter<'_> {
                 _ => {}
             }
         }
-        let obstacle = match self.keys.lock_against(id, parts) {
+        let ahead = match self.keys.foreign_lock(id, parts) {
+            Some(key) if let Some(holder) = self.keys.large_commits().holder_of(key) => Some(holder),
+            Some(key) => return Ok(Admitted::Wait(key.clone())),
             None => self.check_staging(id, growth, admission.growth, pending)?,
-            locked => locked,
         };
-        Ok(obstacle.map_or(Admitted::Append(admission), |reply| Admitted::Answer(reply.into())))
+        Ok(if ahead.is_some() {
+            Admitted::Answer(LargeReply::Locked(ahead).into())
+        } else {
+            Admitted::Append(admission)
+        })
     }
 
     fn check_step(&self, key: &[u8], step: &Step) -> Result<(), Refusal> {
@@ -168,15 +173,15 @@ impl Admitter<'_> {
         }
     }
 
-    /// Checks that there is memory for a commit's whole `growth`, and for staging `bytes` more. Returns a reply if the commit
-    /// must give way to another one.
+    /// Checks that there is memory for a commit's whole `growth`, and for staging `bytes` more. Returns the commit to which
+    /// this one must give way, if any.
     fn check_staging(
         &self,
         id: TransactionId,
         growth: u64,
         bytes: u64,
         pending: &Pending,
-    ) -> Result<Option<LargeReply>, Refusal> {
+    ) -> Result<Option<TransactionId>, Refusal> {
         let (rows, limits) = (&self.keys.rows, self.limits());
         let locks = if self.keys.locker.large() > 0 { rows.bytes_of_tables([Table::Locks]) } else { 0 };
         let staged = rows.bytes_of_tables([Table::Parts]) + locks;
@@ -189,7 +194,7 @@ impl Admitter<'_> {
         if (!fits || staged > CROWDED_BYTES)
             && let Some(lowest) = self.keys.large_commits().staged().next().filter(|lowest| *lowest < id)
         {
-            return Ok(Some(LargeReply::Locked(Some(lowest))));
+            return Ok(Some(lowest));
         }
         if !fits && staged > STAGED_BYTES_MIN && bytes > limits.overdraft {
             return Err(Refusal::Full);

@@ -1,5 +1,6 @@
 //! Tests and locks the keys of a large commit, and stores its parts.
 
+use bytes::Bytes;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::message::client::{Outcome, Refusal};
 use haystack_wire::message::data::{Observed, TransactionId};
@@ -27,11 +28,14 @@ impl Keyspace {
         })
     }
 
-    /// The reply to a `Stage` that must wait for another transaction's lock.
-    pub(in crate::store) fn lock_against(&self, id: TransactionId, parts: &[Part]) -> Option<LargeReply> {
-        let is_foreign = |key: &[u8]| self.locks().is_locked(key) && self.locks().lock_of(id, key).is_none();
-        let piece = locking(parts).find(|piece| is_foreign(&piece.key))?;
-        Some(LargeReply::Locked(self.large_commits().holder_of(&piece.key)))
+    /// The first key of the parts that another transaction has locked.
+    pub(in crate::store) fn foreign_lock<'p>(
+        &self,
+        id: TransactionId,
+        parts: &'p [Part],
+    ) -> Option<&'p Bytes> {
+        let mut keys = locking(parts).map(|piece| &piece.key);
+        keys.find(|key| self.locks().is_locked(key) && self.locks().lock_of(id, key).is_none())
     }
 
     fn is_as_expected(&self, Piece { key, expected, .. }: &Piece) -> bool {
@@ -53,8 +57,8 @@ impl Keyspace {
         if let Err(refusal) = self.owns_parts(parts) {
             return self.rows.refuse_slot(refusal);
         }
-        if let Some(reply) = self.lock_against(id, parts) {
-            return reply.into();
+        if let Some(key) = self.foreign_lock(id, parts) {
+            return LargeReply::Locked(self.large_commits().holder_of(key)).into();
         }
         self.prefetch_keys(locking(parts).map(|piece| &piece.key));
         // A key that the commit has locked was tested then, and no one else can have changed it.

@@ -250,3 +250,75 @@ impl Parts {
         self.push(entry, partial(edit, base, rows), false);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::message::rows::{Index, Type};
+
+    use super::*;
+
+    const TINY: PartSize = PartSize { work: 4, bytes: 64 };
+
+    fn edit(key: &'static str, base: Base, lens: &[usize]) -> Op {
+        let row = |(at, len): (usize, &usize)| RowState {
+            index: Index::Order,
+            subkey: vec![at as u8].into(),
+            value: Some(vec![0; *len].into()),
+        };
+        let rows = lens.iter().enumerate().map(row).collect();
+        let edit = Edit { kind: Type::List, base, metadata: Bytes::new(), expiry: Expiry::After(5), rows };
+        Op { key: key.into(), action: Action::Edit(Box::new(edit)) }
+    }
+
+    fn parts_of(then: Vec<Op>) -> Option<Vec<Part>> {
+        let commit = LargeCommit {
+            transaction: Transaction { then, ..Transaction::default() },
+            ..LargeCommit::default()
+        };
+        Some(plan(commit, TINY)?.0.into_iter().map(|planned| planned.part).collect())
+    }
+
+    #[test]
+    fn only_the_first_piece_of_an_edit_has_its_base_and_only_the_last_its_expiry() {
+        let parts = parts_of(vec![edit("k", Base::Empty, &[1, 1, 1, 1, 150, 1])]).unwrap();
+        let (mut edits, mut fragments) = (Vec::new(), Vec::new());
+        for Piece { step, is_last, .. } in parts.into_iter().flat_map(|part| part.pieces) {
+            match step {
+                Step::Change(Change::Edit(edit)) => {
+                    edits.push((edit.base, edit.rows.len(), edit.expiry, is_last))
+                }
+                Step::Fragment { len: 150, bytes, .. } if !is_last => fragments.push(bytes.len()),
+                other => panic!("{other:?}"),
+            }
+        }
+        let expected = [
+            (Base::Empty, 3, Expiry::Keep, false),
+            (Base::Own, 1, Expiry::Keep, false),
+            (Base::Own, 1, Expiry::After(5), true),
+        ];
+        assert_eq!((edits, fragments), (expected.into(), vec![64, 64, 22]));
+    }
+
+    #[test]
+    fn a_swap_empties_both_keys_before_it_fills_either() {
+        let swap = vec![edit("a", Base::Moved("b".into()), &[]), edit("b", Base::Moved("a".into()), &[])];
+        let moves =
+            parts_of(swap).unwrap().into_iter().filter_map(|Part { number, pieces }| match &pieces[..] {
+                [Piece { key, step: Step::Move(source), .. }] => {
+                    Some((number < FIRST_PLAIN_PART, source.len() == 1, key.len() == 1))
+                }
+                _ => None,
+            });
+        let (out, back) = ((true, true, false), (true, false, true));
+        assert_eq!(moves.collect::<Vec<_>>(), [out, out, back, back]);
+    }
+
+    #[test]
+    fn commits_without_the_required_form_have_no_plan() {
+        let op = |action| Op { key: "k".into(), action };
+        let unreplaced_source = edit("k", Base::Moved("other".into()), &[]);
+        for then in [vec![], vec![op(Action::Get)], vec![op(Action::Delete); 2], vec![unreplaced_source]] {
+            assert_eq!(parts_of(then), None);
+        }
+    }
+}

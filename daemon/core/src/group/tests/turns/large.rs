@@ -1,0 +1,39 @@
+//! The parts of large commits in the queue of writers.
+
+use haystack_wire::message::large::{Expected, FIRST_PLAIN_PART, LARGE_SEQ, LargeCall, Part, Piece, Step};
+
+use super::*;
+
+impl Leader {
+    fn stage(&mut self, names: &str) -> u64 {
+        let part = |(number, key)| Part {
+            number,
+            pieces: vec![Piece { key, expected: Expected::Any, step: Step::Keep, is_last: true }],
+        };
+        let parts = (FIRST_PLAIN_PART..).zip(keys(names)).map(part).collect();
+        let call = LargeCall::Stage { id: transaction_id(LARGE_SEQ), growth: 0, is_draining: false, parts };
+        let id = self.submit(call.to_command());
+        self.settle();
+        id
+    }
+}
+
+#[test]
+fn a_stage_gets_locked_keys_before_later_transactions() {
+    let mut leader = Leader::new();
+    assert!(leader.serves(&prepare(1, "a")));
+    let stage = leader.stage("ab");
+    let later = [leader.send(&prepare(2, "a")), leader.send(&prepare(3, "b"))];
+    assert!(leader.waits(stage));
+    leader.send(&finish(1, "a"));
+    assert!(leader.is_served(stage) && later.iter().all(|id| leader.waits(*id)));
+    assert!(keys("ab").all(|key| leader.store().large_commits().holder_of(&key).is_some()));
+}
+
+#[test]
+fn a_stage_does_not_wait_for_a_turn() {
+    let mut leader = Leader::new();
+    assert!(leader.serves(&take(1, "a")));
+    let stage = leader.stage("a");
+    assert!(leader.is_served(stage) && leader.store().locks().is_locked(b"a"));
+}
