@@ -89,7 +89,7 @@ impl Pool {
         stats.write().resize(gateways + 1, Stats::default());
         let (scripts, cursors, doubts, primaries, connections) = Default::default();
         let (clients, settings, baseline, node) = Default::default();
-        let commands = (0..gateways).map(|_| Arc::new(CommandStats::new())).collect();
+        let commands = (0..=gateways).map(|_| Arc::new(CommandStats::new())).collect();
         Self {
             gateways,
             budget: Budget::default(),
