@@ -2,7 +2,9 @@
 
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Action, Call, Transaction};
+use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
 use haystack_wire::message::turn::{CommitOptions, Envelope};
+use haystack_wire::slot::slot_of;
 
 use super::*;
 use crate::node::worker::load::tests::{GROUP, leader, operations};
@@ -58,6 +60,17 @@ fn forwards_and_receipts_need_all_rights_and_level_5() {
             let expected = (level < LEVEL_FORWARDING).then_some(Outcome::Refused(Refusal::Malformed));
             assert_eq!(send(&mut worker, now, Rights::ALL, &command), expected);
         }
+    }
+}
+
+#[test]
+fn large_commits_need_level_5() {
+    let open = LargeCall::Open { home: slot_of(b"k"), slots: Vec::new() }.to_command();
+    let (mut worker, now) = start();
+    for level in 1..=LEVEL_LARGE {
+        worker.mode.level = level;
+        let expected = (level < LEVEL_LARGE).then_some(Outcome::Refused(Refusal::Malformed));
+        assert_eq!(send(&mut worker, now, Rights::ALL, &open), expected);
     }
 }
 
