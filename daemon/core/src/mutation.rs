@@ -338,11 +338,11 @@ mutations! {
     }
 }
 
-/// A set of [`Mutation`]s, empty unless the feature `mutations` is on.
+/// A set of at most one [`Mutation`], empty unless the feature `mutations` is on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Mutations {
     #[cfg(feature = "mutations")]
-    bits: u128,
+    enabled: Option<Mutation>,
 }
 
 impl Mutations {
@@ -363,13 +363,13 @@ impl Mutations {
     /// Breaks one rule.
     #[cfg(feature = "mutations")]
     pub const fn only(mutation: Mutation) -> Self {
-        Self { bits: 1 << mutation as u8 }
+        Self { enabled: Some(mutation) }
     }
 
     /// Whether the rule is broken.
     #[cfg(feature = "mutations")]
     pub const fn contains(self, mutation: Mutation) -> bool {
-        self.bits & (1 << mutation as u8) != 0
+        matches!(self.enabled, Some(enabled) if enabled as u8 == mutation as u8)
     }
 }
 
