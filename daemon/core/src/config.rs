@@ -174,6 +174,8 @@ pub struct Config {
     pub limits: Limits,
     /// The records that a replica scans per millisecond to prepare a split. Each KiB that moves counts as another record.
     pub split_step: usize,
+    /// See [`store::Limits::slice_work`].
+    pub slice_work: u32,
     /// Idle time after which a client session may be expired.
     pub session_ttl: Duration,
     /// Bounds of the links.
@@ -250,6 +252,7 @@ impl Config {
             read_lease: Duration::ZERO,
             limits: Limits::default(),
             split_step: 1024,
+            slice_work: store::Limits::default().slice_work,
             session_ttl: Duration::from_secs(15 * 60),
             links: haystack_wire::link::Limits::default(),
             observe: false,
@@ -269,7 +272,12 @@ impl Config {
 
     /// The limits of a new replica. Memory is limited per node, not here.
     pub fn store_limits(&self) -> store::Limits {
-        store::Limits { value: self.value_limit, mutations: self.mutations, ..store::Limits::default() }
+        store::Limits {
+            value: self.value_limit,
+            slice_work: self.slice_work,
+            mutations: self.mutations,
+            ..store::Limits::default()
+        }
     }
 
     /// The bytes of log that each of `groups` replicas may keep for voters that are down. They share

@@ -17,6 +17,7 @@ pub use enabled::{FaultCounters, FaultRates};
 mod disabled {
     use bytes::Bytes;
     use haystack_wire::ids::NodeId;
+    use haystack_wire::message::client::RequestBody;
     use haystack_wire::rng::Rng;
 
     #[derive(Debug)]
@@ -44,6 +45,10 @@ mod disabled {
         }
 
         pub(crate) const fn forgets_reply(&mut self) -> bool {
+            false
+        }
+
+        pub(crate) const fn refuses(&mut self, _: &RequestBody) -> bool {
             false
         }
     }

@@ -51,7 +51,7 @@ pub enum Property {
     Bank,
     /// Transactions are strictly serializable.
     Cycle,
-    /// After healing no transaction keeps a key locked.
+    /// After healing no transaction keeps a key locked, and no large commit leaves parts or records.
     Unlocked,
     /// Listings are ordered and complete.
     Listing,
@@ -61,6 +61,8 @@ pub enum Property {
     Lock,
     /// A backup matches the cluster's state at one instant, and contains no partial transaction.
     Cut,
+    /// A large commit changes all of its keys, each as a whole, or none.
+    Atomic,
     /// Commands on collections reply as a plain model does.
     Model,
     /// Acknowledged jobs remain or are delivered, in order, and only redelivery repeats them.
@@ -113,6 +115,7 @@ impl fmt::Display for Property {
             Self::Watch => "WATCH",
             Self::Lock => "LOCK",
             Self::Cut => "CUT",
+            Self::Atomic => "ATOMIC",
             Self::Model => "MODEL",
             Self::Queue => "QUEUE",
             Self::Messages => "PUBSUB",

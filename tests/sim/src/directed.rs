@@ -10,7 +10,7 @@ mod script;
 use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
-use crate::lab::operations::{self, backups};
+use crate::lab::operations::{self, backups, large_commits};
 use crate::lab::redis::{batching, blocking, executors, progress, pubsub, scripts, watches, zones};
 use crate::lab::{copies, durable, forwarding, large, placement, splits};
 
@@ -98,6 +98,13 @@ impl Schedule {
         BackupIgnoresLockVersion => once(backups::a_backup_of_a_duplicate_lock),
         OverlayDroppedEarly => once(backups::a_backup_page_that_is_lost),
         OnePartitionRetried => once(backups::a_backup_source_that_dies),
+        CommitForgottenEarly => once(large_commits::kills_in_every_phase),
+        SplitDuringMove => once(large_commits::splits_in_every_phase),
+        PieceUnlocksEarly => once(large_commits::moves_in_every_phase),
+        BackupDuringCommit => once(large_commits::backups_in_every_phase),
+        StageUntested => once(large_commits::a_write_before_the_lock),
+        AbortedCommitDecided => once(large_commits::a_client_that_outsleeps_its_commit),
+        LatePartApplied => once(large_commits::a_stage_that_comes_late),
         MergeIgnoresWatchers => over_seeds(batching::batching_on_and_off),
         WaitIgnoresState => over_seeds(blocking::blocked_clients_under_changing_leaders),
         PopRepeated => over_seeds(blocking::pops_of_unknown_outcome),

@@ -80,8 +80,12 @@ pub(crate) trait Harness {
                     let check = LeaderCheck::replacing(&heartbeat, id(at)).filter(|_| urgent);
                     self.send(at, to, check.map_or(Message::Heartbeat(heartbeat), Message::Check));
                 }
-                Out::Applied { group, index, kind, chain, digest, body } => {
-                    self.host(at).1.applied(who, group, &Applied { index, kind, chain, digest, body })?;
+                Out::Applied { group, index, kind, chain, digest, body, large_locks } => {
+                    self.host(at).1.applied(
+                        who,
+                        group,
+                        &Applied { index, kind, chain, digest, body, large_locks },
+                    )?;
                 }
                 out => self.handle_output(who, at, out, sink)?,
             }

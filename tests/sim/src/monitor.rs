@@ -56,9 +56,9 @@ impl Monitor {
                 }
                 NodeEvent::Sent(message) => check_sent(world, at, &daemon.node, &message)?,
                 _ if self.is_disabled => {}
-                NodeEvent::Applied { group, index, kind, chain, digest, body } => {
+                NodeEvent::Applied { group, index, kind, chain, digest, body, large_locks } => {
                     world.trace.mix(chain ^ index.0);
-                    let entry = Applied { index, kind, chain, digest, body };
+                    let entry = Applied { index, kind, chain, digest, body, large_locks };
                     world.record.references.applied(who, group, &entry)?;
                     if group == GroupId::DIRECTORY {
                         check_directory(world, injector, who)?;

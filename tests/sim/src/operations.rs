@@ -1,5 +1,5 @@
-//! Workloads and checkers for expiry, counters, transactions, prefixes, watches, named locks and backups
-//! (docs/internals/testing.md#operations).
+//! Workloads and checkers for expiry, counters, transactions, prefixes, watches, named locks, backups and large
+//! commits (docs/internals/testing.md#operations).
 
 pub(crate) mod appends;
 pub(crate) mod backups;
@@ -8,6 +8,7 @@ pub(crate) mod calls;
 pub(crate) mod counters;
 pub(crate) mod expiry;
 pub(crate) mod io;
+pub(crate) mod large;
 pub(crate) mod listings;
 mod locks;
 mod mixed;
@@ -61,6 +62,7 @@ impl Observed {
         counters::check(&of(Workload::Counters))?;
         bank::check(&of(Workload::Bank))?;
         backups::check(&self.backups, &references.commits)?;
+        large::check(&self.calls, &references.commits)?;
         appends::check(&of(Workload::Appends))?;
         expiry::check(&of(Workload::Expiry), &clocks)?;
         listings::check(&of(Workload::Listings), &self.listings)?;
@@ -123,6 +125,7 @@ pub(crate) fn spawn_workloads(user: &mut User, mix: Mix, host: usize, is_first: 
             Workload::Appends => user.spawn(false, appends::work),
             Workload::Locks => user.spawn(false, locks::work),
             Workload::Backups => user.spawn(false, backups::work),
+            Workload::Large => user.spawn(false, large::work),
             Workload::Mixed => user.spawn(false, mixed::work),
             Workload::Watches => {
                 user.spawn(true, |io| watches::work(io, host));

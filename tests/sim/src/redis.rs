@@ -1,5 +1,6 @@
 //! Redis gateways on the clients' hosts, with their workloads and checkers (docs/internals/testing.md#redis-gateways).
 
+mod bulk;
 pub(crate) mod connection;
 mod dependencies;
 mod driver;

@@ -84,6 +84,8 @@ pub(crate) fn count_all(sim: &mut Cluster, searches: SearchCounts) {
                 ("recovered_commits", rare.recovered_commits),
                 ("recovered_aborts", rare.recovered_aborts),
                 ("decisions_delivered", rare.decisions_delivered),
+                ("large_commits", rare.large_commits),
+                ("large_aborts", rare.large_aborts),
             ];
             coverage.add_all("operations", named.into_iter());
         }

@@ -28,7 +28,7 @@ use haystack_wire::message::election::LEASE_MAX;
 use admins::Habits;
 use faults::Fault;
 use gateways::{Gateways, add_gateways};
-use operations::{Mix, add_operations};
+use operations::{Mix, Parts, add_operations};
 use options::Options;
 use shape::Shape;
 use storage::{Storage, add_disks};
@@ -187,6 +187,8 @@ pub(crate) struct Scenario {
     pub(crate) load: Load,
     /// The `--operations` workloads, if enabled.
     pub(crate) operations: Option<Mix>,
+    /// `None` if large commits use the default sizes.
+    pub(crate) parts: Option<Parts>,
     /// The `--redis` gateways, if enabled.
     pub(crate) redis: Option<Gateways>,
     /// The thresholds of automatic splits. If set, `auto` replaces the shape's number of partitions.
@@ -284,6 +286,7 @@ impl Scenario {
             buffer: dice.magnitude(32 << 10, 4 << 20),
             load: load(dice),
             operations: None,
+            parts: None,
             redis: None,
             splits: options.auto.then(|| split_limits(seed)),
         };
@@ -406,6 +409,7 @@ pub(crate) fn buggify(dice: &mut Dice) -> FaultRates {
         forget: rate(500_000),
         lose_piece: rate(100_000),
         repeat_piece: rate(200_000),
+        refuse_large: 0,
     }
 }
 

@@ -51,6 +51,8 @@ fn expiry_transaction_watch_and_lock_workloads_pass_their_checks_under_faults() 
         "watches_resumed",
         "locks_acquired",
         "backups",
+        "large_commits",
+        "large_cuts",
     ] {
         assert!(reached.get("operations", name) > 0, "never reached: {name}");
     }
@@ -81,6 +83,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "jobs_delivered",
         "waiters_woken",
         "messages_received",
+        "bulk_units",
     ] {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
     }

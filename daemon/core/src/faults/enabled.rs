@@ -4,6 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use haystack_wire::ids::NodeId;
+use haystack_wire::message::client::RequestBody;
+use haystack_wire::message::large::LargeCall;
 use haystack_wire::rng::Rng;
 
 use crate::stats::counters;
@@ -28,6 +30,8 @@ pub struct FaultRates {
     pub lose_piece: u32,
     /// A snapshot piece is duplicated.
     pub repeat_piece: u32,
+    /// A call that would advance a large commit is refused as overloaded.
+    pub refuse_large: u32,
 }
 
 counters! {
@@ -46,6 +50,8 @@ counters! {
     piece_lost,
     /// Snapshot pieces duplicated.
     piece_repeated,
+    /// Calls of large commits refused.
+    large_call_refused,
 }
 
 #[derive(Debug)]
@@ -119,6 +125,16 @@ impl Injector {
         let forgets = self.chance(self.rates.forget);
         self.counters.answer_forgotten += u64::from(forgets);
         forgets
+    }
+
+    /// Whether to refuse a request. Renewals pass, so that a commit whose other calls are all refused stays in its phase.
+    pub(crate) fn refuses(&mut self, request: &RequestBody) -> bool {
+        let refuses = self.rates.refuse_large > 0
+            && matches!(request, RequestBody::Command(command)
+                if !matches!(LargeCall::of(command), None | Some(LargeCall::Renew { .. })))
+            && self.chance(self.rates.refuse_large);
+        self.counters.large_call_refused += u64::from(refuses);
+        refuses
     }
 
     fn chance(&mut self, ppm: u32) -> bool {

@@ -209,7 +209,8 @@ impl Group {
         {
             let (chain, digest) =
                 (self.replica.broadcast.chain(index + 1).unwrap_or_default(), self.replica.machine.digest());
-            sink.push_back(Out::Applied { group: self.id(), index, kind, chain, digest, body });
+            let large_locks = self.store().map(|store| store.large_commits().locks()).unwrap_or_default();
+            sink.push_back(Out::Applied { group: self.id(), index, kind, chain, digest, body, large_locks });
         }
     }
 

@@ -1,6 +1,6 @@
 //! Inputs and outputs of a group.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -8,6 +8,7 @@ use haystack_wire::ids::{Ballot, GroupId, LogIndex, NodeId, Slot};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::client::{Reply, Request};
+use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::election::GroupHeartbeat;
 use haystack_wire::message::view::{GroupReport, ViewMessage, ViewStart};
 
@@ -140,6 +141,8 @@ pub enum Out {
         digest: u128,
         /// The entry's body.
         body: Bytes,
+        /// The keys that large commits hold after the entry.
+        large_locks: BTreeMap<Bytes, TransactionId>,
     },
 }
 

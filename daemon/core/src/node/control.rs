@@ -377,7 +377,7 @@ impl Control {
                 self.admin.handle_applied(cx, index, &body, &effect);
                 self.coordinator.handle_applied(now, &mut self.cluster, effect);
             }
-            Out::Applied { group, index, kind, chain, digest, body } => {
+            Out::Applied { group, index, kind, chain, digest, body, large_locks } => {
                 return self.cluster.events().emit(Event::Applied {
                     group,
                     index,
@@ -385,6 +385,7 @@ impl Control {
                     chain,
                     digest,
                     body,
+                    large_locks,
                 });
             }
             Out::Split { .. }

@@ -1,5 +1,6 @@
 //! The types that a node and its driver exchange.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 
@@ -8,6 +9,7 @@ use haystack_wire::ids::{Ballot, Boot, GroupId, LogIndex, NodeId};
 use haystack_wire::message::PeerMessage;
 use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::broadcast::EntryKind;
+use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::directory::Standing;
 use haystack_wire::message::view::ViewStart;
 
@@ -114,6 +116,8 @@ pub enum Event {
         digest: u128,
         /// The entry's body.
         body: Bytes,
+        /// The keys that large commits hold after the entry.
+        large_locks: BTreeMap<Bytes, TransactionId>,
     },
     /// A durable node has sent a message about a group; only with `Config::observe`.
     Sent(PeerMessage),

@@ -172,6 +172,9 @@ impl Worker {
         }
         let is_command = kind.is_some_and(|kind| kind != Kind::Query);
         let headroom = if is_command { self.limiter.headroom(&self.groups, request.group) } else { None };
+        if self.faults.refuses(&request.body) {
+            return self.refuse(to, request, Refusal::Overloaded);
+        }
         let mut disk_headroom = None;
         if self.journal.is_some() {
             match self.check_disk(request) {

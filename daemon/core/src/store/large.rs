@@ -8,6 +8,9 @@
 //! An ID ends with its home slot, so each row follows its slot in a split. A part's row is written once, and its version
 //! therefore tells when the part was staged.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use haystack_wire::codec::{Decode as _, Reader, decode_whole, encode_whole};
 use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
 use haystack_wire::message::data::TransactionId;
@@ -108,6 +111,14 @@ impl<'a> LargeCommits<'a> {
     /// The large commit that has locked the key.
     pub fn holder_of(self, key: &[u8]) -> Option<TransactionId> {
         holder(&self.0.row(Table::Locks, key)?).filter(|id| id.seq == LARGE_SEQ)
+    }
+
+    /// The keys that large commits have locked. This visits all locks, so only tests use it.
+    pub fn locks(self) -> BTreeMap<Bytes, TransactionId> {
+        let locks = self.0.table(Table::Locks).iter(None);
+        locks
+            .filter_map(|row| Some((row.share_key(), holder(&row).filter(|id| id.seq == LARGE_SEQ)?)))
+            .collect()
     }
 
     /// Whether this sequence number has decided a commit that has yet to write the key. Its cached reply then lacks the

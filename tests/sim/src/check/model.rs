@@ -2,6 +2,7 @@
 
 mod calls;
 pub(crate) mod collections;
+pub(crate) mod large;
 pub(crate) mod transaction;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,6 +18,7 @@ use haystack_wire::message::data::{
     Change, EventKind, Expiry, Kind, Remote, Transaction, TransactionId, Verdict, unstamp,
 };
 use haystack_wire::message::forward::{Number, Receipt};
+use haystack_wire::message::large::LargeCall;
 use haystack_wire::slot::slot_of;
 
 #[derive(Debug, Default)]
@@ -31,6 +33,7 @@ struct Session {
 enum SessionOp<'a> {
     Write(&'a Write),
     Execute(&'a Transaction, &'a [Remote], &'a [Receipt]),
+    Decide(TransactionId),
     Fence(Slot),
 }
 
@@ -38,6 +41,7 @@ impl<'a> SessionOp<'a> {
     fn slot(self) -> Slot {
         match self {
             Self::Fence(slot) => slot,
+            Self::Decide(id) => id.home,
             Self::Write(write) => slot_of(write.key()),
             Self::Execute(transaction, ..) => transaction.home().map_or(Slot(0), |(_, slot)| slot),
         }
@@ -46,7 +50,7 @@ impl<'a> SessionOp<'a> {
     /// The keys that block this operation if a transaction has locked them.
     fn keys(self) -> Vec<&'a Bytes> {
         match self {
-            Self::Fence(_) => Vec::new(),
+            Self::Fence(_) | Self::Decide(_) => Vec::new(),
             Self::Write(write) => vec![write.key()],
             Self::Execute(transaction, remote, _) => {
                 let is_local = |key: &&Bytes| remote.iter().all(|remote| remote.key != *key);
@@ -90,6 +94,10 @@ pub(crate) struct Rare {
     pub(crate) recovered_aborts: u64,
     /// Sessions that the leader ended after delivering their transaction decisions to the participants.
     pub(crate) decisions_delivered: u64,
+    /// Large commits that were decided.
+    pub(crate) large_commits: u64,
+    /// Large commits that were aborted while they were open.
+    pub(crate) large_aborts: u64,
 }
 
 /// A change to a key.
@@ -131,6 +139,7 @@ pub(crate) struct Model {
     collections: BTreeMap<Bytes, collections::Collection>,
     /// Each locked key's transaction, and the entry that locked it.
     locks: BTreeMap<Bytes, (TransactionId, Version)>,
+    pub(crate) large: large::State,
     /// The transactions that were evaluated.
     pub(crate) executed: BTreeMap<LogIndex, (Transaction, Verdict)>,
     /// The first slot that this group owns, if it came from a split.
@@ -161,6 +170,7 @@ impl Model {
             deadlines: BTreeMap::new(),
             collections: BTreeMap::new(),
             locks: BTreeMap::new(),
+            large: large::State::default(),
             executed: BTreeMap::new(),
             first: Slot(0),
             last: Slot(u16::MAX),
@@ -215,6 +225,7 @@ impl Model {
         half.deadlines = self.deadlines.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.collections = self.collections.extract_if(.., |key, _| slot_of(key) >= at).collect();
         half.locks = self.locks.extract_if(.., |key, _| slot_of(key) >= at).collect();
+        half.large = self.large.split(at);
         self.rare.locks_split += half.locks.len() as u64;
         for (id, session) in &mut self.sessions {
             let replies = session.replies.extract_if(.., |_, (slot, _)| *slot >= at).collect();
@@ -264,7 +275,9 @@ impl Model {
         let body = entry.slice_ref(body);
         self.clock = self.clock.max(time);
         self.expire(index);
-        if Kind::of(&body) == Kind::Call {
+        if let Some(call) = LargeCall::of(&body) {
+            self.large_call(index, call);
+        } else if Kind::of(&body) == Kind::Call {
             self.call(index, decode_whole(&body, "call").expect("leaders append only valid calls"));
         } else {
             self.command(index, &body);
@@ -367,6 +380,7 @@ impl Model {
                 let own = Number { session: id, seq, ack_below: floor, slot };
                 (self.execute_for(index, own, transaction, remote, receipts), floor)
             }
+            SessionOp::Decide(commit) => (self.decide(index, commit), floor),
             SessionOp::Fence(_) => {
                 self.rare.never_applies += 1;
                 (Outcome::NeverApplies, floor.max((seq + 1).saturating_sub(SESSION_WINDOW)))

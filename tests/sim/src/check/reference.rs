@@ -9,6 +9,7 @@ use haystack_wire::ids::{GroupId, LogIndex, Slot as KeySlot, Version, ViewId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::broadcast::EntryKind;
 use haystack_wire::message::client::{Effect, Outcome, Pair, Versioned};
+use haystack_wire::message::data::TransactionId;
 use haystack_wire::message::view::{Division, StopSign, ViewStart};
 
 use super::model::Model;
@@ -22,6 +23,7 @@ pub(crate) struct Applied {
     pub(crate) chain: u64,
     pub(crate) digest: u128,
     pub(crate) body: Bytes,
+    pub(crate) large_locks: BTreeMap<Bytes, TransactionId>,
 }
 
 /// The log's hash chain and the state's digest after one entry.
@@ -103,7 +105,10 @@ impl ReferenceLog {
             self.slots.push(Slot { chain: entry.chain, digest: entry.digest });
             match entry.kind {
                 EntryKind::StopSign => self.model.pass(),
-                EntryKind::Command if group != GroupId::DIRECTORY => self.model.apply(&entry.body),
+                EntryKind::Command if group != GroupId::DIRECTORY => {
+                    self.model.apply(&entry.body);
+                    self.model.follow_large_locks(index.0, &entry.large_locks)?;
+                }
                 EntryKind::Command => {}
             }
             return Ok(());

@@ -14,7 +14,7 @@ use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::view::{StopSign, ViewStart};
 use haystack_wire::slot::slot_of;
 
-use super::model::Commit;
+use super::model::{Commit, large};
 use super::reference::{Applied, ReferenceLog};
 use super::views::Tally;
 use super::{Check, ensure, hosts};
@@ -61,7 +61,10 @@ impl ReferenceLogs {
             return Ok(());
         }
         self.commits.extend(reference.model.take_commit());
-        if entry.kind == EntryKind::StopSign {
+        if let Some(id) = reference.model.large.decided.take() {
+            let mut models: Vec<_> = self.groups.values_mut().map(|reference| &mut reference.model).collect();
+            self.commits.push(large::decide(&mut models, id)?);
+        } else if entry.kind == EntryKind::StopSign {
             let Ok(sign) = decode_whole::<StopSign>(&entry.body, "stop-sign") else {
                 ensure!(false, Log, "{who} applied an undecodable stop-sign");
                 return Ok(());

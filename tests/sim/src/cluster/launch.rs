@@ -7,7 +7,7 @@ use haystack_core::directory::identity_file::Intent;
 use haystack_core::mutation::Mutation;
 use haystack_core::node::Node;
 use haystack_core::storage;
-use haystack_resp::Gateway;
+use haystack_resp::{Gateway, Pool};
 use haystack_wire::link::Features;
 use haystack_wire::rng::Rng;
 
@@ -19,13 +19,13 @@ use crate::disk::Files;
 use crate::monitor::media::{check_notices, replay_medium};
 use crate::operations::{User, spawn_workloads};
 use crate::redis::{self, Driver};
-use crate::scenario::gateways::{Gateways, Workload};
+use crate::scenario::gateways::{Gateways, Workload, default_bulk};
 use crate::scenario::shape::Provisioning;
 use crate::scenario::{Contacts, MILLIS};
 use crate::world::World;
 use crate::world::daemon::Daemon;
 use crate::world::host::Process;
-use crate::world::setup::{client_config, daemon_config, new_client};
+use crate::world::setup::{client_config, daemon_config, new_client, set_part_size};
 
 /// Starts the kind of process that belongs on a host.
 pub(super) fn start_process(sim: &mut Cluster, host: usize) -> Check {
@@ -221,20 +221,27 @@ fn open_copy(world: &mut World, at: usize, config: Config, rng: Rng) -> Option<N
     Some(Node::durable(config, opened.ok()?, world.hosts[at].clock.at(now), rng, world.setup.log.clone()))
 }
 
-fn new_gateway(world: &mut World, host: usize, settings: Gateways, rng: Rng) -> Driver {
+fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng) -> Driver {
     let client = client_config(world, world.daemons().map(|at| world.hosts[at].home).collect());
     let config = haystack_resp::Config {
         timeout: settings.timeout,
         batches: settings.batches,
         redelivers: settings.redelivers,
+        bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
         ..Default::default()
     };
-    let local = world.hosts[host].clock.at(world.now());
-    let mut gateway = Gateway::new(config, client, local, rng).expect("there are addresses");
-    if let Some(mutation) = Mutation::GATEWAY.iter().find(|it| world.setup.mutations.contains(**it)) {
-        gateway.mutate(format!("{mutation:?}"));
-    }
-    let mut driver = Driver::new(gateway, settings, world.dice.fork(), Rc::clone(&world.record.redis));
+    let (local, pool) = (world.hosts[host].clock.at(world.now()), Pool::new(1));
+    let gateways = [0, pool.bulk_lane()].map(|index| {
+        let mut gateway =
+            Gateway::in_pool(pool.clone(), index, config.clone(), client.clone(), local, rng.fork())
+                .expect("there are addresses");
+        set_part_size(world, gateway.client());
+        if let Some(mutation) = Mutation::GATEWAY.iter().find(|it| world.setup.mutations.contains(**it)) {
+            gateway.mutate(format!("{mutation:?}"));
+        }
+        gateway
+    });
+    let mut driver = Driver::new(pool, gateways, settings, world.dice.fork(), Rc::clone(&world.record.redis));
     driver.start_clients();
     driver
 }

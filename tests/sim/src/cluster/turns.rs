@@ -12,7 +12,7 @@ use crate::redis::Driver;
 use crate::scenario::MILLIS;
 use crate::scenario::faults::Fault;
 use crate::world::daemon::Daemon;
-use crate::world::host::Process;
+use crate::world::host::{Process, Socket};
 use crate::world::{Event, TURN_DATAGRAMS, World, executors};
 
 /// The number of datagrams that a daemon handles per clock reading.
@@ -147,12 +147,14 @@ impl Cluster {
         let Self { world, injector, .. } = self;
         let (now, clock) = (world.now(), world.hosts[at].clock);
         let local = clock.at(now);
-        let mut datagrams =
-            world.read(at, |from, bytes| driver.gateway.client().handle_datagram(local, from, bytes));
+        let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
+            driver.client(socket).handle_datagram(local, from, bytes)
+        });
         let level = world.record.references.directory().mode().level;
         driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
         if let Some(node) = world.id_at(at - world.gateway_hosts().start) {
             driver.gateway.set_node(node);
+            driver.bulk.gateway.set_node(node);
         }
         executors::start_units(driver, local);
         let has_begun = driver.turn(now, clock, !injector.calm)?;
@@ -164,7 +166,11 @@ impl Cluster {
             world.queue.push(when, Event::Ambush { host: at as u16, fault });
         }
         let when = now + world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
-        datagrams += world.write(at, when, |buf| Some(driver.gateway.client().poll_transmit(local, buf)?.to));
+        for socket in [Socket::Main, Socket::Bulk] {
+            datagrams += world.write_socket((at, socket), when, |buf| {
+                Some(driver.client(socket).poll_transmit(local, buf)?.to)
+            });
+        }
         Ok((datagrams, driver.sleep(now, clock)?))
     }
 }
@@ -174,10 +180,11 @@ fn user_turn(world: &mut World, at: usize, actor: &mut Actor) -> Check {
     let (Some(mix), Some(user)) = (world.scenario.operations, &mut actor.user) else { return Ok(()) };
     let (host, now) = (&world.hosts[at], world.now());
     user.turn(&host.name, (now, host.clock), actor.active, &mut actor.core, &mut world.record.references)?;
-    if std::mem::take(&mut user.has_begun_transaction) && world.dice.chance(mix.interrupts) {
+    let round_trips = std::mem::take(&mut user.begun_round_trips);
+    if round_trips > 0 && world.dice.chance(mix.interrupts) {
         let delay = world.scenario.network.link_delay.1.as_nanos() as u64;
         let disk = world.scenario.storage.map_or(0, |_| world.scenario.disk.1);
-        let when = now + world.dice.range(1, 8 * delay + 2 * disk);
+        let when = now + world.dice.range(1, round_trips * (2 * delay + disk / 2));
         let faults = [Fault::CrashClient, Fault::PauseClient, Fault::CutClient];
         world
             .queue

@@ -1,6 +1,7 @@
 //! Directed schedules for expiry, transactions, prefixes and watches. Each must pass with any seed.
 
 pub(crate) mod backups;
+pub(crate) mod large_commits;
 
 use bytes::Bytes;
 use haystack_core::mutation::Mutations;

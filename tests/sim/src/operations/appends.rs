@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use haystack_client::core::data::LargeCommit;
 use haystack_wire::message::data::{Action, Op, Transaction};
 
 use super::Workload::Appends;
@@ -41,15 +42,23 @@ pub(crate) async fn work(mut io: Io) -> Check {
             continue;
         }
         io.observed().appends += 1;
-        let mut transaction = calls::all(gets(&read[..io.dice.range(0, 2) as usize]));
-        transaction.otherwise = gets(written);
+        // A large commit cannot read.
+        let (is_large, mut transaction) = (io.dice.chance(io.mix.large), Transaction::default());
+        if !is_large {
+            transaction.then = gets(&read[..io.dice.range(0, 2) as usize]);
+            transaction.otherwise = gets(written);
+        }
         for (key, item) in written.iter().zip(found.items()) {
             let old = item.map_or(&[][..], |item| &item.value);
             let new = [old, format!("{} ", io.unique()).as_bytes()].concat();
             transaction.conditions.push(condition(key, calls::unchanged(item.map(|item| item.version))));
             transaction.then.push(op(key, calls::put(new)));
         }
-        io.run(Appends, transaction).await?;
+        if is_large {
+            io.commit(Appends, LargeCommit { transaction, ..LargeCommit::default() }).await?;
+        } else {
+            io.run(Appends, transaction).await?;
+        }
     }
     Ok(())
 }

@@ -44,6 +44,8 @@ impl Outcome {
 pub(crate) struct Call {
     pub(crate) workload: Workload,
     pub(crate) transaction: Transaction,
+    /// Whether the transaction was sent as a large commit.
+    pub(crate) is_large: bool,
     pub(crate) start: u64,
     /// The completion time, or `u64::MAX` while the outcome is unknown.
     pub(crate) end: u64,

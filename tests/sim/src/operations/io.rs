@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::task::Poll;
 use std::time::Duration;
 
-use haystack_client::Error;
 use haystack_client::core::{Answer, Operation, data};
+use haystack_client::{Error, Usage};
 use haystack_kit::Dice;
 use haystack_wire::Instant;
 use haystack_wire::message::client::{Effect, Refusal, Versioned};
-use haystack_wire::message::data::{Item, OpResult, Transaction, Verdict};
+use haystack_wire::message::data::{Action, Item, Op, OpResult, Transaction, Verdict};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::rows::Base;
 
 use super::calls::{self, Call, Outcome};
 use super::{Mix, Observed, Workload};
@@ -165,13 +166,36 @@ impl Io {
         transaction: Transaction,
     ) -> Result<Outcome, Violation> {
         let plain = calls::as_plain(&transaction).filter(|_| self.dice.chance(self.mix.plain));
-        let is_plain = plain.is_some();
-        self.count(if is_plain { "plain_operations" } else { "transactions" });
+        self.count(if plain.is_some() { "plain_operations" } else { "transactions" });
         let request = plain
             .map_or_else(|| Request::Data(data::Request::Transaction(transaction.clone())), Request::Plain);
+        self.record(workload, transaction, request).await
+    }
+
+    /// Runs a large commit and records it.
+    pub(crate) async fn commit(
+        &mut self,
+        workload: Workload,
+        commit: data::LargeCommit,
+    ) -> Result<Outcome, Violation> {
+        let transaction = commit.transaction.clone();
+        self.record(workload, transaction, Request::Data(data::Request::Large(Box::new(commit)))).await
+    }
+
+    async fn record(
+        &mut self,
+        workload: Workload,
+        transaction: Transaction,
+        request: Request,
+    ) -> Result<Outcome, Violation> {
+        let is_plain = matches!(request, Request::Plain(_));
+        let is_large = matches!(request, Request::Data(data::Request::Large(_)));
+        let is_move =
+            |op: &Op| matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
+        let has_move = transaction.then.iter().any(is_move);
         let (number, is_read) = (self.observed().calls.len(), transaction.is_read_only());
-        let call =
-            Call { workload, transaction, start: self.now(), end: u64::MAX, outcome: Outcome::Unknown };
+        let (start, end) = (self.now(), u64::MAX);
+        let call = Call { workload, transaction, is_large, start, end, outcome: Outcome::Unknown };
         self.observed().calls.push(call);
 
         let patience = self.patience();
@@ -189,7 +213,11 @@ impl Io {
                 reply = Ok(resolved);
             }
         }
-        let outcome = outcome(reply, is_read)?;
+        let outcome = match reply {
+            // A split has separated the keys of a move.
+            Err(Error::Usage(Usage::NoPartition { .. })) if has_move => Outcome::Failed,
+            reply => outcome(reply, is_read)?,
+        };
         let mut observed = self.observed();
         if outcome != Outcome::Unknown {
             observed.calls[number].end = self.now();

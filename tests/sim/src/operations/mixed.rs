@@ -25,7 +25,7 @@ fn value(io: &mut Io) -> Bytes {
     }
 }
 
-fn expiry(dice: &mut Dice) -> Expiry {
+pub(super) fn expiry(dice: &mut Dice) -> Expiry {
     let after = Expiry::After(dice.magnitude(1, 2_000));
     dice.pick(&[Expiry::Keep, Expiry::Never, after, after]).unwrap_or(after)
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_client::core::{Answer, Completion, Operation, data};
 use haystack_wire::codec::encode_whole;
-use haystack_wire::message::client::Pair;
-use haystack_wire::message::data::{Item, OpResult, Query, Response, Transaction, Verdict};
+use haystack_wire::message::client::{Pair, Versioned};
+use haystack_wire::message::data::{Item, Observed, OpResult, Query, Response, Transaction, Verdict};
+use haystack_wire::message::turn::TurnRequest;
 
 use super::calls::{self, Call, Outcome};
 use crate::check::model::transaction::evaluate;
@@ -91,6 +92,20 @@ pub(super) fn check_data(
                 "{who} was told at {at} that no keys follow"
             );
         }
+        (
+            data::Request::Turn(TurnRequest::Fetch { keys: wanted, .. }),
+            Ok(data::Answer::Response(Response::Observed { at, keys } | Response::Fetched { at, keys, .. })),
+        ) => {
+            for (wanted, observed) in wanted.iter().zip(keys) {
+                let found = match observed {
+                    Observed::Present(Item { value, version, .. }) => {
+                        Some(Versioned { value: value.clone(), version: *version })
+                    }
+                    _ => None,
+                };
+                references.group(told.group).read(who, &wanted.key, *at, found.as_ref())?;
+            }
+        }
         _ => {}
     }
     Ok(())
@@ -119,7 +134,7 @@ pub(super) fn check_once(calls: &[Call], references: &ReferenceLogs) -> Check {
         plain.chain(executed).for_each(|transaction| *logged.entry(transaction).or_default() += 1);
     }
     let mut asked: BTreeMap<Bytes, Vec<&Call>> = BTreeMap::new();
-    for call in calls.iter().filter(|call| !call.transaction.is_read_only()) {
+    for call in calls.iter().filter(|call| !call.transaction.is_read_only() && !call.is_large) {
         asked.entry(encode_whole::<Transaction>(&call.transaction)).or_default().push(call);
     }
     for (transaction, calls) in asked {

@@ -18,7 +18,7 @@ fn call((start, end): (u64, u64), steps: &[&'static str]) -> Call {
     };
     let (ops, results): (Vec<_>, Vec<_>) = steps.iter().map(step).unzip();
     let outcome = Outcome::Done(Verdict::Then(results));
-    Call { workload: Workload::Appends, transaction: calls::all(ops), start, end, outcome }
+    Call { workload: Workload::Appends, transaction: calls::all(ops), is_large: false, start, end, outcome }
 }
 
 fn anomaly(calls: &[Call]) -> Option<String> {

@@ -48,14 +48,14 @@ pub(crate) struct User {
     tasks: Vec<Task>,
     plain: BTreeMap<OpId, Sent>,
     data: BTreeMap<OpId, Sent>,
-    /// Whether a task has started a cross-partition transaction since this flag was last reset.
-    pub(crate) has_begun_transaction: bool,
+    /// About how many round trips the longest commit takes that a task has begun since this was last reset.
+    pub(crate) begun_round_trips: u64,
 }
 
 impl User {
     pub(crate) fn new(dice: Dice, mix: Mix, observed: Rc<RefCell<Observed>>) -> Self {
         let (plain, data) = (BTreeMap::new(), BTreeMap::new());
-        Self { dice, mix, observed, tasks: Vec::new(), plain, data, has_begun_transaction: false }
+        Self { dice, mix, observed, tasks: Vec::new(), plain, data, begun_round_trips: 0 }
     }
 
     /// Adds a task, which starts in the next loop iteration.
@@ -152,7 +152,7 @@ impl User {
             }
             let requests = std::mem::take(&mut mailbox.borrow_mut().requests);
             for (number, request, deadline) in requests {
-                self.has_begun_transaction |= spans_partitions(&request, core);
+                self.begun_round_trips = self.begun_round_trips.max(round_trips(&request, core));
                 let (submitted, in_flight) = match request.clone() {
                     Request::Plain(plain) => (core.submit(clock.at(now), plain, deadline), &mut self.plain),
                     Request::Data(data) => (core.submit_data(clock.at(now), data, deadline), &mut self.data),
@@ -168,10 +168,15 @@ impl User {
     }
 }
 
-fn spans_partitions(request: &Request, core: &Client) -> bool {
-    let (Request::Data(data::Request::Transaction(transaction)), Some(map)) = (request, core.map()) else {
-        return false;
-    };
-    let mut groups = transaction.keys().map(|(key, _)| map.group_of(haystack_wire::slot::slot_of(key)));
-    groups.next().is_some_and(|first| groups.any(|group| group != first))
+/// About how many round trips a request takes, or 0 if it is a single step.
+fn round_trips(request: &Request, core: &Client) -> u64 {
+    match (request, core.map()) {
+        (Request::Data(data::Request::Transaction(transaction)), Some(map)) => {
+            let mut groups =
+                transaction.keys().map(|(key, _)| map.group_of(haystack_wire::slot::slot_of(key)));
+            4 * u64::from(groups.next().is_some_and(|first| groups.any(|group| group != first)))
+        }
+        (Request::Data(data::Request::Large(_)), _) => 24,
+        _ => 0,
+    }
 }

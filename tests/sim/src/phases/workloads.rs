@@ -7,7 +7,7 @@ use haystack_wire::message::data::PATIENCE_MAX_MS;
 
 use crate::check::{Check, ensure};
 use crate::cluster::Cluster;
-use crate::operations::{User, appends, backups, bank, counters, expiry, listings, watches};
+use crate::operations::{User, appends, backups, bank, counters, expiry, large, listings, watches};
 use crate::quorum::are_all_live;
 use crate::redis::{self, Driver};
 use crate::scenario::operations::Workload;
@@ -39,6 +39,9 @@ pub(crate) fn await_unlocked(sim: &mut Cluster) -> Check {
     let is_unlocked =
         sim.run_until(patience + SLACK, |world| world.stores().all(|store| store.locks().count() == 0))?;
     ensure!(is_unlocked, Unlocked, "keys stay locked in a healed cluster: {}", sim.world);
+    let is_clean =
+        sim.run_until(SLACK, |world| world.stores().all(|store| store.large_commits().is_empty()))?;
+    ensure!(is_clean, Unlocked, "parts or records of large commits remain: {}", sim.world);
     Ok(())
 }
 
@@ -62,6 +65,7 @@ pub(crate) fn settle_operations(sim: &mut Cluster) -> Check {
         io.retry(Workload::Counters, counters::audit()).await?;
         io.retry(Workload::Bank, bank::audit()).await?;
         io.retry(Workload::Appends, appends::audit(appends)).await?;
+        large::audit(&mut io).await?;
         let backup = backups::take(&mut io, 16 << 10, 0, Rc::default()).await?;
         ensure!(backup.is_ok(), Live, "a backup of the healed cluster fails: {backup:?}");
         listings::list(&mut io, listings::PREFIX.into(), 0).await

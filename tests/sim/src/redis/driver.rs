@@ -8,11 +8,13 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use haystack_client::core::Client;
 use haystack_kit::{Dice, Ppm};
-use haystack_resp::{ConnectionId, Gateway, Port, Reply};
+use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply};
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
+use super::bulk::BulkLane;
 use super::connection::{Connection, Socket, decode, may_block};
 use super::interpreters::Interpreters;
 use super::roles::{self, Role, Task};
@@ -21,6 +23,7 @@ use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::scenario::{MICROS, MILLIS};
+use crate::world::host;
 
 /// The time by which a reply may exceed its deadline, because the gateway checks some deadlines only every 50 ms.
 const LATENESS: Duration = Duration::from_millis(60);
@@ -59,6 +62,8 @@ impl Drop for Link {
 
 pub(crate) struct Driver {
     pub(crate) gateway: Gateway,
+    pub(crate) bulk: BulkLane,
+    pool: Pool,
     pub(crate) settings: Gateways,
     pub(crate) inbox: Inbox,
     dice: Dice,
@@ -80,10 +85,18 @@ impl std::fmt::Debug for Driver {
 }
 
 impl Driver {
-    pub(crate) fn new(gateway: Gateway, settings: Gateways, dice: Dice, ledger: Rc<RefCell<Ledger>>) -> Self {
+    pub(crate) fn new(
+        pool: Pool,
+        [gateway, bulk]: [Gateway; 2],
+        settings: Gateways,
+        dice: Dice,
+        ledger: Rc<RefCell<Ledger>>,
+    ) -> Self {
         let (links, interpreters) = (BTreeMap::new(), Interpreters::default());
         Self {
             gateway,
+            bulk: BulkLane::new(bulk),
+            pool,
             settings,
             inbox: Inbox::default(),
             dice,
@@ -141,6 +154,14 @@ impl Driver {
         self.links.insert(id, Link { task, role, socket, sends_at: 0, received: Vec::new(), turn: None });
     }
 
+    /// The native client that uses a socket of the host.
+    pub(crate) const fn client(&mut self, socket: host::Socket) -> &mut Client {
+        match socket {
+            host::Socket::Main => self.gateway.client(),
+            host::Socket::Bulk => self.bulk.gateway.client(),
+        }
+    }
+
     pub(crate) fn is_idle(&self) -> bool {
         self.links.values().all(|link| link.task.is_none())
     }
@@ -154,11 +175,13 @@ impl Driver {
         self.interpreters.report((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
         let has_begun = self.poll_tasks(now, is_active)?;
         self.send(now, is_active && self.settings.has_faults);
+        self.bulk.turn((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
         self.gateway.run(local, now / MILLIS);
         self.interpreters.run((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
         while let Some(id) = self.gateway.poll_ready() {
             self.receive(id)?;
         }
+        self.bulk.collect(now, &mut self.gateway, &mut self.dice, self.settings.has_faults);
         Ok(has_begun)
     }
 
@@ -260,12 +283,15 @@ impl Driver {
         let local = clock.at(now);
         let due = self.gateway.poll_timeout(local).map(|due| due.max(local));
         let mut wakes = due.map_or(u64::MAX, |due| clock.when(due));
+        let is_lifted = self.bulk.lifts_deadlines(&self.gateway);
         for link in self.links.values_mut() {
+            link.turn.take_if(|_| is_lifted);
             let socket = link.socket.borrow();
             wakes = wakes.min(if socket.unsent.is_empty() { socket.wakes } else { link.sends_at });
             if let Some((command, following)) = socket.pending.front()
                 && socket.unsent.len() <= *following
                 && !may_block(command)
+                && !is_lifted
             {
                 // Allow three timeouts for a `SCAN`: each of its requests to the cluster has its own timeout, and the
                 // last request is repeated after a split.
@@ -279,7 +305,14 @@ impl Driver {
                 );
             }
         }
-        let wakes = self.interpreters.due_times().fold(wakes, u64::min).max(now);
+        let lane = self.bulk.gateway.poll_timeout(local).map(|due| clock.when(due.max(local)));
+        let wakes = self
+            .interpreters
+            .due_times()
+            .chain(self.bulk.due_times())
+            .chain(lane)
+            .fold(wakes, u64::min)
+            .max(now);
         let wakes = (wakes < u64::MAX).then_some(wakes);
         self.alarm = wakes.map(|wakes| clock.at(wakes));
         Ok(wakes)
@@ -300,11 +333,28 @@ impl Driver {
             Memory,
             "connections and bytes remain in a gateway without clients: {left:?}"
         );
+        let reserved = self
+            .pool
+            .stats()
+            .gauges()
+            .into_iter()
+            .find(|gauge| gauge.name == "bulk_bytes")
+            .map(|it| it.count);
+        ensure!(reserved == Some(0), Memory, "an idle bulk lane has reserved {reserved:?} bytes");
         Ok(())
     }
 
     pub(crate) fn report(&self, coverage: &mut Coverage) {
-        let reachable = ["commands", "unavailable", "uncertain", "conflicts", "forwarded", "scripts_aborted"];
+        let reachable = [
+            "commands",
+            "unavailable",
+            "uncertain",
+            "conflicts",
+            "forwarded",
+            "scripts_aborted",
+            "bulk_units",
+            "timeouts_extended",
+        ];
         coverage.add_all("redis", self.gateway.stats().counters().filter(|it| reachable.contains(&it.name)));
     }
 }

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
+use haystack_resp::limits::{Bulk, SCRIPT_TIMEOUT};
 use haystack_wire::link;
 
-use super::operations::{self, Mix, prepare_cluster};
+use super::operations::{self, Mix, prepare_cluster, use_tiny_parts};
 use super::{MILLIS, SECONDS, Scenario};
 
 /// The databases and key prefixes that put collections into many partitions, under one hash tag, or into a pinned database.
@@ -71,6 +72,8 @@ pub(crate) struct Gateways {
     pub(crate) key_space: (u8, &'static str),
     /// If set, no command may fail, and only blocking commands may take more nanoseconds than this.
     pub(crate) latency_max: Option<u64>,
+    /// If set, these limits of the lanes replace the defaults.
+    pub(crate) bulk: Option<Bulk>,
     /// If set, gateways are told this feature level instead of the cluster's.
     pub(crate) assumed_level: Option<u32>,
 }
@@ -107,6 +110,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         pipeline_max: 10 * SECONDS / (20 * MILLIS + 8 * scenario.network.link_delay.1.as_nanos() as u64),
         batches: true,
         executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
+        bulk: tiny_bulk(seed).filter(|_| enabled("large")),
         ..Gateways::default()
     });
     scenario.operations = Some(Mix {
@@ -117,6 +121,32 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
     });
     prepare_cluster(dice, scenario, enabled);
     choose_workloads(dice, scenario, enabled);
+    // Commands change hundreds of rows.
+    use_tiny_parts(seed, 4, scenario, enabled);
+}
+
+/// The limits of the lanes in a daemon with 4 GiB.
+pub(crate) fn default_bulk() -> Bulk {
+    Bulk::new(4 << 30, SCRIPT_TIMEOUT)
+}
+
+/// For half of the seeds, draws thresholds at which the workloads' commands go to the bulk lane.
+fn tiny_bulk(seed: u64) -> Option<Bulk> {
+    let (dice, mut bulk) = (&mut Dice::new(seed, "lanes"), default_bulk());
+    let mut lower =
+        |limit: usize, least, most| if dice.coin() { dice.magnitude(least, most) as usize } else { limit };
+    let Bulk { small, requests, budget_bytes, .. } = &mut bulk;
+    small.keys = lower(small.keys, 2, 16);
+    small.probed_keys = small.keys;
+    small.read_rows = lower(small.read_rows as usize, 16, 256) as u64;
+    small.edited_rows = lower(small.edited_rows as usize, 4, 256) as u64;
+    small.result_bytes = lower(small.result_bytes, 1 << 10, 16 << 10);
+    small.commit_bytes = lower(small.commit_bytes, 256, 8 << 10);
+    requests.small_words = lower(requests.small_words, 8, 256);
+    requests.small_bytes = lower(requests.small_bytes, 256, 4 << 10);
+    // Such a budget admits one unit at a time.
+    *budget_bytes = lower(*budget_bytes, 1 << 10, 1 << 20);
+    dice.coin().then_some(bulk)
 }
 
 fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {

@@ -21,11 +21,12 @@ pub(crate) enum Workload {
     Mixed,
     Watches,
     Backups,
+    Large,
 }
 
 impl Workload {
     /// All workloads, with the names that `--without` takes.
-    pub(crate) const ALL: [(Self, &str); 9] = [
+    pub(crate) const ALL: [(Self, &str); 10] = [
         (Self::Counters, "counters"),
         (Self::Bank, "bank"),
         (Self::Appends, "appends"),
@@ -35,6 +36,7 @@ impl Workload {
         (Self::Mixed, "mixed"),
         (Self::Watches, "watches"),
         (Self::Backups, "backups"),
+        (Self::Large, "large"),
     ];
 }
 
@@ -54,6 +56,8 @@ pub(crate) struct Mix {
     pub(crate) patience: (u64, u64),
     /// The probability that a transaction is sent as its equivalent plain operation, if it has one.
     pub(crate) plain: Ppm,
+    /// The share of appends that are sent as large commits.
+    pub(crate) large: Ppm,
     /// The share of unknown outcomes that are resolved.
     pub(crate) resolve: Ppm,
     /// The share of transactions across partitions during which the client crashes, stalls or is cut off.
@@ -79,6 +83,7 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         think: tasks.max(1) * SECONDS / dice.magnitude(20, 120),
         patience: (load.patience.0, load.patience.1 * dice.range(1, 2)),
         plain: dice.pick(&[0, 500_000, 900_000]).unwrap_or(0),
+        large: if workloads[Workload::Large as usize] { 200_000 } else { 0 },
         resolve: dice.pick(&[0, 500_000, 1_000_000]).unwrap_or(0),
         interrupts: if dice.chance(750_000) & enabled("interrupts") {
             dice.magnitude(3_000, 60_000) as Ppm
@@ -101,6 +106,36 @@ pub(crate) fn add_operations(seed: u64, scenario: &mut Scenario, enabled: &impl 
         scenario.links.classes = link::Limits::default().classes;
     }
     prepare_cluster(dice, scenario, enabled);
+    use_tiny_parts(seed, 1, scenario, enabled);
+}
+
+/// The sizes of the steps of large commits.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Parts {
+    /// The most pieces and rows in a part.
+    pub(crate) work: usize,
+    /// The most bytes in a part.
+    pub(crate) bytes: usize,
+    /// The most pieces and rows in a slice.
+    pub(crate) slice_work: u32,
+}
+
+/// Makes a large commit of `scale` times a few dozen rows take many log entries. It must still end within seconds on a slow
+/// network.
+pub(crate) fn use_tiny_parts(
+    seed: u64,
+    scale: u64,
+    scenario: &mut Scenario,
+    enabled: &impl Fn(&str) -> bool,
+) {
+    let dice = &mut Dice::new(seed, "parts");
+    let least = 1 + scenario.network.link_delay.1.as_millis() as u64 / 2;
+    let [work, bytes, slice_work] = [(); 3].map(|()| scale * dice.magnitude(least, 32));
+    scenario.parts =
+        Some(Parts { work: work as usize, bytes: 64 * bytes as usize, slice_work: slice_work as u32 });
+    if dice.chance(300_000) && enabled("buggify") {
+        scenario.buggify.refuse_large = dice.magnitude(1_000, 50_000) as Ppm;
+    }
 }
 
 /// Disables the faults under which feature level 3 gives no guarantees, and adds splits and short session timeouts.

@@ -33,6 +33,28 @@ pub(crate) fn moved(home: SocketAddr, moves: usize) -> SocketAddr {
     addr
 }
 
+/// One of a host's sockets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Socket {
+    #[default]
+    Main,
+    /// The socket of a gateway's bulk lane.
+    Bulk,
+}
+
+impl Socket {
+    /// The socket's address on a host with the address `main`. The port identifies the host, so the IP address differs.
+    pub(crate) fn address(self, mut main: SocketAddr) -> SocketAddr {
+        if self == Self::Bulk {
+            main.set_ip(match main.ip() {
+                IpAddr::V4(ip) => Ipv4Addr::from_bits(ip.to_bits() | 1 << 16).into(),
+                IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() | 1 << 16).into(),
+            });
+        }
+        main
+    }
+}
+
 /// The address of a host.
 pub(crate) fn address(addressing: Addressing, host: usize) -> SocketAddr {
     assert!(host < HOSTS_MAX, "at most {HOSTS_MAX} hosts are supported");

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use haystack_kit::{Damage, Dice};
 
+use super::host::Socket;
 use crate::scenario::faults::Fault;
 
 /// The size of the sample of past datagrams.
@@ -19,6 +20,8 @@ const LONG: u8 = 0x80;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packet {
     pub(crate) from: u16,
+    /// The sender's and the receiver's socket.
+    pub(crate) sockets: (Socket, Socket),
     /// The fault that forged or replayed this datagram, if any.
     pub(crate) foreign: Option<Fault>,
     pub(crate) bytes: Vec<u8>,
@@ -75,7 +78,7 @@ impl Packets {
             self.slots.len() as u32 - 1
         });
         let packet = &mut self.slots[number as usize];
-        (packet.from, packet.foreign) = (from as u16, None);
+        (packet.from, packet.sockets, packet.foreign) = (from as u16, Default::default(), None);
         packet.bytes.clear();
         packet.bytes.extend_from_slice(bytes);
         damage.apply(&mut packet.bytes, &mut self.dice);

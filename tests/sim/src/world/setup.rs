@@ -73,6 +73,9 @@ pub(crate) fn daemon_config(world: &World, host: usize) -> Config {
     config.limits = world.scenario.limits;
     // Scenarios with short log tails also split in short steps. The default tail gives the default step.
     config.split_step = (config.limits.tail_min as usize / 128).max(1);
+    if let Some(parts) = world.scenario.parts {
+        config.slice_work = parts.slice_work;
+    }
     config.links = world.scenario.links;
     config.read_lease = world.scenario.lease;
     config.session_ttl = world.scenario.session_ttl;
@@ -95,5 +98,13 @@ pub(crate) fn client_config(world: &World, contacts: Vec<SocketAddr>) -> haystac
 }
 
 pub(crate) fn new_client(world: &World, contacts: Vec<SocketAddr>, now: Instant, rng: Rng) -> Client {
-    Client::new(client_config(world, contacts), now, rng).expect("there are addresses")
+    let mut client = Client::new(client_config(world, contacts), now, rng).expect("there are addresses");
+    set_part_size(world, &mut client);
+    client
+}
+
+pub(crate) fn set_part_size(world: &World, client: &mut Client) {
+    if let Some(parts) = world.scenario.parts {
+        client.set_part_size(parts.work, parts.bytes);
+    }
 }

@@ -6,9 +6,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_core::store::Store;
 use haystack_wire::ids::LogIndex;
+use haystack_wire::layout::names;
 use haystack_wire::layout::part::Part;
+use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::data::Change;
-use haystack_wire::message::rows::{Base, Index, Row, RowState, Type};
+use haystack_wire::message::large::Cut;
+use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
 use haystack_wire::slot::slot_of;
 
 use super::Model;
@@ -16,9 +19,9 @@ use crate::check::{Check, ensure};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Collection {
-    kind: Type,
-    metadata: Bytes,
-    rows: BTreeMap<(Index, Bytes), Bytes>,
+    pub(crate) kind: Type,
+    pub(crate) metadata: Bytes,
+    pub(crate) rows: BTreeMap<(Index, Bytes), Bytes>,
 }
 
 impl Collection {
@@ -32,6 +35,30 @@ impl Collection {
             metadata: head.metadata,
             rows: Index::ALL.into_iter().flat_map(rows).collect(),
         })
+    }
+
+    /// The result of an edit that starts from `base`.
+    pub(crate) fn edited(base: Option<Self>, edit: &Edit) -> Self {
+        let mut rows = base.filter(|base| base.kind == edit.kind).map(|base| base.rows).unwrap_or_default();
+        for RowState { index, subkey, value } in edit.rows.iter().cloned() {
+            match value {
+                Some(value) => rows.insert((index, subkey), value),
+                None => rows.remove(&(index, subkey)),
+            };
+        }
+        Self { kind: edit.kind, metadata: edit.metadata.clone(), rows }
+    }
+
+    pub(crate) fn cut(&mut self, Cut { first, last }: &Cut) {
+        let is_cut = |(index, subkey): &(Index, Bytes), _: &mut Bytes| {
+            *index == Index::Order && (first..=last).contains(&subkey)
+        };
+        for ((_, subkey), value) in self.rows.extract_if(.., is_cut).collect::<Vec<_>>() {
+            if self.kind == Type::SortedSet {
+                let member = Scored::from_order_row(&Row { subkey, value }).member;
+                self.rows.remove(&(Index::Names, names::subkey(&member)));
+            }
+        }
     }
 
     /// Whether a backup has exactly this collection.
@@ -57,14 +84,7 @@ pub(crate) fn take_edited(
             Base::Own => collections.remove(key),
             Base::Moved(source) => collections.remove(source),
         };
-        let mut rows = base.filter(|base| base.kind == edit.kind).map(|base| base.rows).unwrap_or_default();
-        for RowState { index, subkey, value } in edit.rows.iter().cloned() {
-            match value {
-                Some(value) => rows.insert((index, subkey), value),
-                None => rows.remove(&(index, subkey)),
-            };
-        }
-        edited.push((key.clone(), Collection { kind: edit.kind, metadata: edit.metadata.clone(), rows }));
+        edited.push((key.clone(), Collection::edited(base, edit)));
     }
     edited
 }
@@ -94,6 +114,10 @@ impl Model {
         }
         // The model and the replica perform a split at different moments.
         for key in self.keys.keys().filter(|key| slot_of(key) <= self.last.min(store.slots().last)) {
+            // A lock hides the rows of a partly applied commit.
+            if self.large.outcomes.contains_key(key) {
+                continue;
+            }
             let (stored, expected) = (Collection::stored(store, key), self.collections.get(key));
             ensure!(
                 stored.as_ref() == expected,

@@ -61,7 +61,7 @@ impl Transfer {
     }
 }
 
-fn begin_backup(sim: &mut Cluster, gate: Rc<RefCell<Gate>>) {
+pub(super) fn begin_backup(sim: &mut Cluster, gate: Rc<RefCell<Gate>>) {
     spawn(sim, 1, |mut io| async move {
         let result = backups::take(&mut io, PAGE_BYTES, 0, gate).await?;
         ensure!(result.is_ok(), Live, "the backup fails: {result:?}");
