@@ -171,11 +171,11 @@ impl Splitter {
         let candidate = |partition: &'a Partition| Candidate {
             partition,
             report: loads.partition(partition.group).zip(self.distributions.get(&partition.group)),
-            is_ready: may_split
+            is_eligible: may_split
                 && partition.replicas.len() >= nodes.len().min(map.degree as usize)
-                && partition.replicas.iter().all(|node| available.contains(node))
                 && !directory.plans().contains_key(&partition.group)
                 && !self.postponed_until.contains_key(&partition.group),
+            is_available: partition.replicas.iter().all(|node| available.contains(node)),
         };
         Some(Triggers {
             partitions: map.partitions.iter().map(candidate).collect(),

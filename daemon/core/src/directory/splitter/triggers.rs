@@ -26,8 +26,10 @@ pub(super) type Split = (Proposal, SplitReason);
 pub(super) struct Candidate<'a> {
     pub(super) partition: &'a Partition,
     pub(super) report: Option<(&'a PartitionLoad, &'a Distribution)>,
-    /// Whether a split of the partition may start now.
-    pub(super) is_ready: bool,
+    /// Whether the partition may be split once its replicas are available.
+    pub(super) is_eligible: bool,
+    /// Whether all replicas respond, and none of their nodes prepares another split.
+    pub(super) is_available: bool,
 }
 
 impl Candidate<'_> {
@@ -37,7 +39,7 @@ impl Candidate<'_> {
 
     fn split(&self, at: Slot, reason: SplitReason) -> Option<Split> {
         let Partition { group, view, replicas, .. } = self.partition.clone();
-        self.is_ready
+        (self.is_eligible && self.is_available)
             .then_some((Proposal { group, view, replicas, purpose: Purpose::Split, split: Some(at) }, reason))
     }
 }
@@ -106,7 +108,8 @@ impl Triggers<'_> {
             self.partitions.iter().map(|part| Some(part.report?.0.operations as f64)).sum();
         let Some(total) = total.filter(|_| has_idle_node) else { return BTreeMap::new() };
         let mut room = self.room();
-        let relief = self.partitions.iter().filter(|part| part.is_ready).filter_map(|part| {
+        // An overloaded replica is often suspected for a moment. That delays the split, but is no sign of relief.
+        let relief = self.partitions.iter().filter(|part| part.is_eligible).filter_map(|part| {
             let (load, distribution) = part.report?;
             if percent(load.leader)? < self.busy().percent || load.operations < self.limits.operations_min {
                 return None;

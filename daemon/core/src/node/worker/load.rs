@@ -42,12 +42,13 @@ pub(super) struct LoadMeter {
     led: BTreeMap<GroupId, Measured>,
 }
 
-/// The measurements of one partition. They start again when its leader or its slots change.
+/// The measurements of one partition. They start again when its slots change. They outlast this node's leadership by a
+/// period without requests, because the leader of an overloaded partition may change faster than a period ends.
 #[derive(Debug)]
 struct Measured {
     slots: SlotRange,
-    /// Whether the map has these slots. Until it does, the coordinator would discard a report.
-    is_mapped: bool,
+    /// Whether this node leads, and the map has these slots. Until it does, the coordinator would discard a report.
+    is_reported: bool,
     /// The requests sampled since `period_start`, each with the number of operations that it stands for.
     spans: Vec<(SlotRange, u64)>,
     period_start: Instant,
@@ -99,7 +100,7 @@ impl Measured {
     fn new(now: Instant, slots: SlotRange) -> Self {
         Self {
             slots,
-            is_mapped: false,
+            is_reported: false,
             spans: Vec::new(),
             period_start: now,
             operations: 0,
@@ -142,6 +143,7 @@ impl Worker {
     /// Turns the sampled requests into rates, and starts a new period.
     pub(in crate::node) fn end_load_period(&mut self, now: Instant) {
         self.load.samples = 0;
+        self.load.led.retain(|_, measured| measured.is_reported || !measured.spans.is_empty());
         for measured in self.load.led.values_mut() {
             let spans = std::mem::take(&mut measured.spans);
             let millis = now.saturating_since(measured.period_start).as_millis() as u64;
@@ -155,16 +157,18 @@ impl Worker {
     pub(in crate::node) fn survey_partitions(&mut self, now: Instant) -> bool {
         let Self { groups, load: LoadMeter { led, rng, .. }, config, map, mode, .. } = self;
         led.retain(|id, known| {
-            groups.get(id).is_some_and(|own| own.leads() && own.slots() == Some(known.slots))
+            let own = groups.get(id).filter(|own| own.slots() == Some(known.slots));
+            known.is_reported &= own.is_some_and(|own| own.leads());
+            own.is_some()
         });
         let (mut is_urgent, mut outdated) = (false, Vec::new());
         for group in groups.values().filter(|group| group.leads()) {
             let Some(store) = group.store() else { continue };
             let measured = led.entry(group.id()).or_insert_with(|| Measured::new(now, store.slots()));
-            if !measured.is_mapped {
+            if !measured.is_reported {
                 let mapped = map.as_ref().and_then(|map| map.partition(group.id()));
-                measured.is_mapped = mapped.is_some_and(|partition| partition.slots() == measured.slots);
-                is_urgent |= measured.is_mapped;
+                measured.is_reported = mapped.is_some_and(|partition| partition.slots() == measured.slots);
+                is_urgent |= measured.is_reported;
             }
             if mode.splitting.auto_split {
                 is_urgent |= measured.sample_watches(group, store, config.splits.watchers);
@@ -200,7 +204,7 @@ impl Worker {
                 distribution: is_sampled.then(|| measured.distribution.clone()),
             })
         };
-        self.load.led.iter().filter(|(_, measured)| measured.is_mapped).filter_map(report).collect()
+        self.load.led.iter().filter(|(_, measured)| measured.is_reported).filter_map(report).collect()
     }
 
     /// Whether `request` starts a watch that should wait for a split. A burst of watches reaches the partition's limit

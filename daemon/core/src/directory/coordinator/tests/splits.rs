@@ -213,6 +213,18 @@ fn busy_cluster_with_independent_keys_spreads_over_new_nodes_after_a_minute() {
 }
 
 #[test]
+fn overloaded_partition_splits_although_its_replicas_are_often_suspected() {
+    let mut model = Model::new(MIB, |_| 1);
+    model.demand_percent = 100;
+    model.grow_to(6);
+    for health in [Health::Doubtful, Health::Alive].repeat(40) {
+        model.members.insert(info(2).node, member(info(2), health));
+        model.pass(2);
+    }
+    assert_eq!(model.reasons, [SplitReason::Load; 5]);
+}
+
+#[test]
 fn new_nodes_change_nothing_unless_a_split_would_relieve_the_leader() {
     let loads: [fn(&mut Model); 6] = [
         |model| model.demand_percent = 40,

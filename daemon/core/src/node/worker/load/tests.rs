@@ -60,11 +60,30 @@ fn new_watches_are_delayed_by_pending_subscriptions_but_not_by_other_pending_ent
 #[test]
 fn sample_from_before_auto_split_was_turned_off_is_not_reported() {
     let (mut worker, now) = leader();
-    worker.load.led.get_mut(&GROUP).unwrap().is_mapped = true;
+    worker.load.led.get_mut(&GROUP).unwrap().is_reported = true;
     worker.mode.splitting.auto_split = false;
     worker.survey_partitions(now);
     worker.mode.splitting.auto_split = true;
     assert_eq!(worker.partition_reports()[0].distribution, None);
     assert!(worker.survey_partitions(now), "the new sample is reported at once");
     assert!(worker.partition_reports()[0].distribution.is_some());
+}
+
+#[test]
+fn measurements_outlast_a_short_loss_of_leadership() {
+    let (mut worker, mut now) = leader();
+    let body = RequestBody::Get { key: "key".into(), stale: false };
+    let request = Request { id: 1, group: GROUP, history: HistoryId(0), body };
+    (0..1000).for_each(|_| worker.load.count(&request));
+    let view = first_view(GROUP, vec![NodeId([1; 16]), NodeId([2; 16])], Some(SLOTS));
+    let limits = worker.config.store_limits();
+    worker.groups.remove(&GROUP);
+    worker.place(Group::new(&worker.config, NodeId([1; 16]), view, limits, now, Rng::from_u64(1)));
+    worker.survey_partitions(now);
+    assert_eq!(worker.partition_reports(), [], "only a leader reports");
+    now += Duration::from_secs(1);
+    worker.end_load_period(now);
+    assert!(operations(&worker) > 500);
+    worker.end_load_period(now + Duration::from_secs(1));
+    assert!(worker.load.led.is_empty());
 }
