@@ -600,7 +600,7 @@ impl Executor {
             let mut busiest = None;
             units[0].for_each_key(|key, _| busiest = busiest.max(Some((self.queues.len(key), key))));
             if let Some((_, key)) = busiest {
-                self.gathering.start(now, &mut self.queues, key, units.len(), job_time);
+                self.gathering.start(now, &mut self.queues, key, &units, job_time);
             }
         }
         let (is_shared, mut results) = (units.len() > 1, results.into_iter());

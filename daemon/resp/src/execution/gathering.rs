@@ -8,9 +8,10 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 
 use super::queues::Queues;
+use super::unit::Unit;
 
-/// Fewer clients gain more from working while another's job runs.
-const UNITS_MIN: usize = 8;
+/// The clients of fewer commands gain more from working while another's job runs.
+const COMMANDS_MIN: usize = 8;
 /// The driver's timers cannot end the wait after a shorter job in time.
 const JOB_TIME_MIN: Duration = Duration::from_millis(2);
 /// A job that has stalled says nothing about its clients.
@@ -42,10 +43,11 @@ impl Gathering {
         now: Instant,
         queues: &mut Queues,
         key: &[u8],
-        answered: usize,
+        units: &[Unit],
         job_time: Duration,
     ) {
-        if answered < UNITS_MIN
+        let answered = units.len();
+        if units.iter().map(Unit::independent_commands).sum::<usize>() < COMMANDS_MIN
             || queues.len(key) < answered
             || job_time < JOB_TIME_MIN
             || self.waits.len() == WAITS_MAX
@@ -93,13 +95,14 @@ impl Gathering {
 mod tests {
     use super::*;
     use crate::execution::backend::ConnectionId;
-    use crate::execution::unit::Unit;
+    use crate::execution::unit::Step;
+    use crate::protocol::reply::OK;
 
     #[test]
     fn a_key_is_held_until_its_clients_return_and_not_again_after_they_stayed_away() {
         let (mut queues, mut gathering, now) = (Queues::default(), Gathering::default(), Instant::ZERO);
         let arrive = |queues: &mut Queues| {
-            for owner in 1..=UNITS_MIN as u64 {
+            for owner in 1..=COMMANDS_MIN as u64 {
                 let unit = Unit {
                     hot_keys: [("k".into(), Default::default())].into(),
                     ..Unit::new(ConnectionId(owner), Vec::new(), now)
@@ -109,7 +112,7 @@ mod tests {
         };
         let run_job = |queues: &mut Queues, gathering: &mut Gathering| {
             let units = queues.next_batch(|_| true).unwrap();
-            gathering.start(now, queues, b"k", units.len(), JOB_TIME_MIN);
+            gathering.start(now, queues, b"k", &units, JOB_TIME_MIN);
             units.iter().for_each(|unit| queues.leave(unit));
             gathering.poll_timeout()
         };
@@ -122,5 +125,20 @@ mod tests {
         gathering.release(until, &mut queues);
         arrive(&mut queues);
         assert_eq!((run_job(&mut queues, &mut gathering), queues.len(b"k")), (None, 0));
+    }
+
+    #[test]
+    fn the_commands_of_a_pipeline_count_as_clients_but_those_of_a_transaction_do_not() {
+        for is_pipeline in [false, true] {
+            let (mut queues, mut gathering, now) = (Queues::default(), Gathering::default(), Instant::ZERO);
+            let unit = Unit {
+                hot_keys: [("k".into(), Default::default())].into(),
+                is_pipeline,
+                ..Unit::new(ConnectionId(1), vec![Step::Reply(OK); COMMANDS_MIN], now)
+            };
+            let units = [queues.enter(unit).unwrap()];
+            gathering.start(now, &mut queues, b"k", &units, JOB_TIME_MIN);
+            assert_eq!(gathering.poll_timeout().is_some(), is_pipeline);
+        }
     }
 }

@@ -324,6 +324,11 @@ impl Unit {
         would_store
     }
 
+    /// The number of commands and transactions, to each of which a client may react separately.
+    pub(super) const fn independent_commands(&self) -> usize {
+        if self.is_pipeline { self.steps.len() } else { 1 }
+    }
+
     pub(super) fn calls(&self) -> impl Iterator<Item = &Call> {
         self.steps.iter().filter_map(|step| if let Step::Script(call) = step { Some(&**call) } else { None })
     }
