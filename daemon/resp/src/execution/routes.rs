@@ -19,6 +19,9 @@ use crate::commands::script::Hash;
 const ROUTE_TIME: Duration = Duration::from_secs(1);
 /// How long a script is expected to behave like a call that was declined.
 const SCRIPT_TIME: Duration = Duration::from_secs(10);
+/// A script whose declared keys change partition this often is expected to use undeclared keys in any partition. One
+/// more partition adds little to its commit, while a declined attempt would cost it a turn in each of the others.
+const SCATTERED_SWITCHES: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Routes {
@@ -65,7 +68,9 @@ impl Routes {
         let anchor = if map.partitions.len() == 1 {
             last_key().clone()
         } else {
-            let (strays, own) = (self.expects(now, unit, Decline::Spans), unit.home_key()?);
+            let strays = self.expects(now, unit, Decline::Spans)
+                || unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
+            let own = unit.home_key()?;
             let home = if strays { last_key() } else { own };
             let (mut anchors, mut newly_busy) = (Vec::new(), Vec::new());
             unit.for_each_key(|key, _| match self.busy.get(key).filter(|(until, _)| now < *until) {

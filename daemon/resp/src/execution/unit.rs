@@ -300,11 +300,16 @@ impl Unit {
     }
 
     pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {
+        self.partition_switches(map) > 0
+    }
+
+    /// How often a key lies in another partition than the key before it.
+    pub(super) fn partition_switches(&self, map: &PartitionMap) -> usize {
         let mut span = Span::default();
         if map.partitions.len() > 1 && self.key_uses() > 1 {
             self.for_each_place(|key| span.add(map, key));
         }
-        span.switches > 0
+        span.switches
     }
 
     pub(super) fn writes(&self) -> bool {

@@ -24,6 +24,9 @@ use crate::scenario::{MILLIS, SECONDS};
 const DEPENDENT_READS: &str = "local id = redis.call('INCR', KEYS[1]) \
     local previous = redis.call('GET', 'link' .. id - 1) or 0 \
     redis.call('HINCRBY', 'item' .. previous, 'n', 1) return redis.call('SET', 'link' .. id, id)";
+/// Like BullMQ's scripts, it declares many keys, and builds the names of others from what it reads.
+const TAKE_JOB: &str = "for at = 2, #KEYS do redis.call('HINCRBY', KEYS[at], 'n', 1) end \
+    local id = redis.call('INCR', KEYS[1]) redis.call('SET', 'lock' .. id, 1) return redis.call('HSET', 'job' .. id, 'n', 1)";
 /// The first commands of each connection find routes and contended keys, and are not counted.
 const WARM_UP: usize = 4;
 
@@ -171,7 +174,7 @@ pub(crate) fn handoffs_in_three_zones(mutations: Mutations) -> Check {
     Ok(())
 }
 
-/// Many clients start at once to add jobs to one queue of a durable cluster. No transaction may fail.
+/// Many clients start at once to add jobs to one queue of a durable cluster. No transaction or script may fail.
 pub(crate) fn a_crowded_queue_in_three_zones(mutations: Mutations) -> Check {
     for (partitions, round_trips) in [(1, 2.7), (6, 15.0), (64, 15.0)] {
         for (clients, millis) in [(384, 5), (48, 30)] {
@@ -180,5 +183,7 @@ pub(crate) fn a_crowded_queue_in_three_zones(mutations: Mutations) -> Check {
             zones.expect(&format!("MULTI with {clients} clients on {partitions} partitions"), round_trips)?;
         }
     }
-    Ok(())
+    let mut zones = Zones::new(64, 30 * MILLIS, true, mutations)?;
+    zones.run(0..48, WARM_UP + 2, |_| vec![script("EVAL", TAKE_JOB, "9 id a b c d e f g h")])?;
+    zones.expect("a queue's script on 64 partitions", 18.0)
 }
