@@ -73,7 +73,7 @@ pub struct SplitLimits {
     pub stable_for: Duration,
     /// How long the balancer must have been idle before partitions are split to fill the nodes more evenly.
     pub balance_after: Duration,
-    /// When a leader needs relief, if there are more nodes than replicas.
+    /// When a partition's busiest node needs relief, if there are more nodes than replicas.
     pub busy: Busy,
     /// Replaces `busy` if every node holds every partition. A split then gains less, because all nodes apply all writes.
     pub saturated: Busy,

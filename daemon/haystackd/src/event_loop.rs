@@ -59,6 +59,8 @@ const SEND_BATCHES: usize = 32;
 /// (docs/internals/membership.md#failure-detection). The loop then reads all queued peer datagrams before it fires
 /// timers, so that it suspects no healthy peer.
 const LATE: Duration = Duration::from_millis(50);
+/// The poller rounds timeouts up to this.
+const TIMER_PRECISION: Duration = Duration::from_millis(1);
 /// How long a clean stop waits for the node, whose own limit is 2 s.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
 /// The iterations that may flush output at exit: 8,192 datagrams.
@@ -172,6 +174,8 @@ pub(crate) struct EventLoop {
     counters: Counters,
     /// How long iterations took.
     took: Durations,
+    /// How long the loop has had work but no processor between iterations, as under a CPU quota.
+    starved: Duration,
     questions: Option<Questions>,
     /// Lets other threads wake the loop.
     waker: Arc<Waker>,
@@ -234,6 +238,7 @@ impl EventLoop {
             rejoins: Vec::new(),
             counters: Counters::default(),
             took: Durations::default(),
+            starved: Duration::ZERO,
             questions,
             waker,
             reload: Reload::default(),
@@ -344,6 +349,8 @@ impl EventLoop {
         }
         let begun = self.parts.clock.now();
         let late = due.is_some_and(|due| begun.saturating_since(due) > LATE);
+        // Datagrams have no arrival times, so only a missed deadline shows since when there has been work.
+        self.starved += begun.saturating_since(due.unwrap_or(begun).max(self.now) + TIMER_PRECISION);
         self.counters.late += u64::from(late);
         let Parts { node, socket, clock, .. } = &mut self.parts;
         let now = self.inflow.receive(socket, &|| clock.now(), begun, late, node)?;
@@ -355,7 +362,7 @@ impl EventLoop {
         }
         if self.parts.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
             self.note_memory();
-            self.parts.node.note_busy_time(self.took.sum);
+            self.parts.node.note_busy_time(self.took.sum + self.starved);
             self.parts.node.note_wall_clock(now, unix_millis());
             self.parts.node.handle_timeout(now);
         }

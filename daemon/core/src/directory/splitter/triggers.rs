@@ -111,7 +111,11 @@ impl Triggers<'_> {
         // An overloaded replica is often suspected for a moment. That delays the split, but is no sign of relief.
         let relief = self.partitions.iter().filter(|part| part.is_eligible).filter_map(|part| {
             let (load, distribution) = part.report?;
-            if percent(load.leader)? < self.busy().percent || load.operations < self.limits.operations_min {
+            // Overload can make the replicas lead in turns, so that the latest leader has been idle for most of its period.
+            let relieved = |node: &&NodeId| **node == load.leader || self.nodes.len() > self.degree;
+            let busiest =
+                part.partition.replicas.iter().filter(relieved).filter_map(|node| percent(*node)).max()?;
+            if busiest < self.busy().percent || load.operations < self.limits.operations_min {
                 return None;
             }
             let pieces = (load.operations as f64 / total * self.nodes.len() as f64).round() as usize;

@@ -24,6 +24,8 @@ struct Model {
     bytes: u64,
     /// The processor use of a node that leads all slots.
     demand_percent: u64,
+    /// The index of the replica that has done the leader's work in the last period.
+    busy_replica: usize,
     /// The slots of a request, given its place in the sample and the slot of one of its keys.
     span: fn(usize, u16) -> [u16; 2],
     has_backup: bool,
@@ -50,6 +52,7 @@ impl Model {
             weight_below: vec![0],
             bytes,
             demand_percent: 0,
+            busy_replica: 0,
             span: |_, slot| [slot, slot],
             has_backup: false,
             reasons: Vec::new(),
@@ -108,12 +111,14 @@ impl Model {
 
     fn report(&mut self) {
         for node in self.members.keys() {
-            let led = || self.partitions().iter().filter(|part| part.replicas[0] == *node);
+            let held = |at: usize| self.partitions().iter().filter(move |part| part.replicas[at] == *node);
             let report = LoadReport {
                 memory_limit: 4 * GIB,
-                processor_percent: led().map(|part| self.share(part, self.demand_percent) as u32).sum(),
+                processor_percent: held(self.busy_replica)
+                    .map(|part| self.share(part, self.demand_percent) as u32)
+                    .sum(),
                 has_backup: self.has_backup,
-                partitions: led().map(|part| self.partition_report(part)).collect(),
+                partitions: held(0).map(|part| self.partition_report(part)).collect(),
             };
             self.coordinator.on_load_report(self.now, self.directory.map().unwrap(), *node, report);
         }
@@ -213,9 +218,9 @@ fn busy_cluster_with_independent_keys_spreads_over_new_nodes_after_a_minute() {
 }
 
 #[test]
-fn overloaded_partition_splits_although_its_replicas_are_often_suspected() {
+fn overloaded_partition_splits_although_its_leader_is_new_and_a_replica_often_suspected() {
     let mut model = Model::new(MIB, |_| 1);
-    model.demand_percent = 100;
+    (model.demand_percent, model.busy_replica) = (100, 1);
     model.grow_to(6);
     for health in [Health::Doubtful, Health::Alive].repeat(40) {
         model.members.insert(info(2).node, member(info(2), health));
