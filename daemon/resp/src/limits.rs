@@ -19,7 +19,7 @@ pub const ARGUMENTS_MAX: usize = 65_536;
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// The most bytes in a request before authentication.
 pub const ANONYMOUS_BYTES_MAX: usize = 16 << 10;
-/// Bytes of the keys and values that one command, transaction or script reads, and of its reply.
+/// The most bytes in a reply that the bulk lane does not produce.
 pub const RESULT_BYTES_MAX: usize = 16 << 20;
 /// Bytes that one connection may buffer in each direction. Clients write a whole pipeline before they read.
 pub const CONNECTION_BYTES_MAX: usize = 64 << 20;
@@ -44,8 +44,6 @@ pub const NAME_BYTES_MAX: usize = 1024;
 pub const CACHE_BYTES_MAX: usize = 16 << 20;
 /// The CPU time limit of a script with little input.
 pub const SCRIPT_TIME_MAX: Duration = Duration::from_millis(100);
-/// The memory limit of a script with little input, including its garbage.
-pub const SCRIPT_BYTES_MAX: usize = 32 << 20;
 /// A script's limits grow by one step for each such amount of input: its arguments and the values of its keys.
 pub const SCRIPT_STEP_INPUT_BYTES: usize = 16 << 10;
 /// The CPU time that one step adds.
@@ -54,12 +52,6 @@ pub const SCRIPT_STEP_TIME: Duration = Duration::from_millis(16);
 pub const SCRIPT_STEP_BYTES: usize = 1 << 20;
 /// The most steps by which a script's limits grow.
 pub const SCRIPT_STEPS_MAX: usize = 64;
-/// The most elements of a collection that one command reads.
-pub const READ_ROWS_MAX: u64 = 200_000;
-/// The most elements of a list that one command searches. Other writers of the list may wait meanwhile.
-pub const SEARCHED_ROWS_MAX: u64 = 2_000_000;
-/// How often a command, transaction or script may run again because it needs data that it has not read yet.
-pub const PASSES_MAX: u32 = 1000;
 /// The most bytes in the name of a channel.
 pub const CHANNEL_BYTES_MAX: usize = 8 << 10;
 /// The bytes that the subscriptions of one daemon may count for. One connection may use half of that.
@@ -120,10 +112,10 @@ impl Limits {
         read_rows: 200_000,
         searched_rows: 2_000_000,
         edited_rows: EDITED_ROWS_MAX as u64,
-        result_bytes: 16 << 20,
+        result_bytes: RESULT_BYTES_MAX,
         commit_bytes: TRANSACTION_BYTES_MAX,
         message_bytes: VALUE_LIMIT,
-        script_time: Duration::from_millis(100),
+        script_time: SCRIPT_TIME_MAX,
         script_bytes: 32 << 20,
         passes: 1000,
         allows_cuts: false,

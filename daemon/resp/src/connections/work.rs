@@ -10,7 +10,9 @@ use super::awaited::{Awaited, Form, Work};
 use super::connection::Connection;
 use super::pipeline::Budget;
 use super::shared::{Port, Shared};
+use crate::commands::op::Op;
 use crate::commands::pubsub::database_of_mailbox;
+use crate::commands::view::Listing;
 use crate::execution::backend::{Doubt, Failure, Owner};
 use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
@@ -166,6 +168,16 @@ impl Connection {
         }
     }
 
+    /// Repeats a `KEYS` command in the bulk lane, as if it were in a transaction.
+    fn list_in_bulk(&mut self, shared: &mut Shared, pattern: Bytes) {
+        let Some(user) = &self.session.user else { return };
+        let (words, prefixes) = (vec!["keys".into(), pattern], user.prefixes.clone());
+        let listing = Listing { words, database: self.session.database, prefixes };
+        let mut unit = self.unit(vec![Step::Op(Op::List(Box::new(listing)))]);
+        (unit.cargo, self.running_bytes) = (Some(Box::default()), 0);
+        self.start(shared, Work::Unit(unit, Form::Single));
+    }
+
     /// Handles the result of a request that bypassed the executor.
     pub(super) fn handle_answer(&mut self, shared: &mut Shared, outcome: Result<Answer, Failure>) {
         match (self.awaited.take(), outcome) {
@@ -184,6 +196,14 @@ impl Connection {
                             self.doubts.extend(doubt);
                         }
                         self.fail(shared, &Form::Single, &Failure::Uncertain(None));
+                    }
+                    Err(Failure::Refused(error))
+                        if error.is_of_lane()
+                            && shared.backend.limits.escalates
+                            && self.port == Port::Standalone
+                            && let Some(pattern) = walk.listed_pattern() =>
+                    {
+                        self.list_in_bulk(shared, pattern.clone())
                     }
                     Err(failure) => self.fail(shared, &Form::Single, &failure),
                     Ok(()) if self.is_too_costly(shared) && !walk.writes() => {

@@ -120,6 +120,11 @@ impl Walk {
         })
     }
 
+    /// The pattern of a `KEYS` command.
+    pub(crate) fn listed_pattern(&self) -> Option<&Bytes> {
+        self.pattern.as_ref().filter(|_| self.goal == Goal::List)
+    }
+
     /// Sets the most bytes that the names may count for.
     pub(crate) fn with_bytes_max(self, bytes_max: usize) -> Self {
         Self { bytes_max, ..self }
