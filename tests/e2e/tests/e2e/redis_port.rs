@@ -5,6 +5,7 @@ mod backlogs;
 mod bad_input;
 mod batching;
 mod blocking;
+mod bulk;
 mod claims;
 mod contention;
 mod databases;

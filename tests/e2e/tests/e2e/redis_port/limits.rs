@@ -23,9 +23,8 @@ const COMMANDS: &[(&str, &str)] = &[
     ("name_size", "keys x*600"),
     ("name_size", "sscan set 0 match x*600"),
     ("name_size", "sort set by x*600"),
-    ("elements", "srandmember set -300000"),
-    ("elements", "copy list k"),
-    ("data_size", "mset {k}1 x*1000000 {k}2 x*1000000 {k}3 x*1000000 {k}4 x*1000000"),
+    ("elements", "srandmember set -3000000"),
+    ("elements", "srandmember large -1000"),
     ("reserved_key", "set {haystack.db01.fa}k 1"),
     ("unsupported", "geoadd k 0 0 origin"),
     ("unsupported", "randomkey"),
@@ -35,7 +34,10 @@ const COMMANDS: &[(&str, &str)] = &[
 /// Lua code beyond a limit.
 const CODE: &[(&str, &str)] = &[
     ("script_time", "while true do end"),
-    ("script_memory", "local s = x(1e6) for _ = 1, 2 do s = s .. s .. s .. s .. s .. s .. s .. s end"),
+    (
+        "script_memory",
+        "local s = x(1e6) for _ = 1, 2 do s = s .. s .. s .. s .. s .. s .. s .. s end s = s .. s .. s .. s",
+    ),
     ("script_memory", "cmsgpack.unpack(x(5000))"),
     ("script_memory", "struct.unpack(('b'):rep(5000), x(5000))"),
     ("script_memory", "cjson.decode_max_depth(2000) cjson.decode(('['):rep(1500))"),
@@ -75,7 +77,11 @@ struct Trial {
 impl Trial {
     fn start(flags: &[&str]) -> Self {
         let metrics = ports::address();
-        let store = Store::start_with(3, flags, |cluster| cluster.add_flags("n1", &["--metrics", &metrics]));
+        // These settings make the limits cheap to reach.
+        let low = ["--value-limit=1MiB", "--memory-limit=256MiB", "--resp-script-timeout=100ms"];
+        let store = Store::start_with(3, &[&low, flags].concat(), |cluster| {
+            cluster.add_flags("n1", &["--metrics", &metrics])
+        });
         Self { redis: store.raw(0), store, metrics, rng: Rng::from_u64(49) }
     }
 
@@ -129,17 +135,13 @@ fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script()
     subscriber.ask(&["subscribe", "news"]);
     trial.redis.call(&words("set long x*1000000"));
     trial.redis.pipeline("sadd set 1; set kept 1");
-    for _ in 0..4 {
-        trial.redis.call(&words("rpush list x*1000000"));
-    }
-    let many_keys: String = (0..33_000).map(|number| format!(" {number}")).collect();
+    trial.redis.call(&words("sadd large x*1000000"));
     for at in 0..3 {
         let outside_scripts = [
-            ("request_size", "set k x*9000000"),
-            ("keys", &format!("exists{many_keys}")),
             ("value_size", "eval x*1100000 0"),
+            ("value_size", "set k x*2000000"),
             ("name_size", "client setname x*2000"),
-            ("data_size", &format!("mget{}", " long".repeat(20))),
+            ("data_size", &format!("mget{}", " long".repeat(500))),
         ];
         for (limit, command) in COMMANDS.iter().chain(&outside_scripts) {
             let commands = trial.multi(at, words(command));
@@ -201,11 +203,15 @@ fn a_transaction_does_not_run_unguarded_after_a_refused_watch() {
 }
 
 #[test]
-fn a_transaction_that_can_never_finish_in_time_is_not_told_to_try_again() {
-    let mut trial = Trial::start(&[]);
-    let slow = vec![eval("for _ = 1, 2e6 do end"); 3000];
-    trial.assert_refused(
-        "duration",
-        &[vec![words("multi"), words("incr k")], slow, vec![words("exec")]].concat(),
-    );
+fn a_request_beyond_the_limits_is_refused_before_it_has_arrived() {
+    let trial = Trial::start(&[]);
+    for (start, limit) in
+        [("*3000000\r\n", "arguments"), ("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$200000000\r\n", "bytes")]
+    {
+        let mut redis = trial.store.raw(0);
+        redis.send(start.as_bytes());
+        let reply = redis.next().unwrap().line;
+        assert!(reply.starts_with("-ERR the request is too large") && reply.contains(limit), "{reply}");
+    }
+    assert_eq!(trial.refusals("request_size"), 2.0);
 }
