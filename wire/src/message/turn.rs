@@ -18,7 +18,7 @@ use crate::key_filter::KeyFilter;
 pub const HOLD_MAX_MS: u32 = 2000;
 /// From feature level 5, a `Take` with this `hold_ms` asks for a renewable turn. Each further such `Take` of the granted
 /// turn renews it, and adds its keys without waiting.
-pub const HOLD_RENEWABLE: u32 = u32::MAX;
+pub const HOLD_RENEWABLE: u32 = u32::MAX - 1;
 /// From feature level 5, a `Release` of this turn asks whether a renewable turn or a large commit is making progress in
 /// the partition. The answer is [`Response::Count`](super::data::Response::Count) with 1 or 0.
 pub const PROGRESS_INQUIRY: u64 = u64::MAX;

@@ -11,7 +11,7 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
-use super::large::Intake;
+use super::holders::Intake;
 use super::output::{KEPT_BYTES, Output};
 use super::pipeline::Run;
 use super::session::{Exec, Session};

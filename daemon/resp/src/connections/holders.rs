@@ -1,11 +1,13 @@
 //! The connections that hold a part of the bulk lane's budget, or wait for one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_wire::Instant;
 
 use crate::execution::backend::ConnectionId;
+use crate::execution::budget::Reservation;
 
 /// How often connections that wait for memory ask again. Other threads free it without notice.
 const RETRY_PERIOD: Duration = Duration::from_millis(5);
@@ -13,6 +15,14 @@ const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// While others wait for memory, a holder's client must send or read this much in this time.
 const PROGRESS_BYTES_MIN: u64 = 256 << 10;
 const PROGRESS_TIME: Duration = Duration::from_secs(10);
+
+/// The memory of a large request or transaction that has not reached the bulk lane.
+#[derive(Debug)]
+pub(super) struct Intake {
+    pub(super) reservation: Arc<Reservation>,
+    pub(super) granted: usize,
+    pub(super) is_waiting: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Holders {

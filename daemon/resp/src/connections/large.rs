@@ -2,28 +2,18 @@
 //!
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 
 use super::awaited::{Awaited, Form};
 use super::connection::Connection;
+use super::holders::Intake;
 use super::shared::Shared;
-use crate::execution::budget::Reservation;
 use crate::execution::unit::{Cargo, Unit};
 use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::Reply;
 
 /// A reservation grows by this fraction more than is needed, so that few commands of a transaction lock the budget.
 const SPARE_SHARE: usize = 16;
-
-/// The memory of a large request or transaction that has not reached the bulk lane.
-#[derive(Debug)]
-pub(super) struct Intake {
-    pub(super) reservation: Arc<Reservation>,
-    granted: usize,
-    pub(super) is_waiting: bool,
-}
 
 impl Connection {
     /// Reserves the memory that the input and the queued commands need, and returns whether the connection may continue.

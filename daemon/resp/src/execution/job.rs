@@ -40,6 +40,7 @@ use crate::commands::view::{Needs, Supply};
 use crate::limits::Limits;
 use crate::protocol::limit::{Limit, LimitError};
 use bulk::Renewals;
+pub(super) use bulk::WRITTEN_ROW_BYTES;
 use claims::ClaimSearch;
 pub(super) use claims::removed_keys;
 use effort::Effort;
@@ -140,6 +141,8 @@ pub(super) struct Job {
     renewals: Renewals,
     /// In the bulk lane, the number of rows that this attempt has read.
     read_rows: usize,
+    /// In the bulk lane, the number of rows that the job writes, or an estimate until it commits.
+    written_rows: usize,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.
@@ -288,6 +291,9 @@ impl Job {
     fn release(&mut self, cx: &mut Context<'_>) {
         if let Some(turn) = self.turn.take() {
             self.renewals = Renewals::default();
+            if let Phase::Reading(round) = &mut self.phase {
+                round.forgo_turn();
+            }
             release_turn(cx.now, cx.backend, turn, self.inputs.needs.keys());
         }
     }

@@ -340,6 +340,13 @@ impl Round {
         Ok(())
     }
 
+    /// Reads the remaining keys without a renewable turn, which has been released.
+    pub(super) const fn forgo_turn(&mut self) {
+        if matches!(self.mode, Mode::Renewable { .. }) {
+            self.mode = Mode::Confirmed;
+        }
+    }
+
     /// A key of a request in flight.
     pub(super) fn key_of(&self, part: usize) -> Option<&Bytes> {
         Some(&self.keys[*self.parts.get(part)?.first()?].key)

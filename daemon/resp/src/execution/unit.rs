@@ -299,6 +299,18 @@ impl Unit {
         uses
     }
 
+    /// The number of words that may become rows: those of scripts and of commands on collections.
+    pub(super) fn element_words(&self) -> usize {
+        let words = |step: &Step| match step {
+            Step::Op(Op::Family(request)) if step.writes() => {
+                request.words.len().saturating_sub(request.keys.len() + 1)
+            }
+            Step::Script(call) => call.arguments.len(),
+            _ => 0,
+        };
+        self.steps.iter().map(words).sum()
+    }
+
     pub(super) fn spans_partitions(&self, map: &PartitionMap) -> bool {
         self.partition_switches(map) > 0
     }

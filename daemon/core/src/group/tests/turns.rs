@@ -8,7 +8,7 @@ use haystack_wire::message::data::{
     self, Action, Call, Condition, Expiry, Observed, Op, Pattern, Query, Response, Test, Transaction,
     TransactionId, Update, Wanted, stamp,
 };
-use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, TurnRequest};
+use haystack_wire::message::turn::{CommitOptions, Envelope, HOLD_MAX_MS, HOLD_RENEWABLE, TurnRequest};
 
 use super::splits::{OLD, Three};
 use super::*;
@@ -287,6 +287,25 @@ fn no_write_is_appended_between_a_turn_and_its_lock() {
     assert_eq!(leader.commit(in_turn(1), &prepare(1, "a")), None, "a repeated Prepare passes the waiters");
     leader.send(&finish(1, "a"));
     assert!(leader.is_served(put));
+}
+
+#[test]
+fn a_renewal_extends_a_turn_and_adds_keys_to_it() {
+    let mut leader = Leader::new();
+    let renew = |names| TurnRequest::Take {
+        turn: 1,
+        hold_ms: HOLD_RENEWABLE,
+        keys: wanted(names),
+        selections: Vec::new(),
+    };
+    leader.send(&renew("a"));
+    leader.pass(4000);
+    assert!(leader.serves(&renew("b")));
+    leader.pass(4999);
+    let puts = [leader.send(&leader.put(1, "a")), leader.send(&leader.put(2, "b"))];
+    assert!(puts.iter().all(|put| leader.waits(*put)));
+    leader.pass(1);
+    assert!(puts.iter().all(|put| leader.is_served(*put)));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use super::Executor;
 use crate::commands::script::{Batch, BatchId};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
 use crate::execution::budget::Reservation;
-use crate::execution::job::{Context, check_key_count, removed_keys};
+use crate::execution::job::{Context, WRITTEN_ROW_BYTES, check_key_count, removed_keys};
 use crate::execution::unit::{Step, Unit};
 use crate::protocol::limit::Limit;
 
@@ -153,7 +153,9 @@ impl Executor {
         unit.must_read |= backend.audience.classes().covers_commands();
         // The maps of a job with too many keys could exhaust the memory before the job notices.
         let request_bytes = reservation(&unit).map_or(0, |(_, bytes)| bytes);
-        let bytes = request_bytes + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES;
+        let bytes = request_bytes
+            + unit.key_uses().min(backend.limits.keys) * WRITTEN_KEY_BYTES
+            + unit.element_words() * WRITTEN_ROW_BYTES;
         if let Err(failure) = self.lane.check(bytes) {
             return self.finish(&unit, Err(failure));
         }

@@ -28,6 +28,7 @@ const STALLED_TIME: Duration = Duration::from_secs(1);
 /// The memory of a key in a job's maps, rounds and commit, and that of a row, in addition to their bytes.
 const KEY_BYTES: usize = 768;
 const ROW_BYTES: usize = 128;
+pub(in crate::execution) const WRITTEN_ROW_BYTES: usize = 192;
 /// A script's data exists this many times: in the job, in the pipe's frames, and in the interpreter.
 const SCRIPT_COPIES: usize = 3;
 
@@ -63,6 +64,7 @@ impl Job {
     pub(super) fn prepare_bulk(&mut self) {
         // No leader checks a large commit for claims.
         self.searches_claims = true;
+        self.written_rows = self.units[0].element_words();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
         self.is_suspect =
             self.units[0].cargo.as_ref().is_some_and(|it| it.exceeded == Some(Limit::ScriptTime));
@@ -146,6 +148,7 @@ impl Job {
             }
             is_same
         });
+        self.written_rows = transaction.then.iter().map(|op| op.action.edited_rows()).sum();
         let cuts = self.evaluation.view.cuts();
         let is_draining = !cuts.is_empty() || transaction.then.iter().any(|op| self.inputs.is_drained_by(op));
         let commit = LargeCommit { transaction, cuts, absences: self.absences(), is_draining };
@@ -164,5 +167,6 @@ impl Job {
         data * copies
             + (self.inputs.needs.len() + view.misses.needs.len()) * KEY_BYTES
             + self.read_rows * ROW_BYTES
+            + self.written_rows * WRITTEN_ROW_BYTES
     }
 }

@@ -36,7 +36,8 @@ const CODE: &[(&str, &str)] = &[
     ("script_time", "while true do end"),
     (
         "script_memory",
-        "local s = x(1e6) for _ = 1, 2 do s = s .. s .. s .. s .. s .. s .. s .. s end s = s .. s .. s .. s",
+        "local s = x(1e6) s = s..s..s..s..s..s..s..s \
+         s = s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s..s",
     ),
     ("script_memory", "cmsgpack.unpack(x(5000))"),
     ("script_memory", "struct.unpack(('b'):rep(5000), x(5000))"),
