@@ -47,7 +47,9 @@ def test_bullmq_removes_old_jobs_on_completion(url):
 def test_rq_cleans_its_registry_and_keeps_a_large_result(url):
     queue, now = rq.Queue(connection=redis.from_url(url)), time.time()
     registry = queue.finished_job_registry
-    queue.connection.zadd(registry.key, {f"job{n}": now + (-1 if n % 2 else 500) for n in range(80_000)})
+    for first in range(0, 80_000, 4000):
+        expiries = {f"job{n}": now + (-1 if n % 2 else 500) for n in range(first, first + 4000)}
+        queue.connection.zadd(registry.key, expiries)
     job = queue.enqueue(operator.mul, b"x", 2_000_000)
     run("rq", "worker", "--burst", "--url", url)
     assert job.return_value() == b"x" * 2_000_000
@@ -64,4 +66,4 @@ def test_celery_transport_purges_a_queue(url):
         client = redis.from_url(url)
         client.lpush("purged", *client.lrange("purged", 0, 0) * 19_999)
         assert queue.clear() == 20_000
-        assert queue.qsize() == 0
+        assert not client.exists("purged")
