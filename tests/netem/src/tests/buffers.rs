@@ -2,8 +2,10 @@
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
+use std::sync::Barrier;
 use std::thread;
 
+use haystack_client::Connection;
 use haystack_e2e::{Cluster, poll, ports};
 
 use super::isolated;
@@ -11,6 +13,11 @@ use crate::network::run;
 
 const CONNECTIONS: usize = 50;
 const WRITES: usize = 4;
+
+fn concurrently(run: impl Fn(usize) + Sync) {
+    let run = &run;
+    thread::scope(|scope| (0..CONNECTIONS).for_each(|number| drop(scope.spawn(move || run(number)))));
+}
 
 #[test]
 fn fifty_connections_write_100_kb_values_without_an_error() {
@@ -31,6 +38,17 @@ fn fifty_connections_write_100_kb_values_without_an_error() {
                 assert_eq!(reply, "+OK\r\n");
             }
         };
-        thread::scope(|scope| (0..CONNECTIONS).for_each(|number| drop(scope.spawn(move || write(number)))));
+        concurrently(write);
+
+        // Each native connection has a socket and a congestion window of its own, so their bursts add up.
+        let (options, connected) = (cluster.client(), Barrier::new(CONNECTIONS));
+        concurrently(|number| {
+            let connection = Connection::connect(options.clone());
+            connected.wait();
+            let mut connection = connection.unwrap();
+            for _ in 0..WRITES {
+                connection.put(number.to_string(), value).unwrap();
+            }
+        });
     });
 }

@@ -2,8 +2,11 @@
 
 use std::thread;
 
-use haystack_client::{CasOutcome, Condition, Connection, Expect, Op, OpResult, Ttl, Txn};
+use haystack_client::{
+    CasOutcome, ClientError, Condition, Connection, Error, Expect, Op, OpResult, Refusal, Ttl, Txn,
+};
 use haystack_e2e::operations::spread_keys;
+use haystack_wire::keys::{KeyRing, Rights};
 
 use super::*;
 
@@ -42,6 +45,23 @@ fn every_kind_of_read_returns_a_long_value_whole() {
     assert_eq!(client.incr(&others[0], 0), Ok(1));
     let outcome = client.txn(Txn::new().then(Op::get("k")).then(Op::put("k", "short"))).unwrap();
     assert!(outcome.results[0].record().unwrap().value == value);
+}
+
+#[test]
+fn a_long_value_needs_the_same_rights_as_a_short_one() {
+    let node = Node::start();
+    let [reader, writer] = [(true, false), (false, true)].map(|(read, write)| {
+        let key = node.cluster.client_key(Rights { read, write, admin: false });
+        BlockingClient::connect(
+            node.cluster.client().keys(KeyRing::from_file_text(&key).unwrap()).timeout(PATIENCE),
+        )
+        .unwrap()
+    });
+    let (value, forbidden) = (long(2 << 20, 1), ClientError::Request(Error::Refused(Refusal::Forbidden)));
+    writer.put("k", &value).unwrap();
+    assert!(reader.get("k").unwrap().unwrap().value == value);
+    assert_eq!(reader.put("k", &value).err().as_ref(), Some(&forbidden));
+    assert_eq!(writer.get("k").err(), Some(forbidden));
 }
 
 #[test]
