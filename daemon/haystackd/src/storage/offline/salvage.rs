@@ -13,6 +13,7 @@ use haystack_wire::database::Database;
 use haystack_wire::internal::is_draft;
 use haystack_wire::layout::part::{PART_ROWS_MAX, Part};
 use haystack_wire::message::data::{Call, Item, Listed, TTL_MAX_MS, TransactionId, stamp};
+use haystack_wire::message::large::{LargeCall, Phase, SLICE_WORK_MAX, Share};
 use haystack_wire::slot::{SLOTS, slot_of};
 use serde::Serialize;
 
@@ -73,7 +74,14 @@ impl Selection {
             let Some(Replica { store, .. }) = &self.replicas[index] else { continue };
             let unfinished = store.locks().overdue_transactions(u64::MAX).into_keys();
             let calls: Vec<Call> = unfinished.filter_map(|id| self.finish_call(store, id)).collect();
+            let slices: Vec<_> =
+                store.large_commits().staged().filter_map(|id| Some((id, self.slice(store, id)?))).collect();
             let Some(Replica { store, .. }) = &mut self.replicas[index] else { continue };
+            for (id, slice) in slices {
+                while store.large_commits().staged().any(|staged| staged == id) {
+                    store.apply(store.applied(), &stamp(store.clock(), &slice.to_command()));
+                }
+            }
             for call in calls {
                 store.apply(store.applied(), &stamp(store.clock(), &encode_whole(&call)));
             }
@@ -86,6 +94,19 @@ impl Selection {
         let (_, home) = self.best(id.home.0.into())?;
         let (_, updates) = home.store.undelivered(id.session).find(|(decided, _)| *decided == id)?;
         participant.locks().finish_call(id, updates, Vec::new())
+    }
+
+    /// Builds the call that applies the next parts of a large commit to `participant`. Returns `None` unless the commit's
+    /// home partition has decided it.
+    fn slice(&self, participant: &Store, id: TransactionId) -> Option<LargeCall> {
+        let (_, home) = self.best(id.home.0.into())?;
+        let record =
+            home.store.large_commits().record(id).filter(|it| matches!(it.phase, Phase::Committed { .. }))?;
+        // The participant may have split since the decision.
+        let slots = participant.slots();
+        let share =
+            record.shares.iter().find(|it| it.slots.first <= slots.last && slots.first <= it.slots.last)?;
+        Some(LargeCall::Slice { id, share: Share { slots, ..*share }, work: SLICE_WORK_MAX, serial: 0 })
     }
 
     /// Writes each slot's records from its best replica, and returns the number of records written.
@@ -198,8 +219,10 @@ mod tests {
     use bytes::Bytes;
     use haystack_core::store::Limits;
     use haystack_wire::ids::{Ballot, GroupId, HistoryId, LogIndex, SessionId, Slot, Version};
-    use haystack_wire::message::client::Command;
-    use haystack_wire::message::data::{Action, Locked, Op, Remote, Transaction, Wanted};
+    use haystack_wire::message::admin::SlotRange;
+    use haystack_wire::message::client::{Command, Outcome};
+    use haystack_wire::message::data::{Action, Expiry, Locked, Op, Remote, Transaction, Wanted};
+    use haystack_wire::message::large::{Expected, LargeReply, Part, Piece, Step, Target};
 
     use super::*;
 
@@ -259,6 +282,60 @@ mod tests {
             }
             selection.finish_transactions();
             assert_eq!(selection.write(&mut io::sink()).unwrap(), if is_committed { 2 } else { 0 });
+        }
+    }
+
+    #[test]
+    fn an_unfinished_large_commit_is_salvaged_whole_or_not_at_all() {
+        const FRAGMENT_BYTES: usize = 800_000;
+        let call =
+            |store: &mut Store, call: LargeCall| store.apply(store.applied(), &stamp(1, &call.to_command()));
+        for is_committed in [false, true] {
+            let keys = ["a", "b"].map(Bytes::from);
+            let mut stores = [0, 1].map(|at| {
+                let slot = slot_of(&keys[at]);
+                Store::new(GroupId(at as u32 + 1), slot, slot, Limits::default())
+            });
+            let Outcome::Opened { session } =
+                stores[0].apply(LogIndex(0), &encode_whole(&Command::OpenSession))
+            else {
+                panic!("no session")
+            };
+            let slots: Vec<SlotRange> = stores.iter().map(Store::slots).collect();
+            let id = TransactionId {
+                session: SessionId { index: LogIndex(1), ..session },
+                seq: 0,
+                home: slots[0].first,
+            };
+            assert_eq!(
+                call(&mut stores[0], LargeCall::Open { home: id.home, slots }),
+                LargeReply::Opened(id).into()
+            );
+            let mut shares = Vec::new();
+            for (store, key) in stores.iter_mut().zip(&keys) {
+                for number in 0..4 {
+                    let (target, bytes) = (Target::Value(Expiry::Never), vec![b'v'; FRAGMENT_BYTES].into());
+                    let step = Step::Fragment { target, len: 4 * FRAGMENT_BYTES as u32, bytes };
+                    let piece =
+                        Piece { key: key.clone(), expected: Expected::Any, step, is_last: number == 3 };
+                    let parts = vec![Part { number, pieces: vec![piece] }];
+                    call(store, LargeCall::Stage { id, growth: 0, is_draining: false, parts });
+                }
+                shares.push(Share { slots: store.slots(), below: store.applied() });
+            }
+            if is_committed {
+                call(&mut stores[0], LargeCall::Decide { session, seq: 1, ack_below: 1, id, shares });
+            }
+            let (mut selection, mut out) = (Selection::new(), Vec::new());
+            for store in stores {
+                selection.add(Replica { store, ..replica(0, Some(1), 2) });
+            }
+            selection.finish_transactions();
+            let expected = if is_committed { 2 } else { 0 };
+            assert_eq!(
+                (selection.write(&mut out).unwrap(), out.len() as u64 / (4 * FRAGMENT_BYTES as u64)),
+                (expected, expected)
+            );
         }
     }
 }
