@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | Record | 0, commit ID | [`CommitRecord`] |
 //! | Part | 1, commit ID, number, slot | [`Part`] |
+//! | Prefix of a value | 2, commit ID, slot | The fragments that earlier slices have joined |
 //!
 //! An ID ends with its home slot, so each row follows its slot in a split. A part's row is written once, and its version
 //! therefore tells when the part was staged.
@@ -24,6 +25,7 @@ use super::tree::Record;
 
 const RECORD: u8 = 0;
 const PART: u8 = 1;
+const JOINED: u8 = 2;
 /// The bytes of a row's key up to the end of the ID.
 const PREFIX_BYTES: usize = 15;
 
@@ -54,6 +56,29 @@ pub(super) fn part_key(id: TransactionId, part: &Part) -> Vec<u8> {
 /// Stores or removes a commit's record.
 pub(super) fn set_record(rows: &mut Rows, id: TransactionId, record: Option<&CommitRecord>) {
     rows.set_row(Table::Parts, &prefix(RECORD, id), record.map(encode_whole).as_deref());
+}
+
+/// Keeps the fragments that are joined so far, for the next slice. They must exceed [`COPIED_MAX`](super::tree::COPIED_MAX).
+pub(super) fn keep_joined(rows: &mut Rows, id: TransactionId, slot: Slot, joined: Vec<u8>) {
+    rows.set(
+        Some(Table::Parts),
+        &[&prefix(JOINED, id)[..], &slot.0.to_be_bytes()].concat(),
+        Some(&joined.into()),
+    );
+}
+
+/// Removes what [`keep_joined`] has kept. This copies nothing, unless a frozen state shares the buffer.
+pub(super) fn take_joined(rows: &mut Rows, id: TransactionId) -> Vec<u8> {
+    let Some((row_key, joined)) = rows
+        .table(Table::Parts)
+        .range(&prefix(JOINED, id), None)
+        .next()
+        .map(|row| (row.share_key(), row.share()))
+    else {
+        return Vec::new();
+    };
+    rows.set_row(Table::Parts, &row_key, None);
+    joined.into()
 }
 
 /// A stored part.
@@ -133,6 +158,7 @@ impl<'a> LargeCommits<'a> {
         core::iter::successors(table.iter_from(&[PART]).next(), move |row| {
             table.iter(Some(&[row.key.get(..PREFIX_BYTES)?, &[u8::MAX; 6]].concat())).next()
         })
+        .take_while(|row| row.key.starts_with(&[PART]))
     }
 
     /// The commits with parts in this partition, in order.

@@ -26,7 +26,7 @@ use super::rows::Rows;
 use super::sessions::Session;
 use super::subscriptions::Subscriptions;
 use super::tables::Table;
-use super::tree::{self, COPIED_MAX, Change, Contents, Large};
+use super::tree::{self, COPIED_MAX, Change, Contents};
 use loader::Loader;
 use long::LongValues;
 
@@ -293,7 +293,7 @@ impl Restore {
             return Ok(());
         };
         check_record(rows, table, key, version)?;
-        let large = Large::new(key, &value, None);
+        let large = rows.long_record(table, key, &value);
         let contents = Contents::Shared(&large);
         rows.digest.add_record(KeyHash::new(key), contents.fingerprint(), version);
         loader.push([Ok((&key[..], version, contents))].into_iter(), key, until, left)

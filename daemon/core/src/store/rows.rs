@@ -157,10 +157,17 @@ impl Rows {
 
     #[cold]
     fn share(&mut self, table: Option<Table>, key: &[u8], value: &Bytes) -> Option<(Version, usize)> {
+        self.replace(table, key, Some(Contents::Shared(&self.long_record(table, key, value))))
+    }
+
+    /// Prepares a value beyond [`COPIED_MAX`] for storing.
+    pub(super) fn long_record(&self, table: Option<Table>, key: &[u8], value: &Bytes) -> Large {
+        // Such a row is the growing prefix of a value, which is hashed once it is complete.
+        if table == Some(Table::Parts) {
+            return Large::unhashed(key, value);
+        }
         // A touch and a recorded change have the same value as the user's record.
-        let known = self.records().get(table.map_or(key, |table| table.user_key(key)));
-        let large = Large::new(key, value, known);
-        self.replace(table, key, Some(Contents::Shared(&large)))
+        Large::new(key, value, self.records().get(table.map_or(key, |table| table.user_key(key))))
     }
 
     fn replace(

@@ -15,8 +15,8 @@ use haystack_wire::message::rows::ROW_BYTES_MAX;
 
 /// Maximum bytes that a row adds to the user's key, and to the user's value.
 const ROW_EXTRA_MAX: usize = 16;
-/// The most bytes in the key, and in the value, of a row of [`Table::Parts`].
-const PART_LIMITS: (usize, usize) = (64, 2 << 20);
+/// The most bytes in the key of a row of [`Table::Parts`].
+const PART_KEY_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Table {
@@ -92,7 +92,7 @@ impl Table {
             Self::Heads | Self::Garbage | Self::Feeds => (KEY_LIMIT, ROW_BYTES_MAX),
             Self::Rows | Self::LongPosts => (KEY_LIMIT, LARGE_ROW_LIMIT),
             Self::LongChanges => (KEY_LIMIT + ROW_EXTRA_MAX, LARGE_VALUE_LIMIT),
-            Self::Parts => PART_LIMITS,
+            Self::Parts => (PART_KEY_MAX, LARGE_ROW_LIMIT),
             _ => (KEY_LIMIT + ROW_EXTRA_MAX, VALUE_LIMIT + ROW_EXTRA_MAX),
         }
     }

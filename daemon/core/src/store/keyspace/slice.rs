@@ -12,9 +12,10 @@ use haystack_wire::slot::slot_of;
 
 use super::Keyspace;
 use crate::mutation::mutated;
-use crate::store::large::Staged;
+use crate::store::large::{Staged, keep_joined, take_joined};
 use crate::store::layout::{Collection, CollectionId};
 use crate::store::tables::Table;
+use crate::store::tree::COPIED_MAX;
 
 /// This many bytes are as much work as one piece or row.
 const BYTES_PER_WORK: usize = 512;
@@ -45,6 +46,10 @@ impl Keyspace {
             && let Some(staged) = slice.keys.large_commits().next_part(id)
         {
             slice.run(&staged);
+        }
+        // A prefix must not outlive the fragments, even if they were discarded.
+        if !slice.keys.large_commits().has_parts(id) {
+            take_joined(&mut slice.keys.rows, id);
         }
         slice.has_written_home
     }
@@ -150,17 +155,24 @@ impl Slice<'_> {
         self.has_written_home = self.has_written_home || slot_of(key) == self.id.home;
     }
 
-    /// Removes all fragments of a value, and stores the value. No late copy can lie between them, since each has been in
-    /// its place from before the decision.
+    /// Joins the next fragments of a value, and stores the value after the last. No late copy can lie between the remaining
+    /// ones, since each has been in its place from before the decision.
     fn join(&mut self, first: &Piece, target: &Target, len: usize) {
         let key = &first.key;
-        let mut value = Vec::with_capacity(len.min(LARGE_ROW_LIMIT));
+        let mut value = take_joined(&mut self.keys.rows, self.id);
+        value.reserve_exact(len.min(LARGE_ROW_LIMIT).saturating_sub(value.len()));
+        // Filling fresh memory takes about a millisecond per megabyte.
+        let pause_above = value.len() + COPIED_MAX;
         while let Some(staged) = self.keys.large_commits().next_part(self.id)
             && let [Piece { key: other, step: Step::Fragment { target: next, bytes, .. }, .. }] =
                 &staged.part.pieces[..]
             && (other, next) == (key, target)
             && staged.index < self.below
         {
+            if value.len() > pause_above {
+                self.budget = 0;
+                return keep_joined(&mut self.keys.rows, self.id, slot_of(key), value);
+            }
             value.extend_from_slice(bytes);
             self.remove(&staged);
             if value.len() >= len {

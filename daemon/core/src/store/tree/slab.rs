@@ -28,18 +28,26 @@ pub(in crate::store) struct Large {
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     version: Version,
-    /// The hash of a value beyond [`COPIED_MAX`], and otherwise zeros.
+    /// The hash of the value. Used only beyond [`COPIED_MAX`].
     hash: [u8; 8],
 }
 
 impl Large {
-    /// A record that shares `value`, for [`Contents::Shared`]. If `known` has the same buffer, its hash is reused.
+    /// A record that shares a value beyond [`COPIED_MAX`], for [`Contents::Shared`]. If `known` has the same buffer, its hash is reused.
     pub(in crate::store) fn new(key: &[u8], value: &Bytes, known: Option<Record<'_>>) -> Self {
         let hash = match known.and_then(|known| known.large) {
-            _ if value.len() <= COPIED_MAX => [0; 8],
             Some(known) if core::ptr::eq(&*known.value, &**value) => known.hash,
             _ => xxh3_64(value).to_le_bytes(),
         };
+        Self::with_hash(key, value, hash)
+    }
+
+    /// Like [`Self::new`], but the value's length stands for its hash.
+    pub(in crate::store) fn unhashed(key: &[u8], value: &Bytes) -> Self {
+        Self::with_hash(key, value, (value.len() as u64).to_le_bytes())
+    }
+
+    fn with_hash(key: &[u8], value: &Bytes, hash: [u8; 8]) -> Self {
         let version = Version { group: GroupId(0), index: LogIndex::ZERO };
         Self { key: Bytes::copy_from_slice(key), value: value.clone(), version, hash }
     }

@@ -87,6 +87,31 @@ fn damaged_checkpoints_and_a_lost_identity_file_heal_under_the_same_id() {
 }
 
 #[test]
+fn long_values_pass_through_snapshots_checkpoints_and_salvage() {
+    let mut cluster = Cluster::durable(3, &["--partitions", "1"]);
+    let mut records = load(&cluster, "b", 10);
+    // One long value precedes the short ones, and one is the last record.
+    for key in ["data-a", "data-c"] {
+        let line = format!("{key}\t{}", "0123456789a".repeat(400_000));
+        let output = feed(&mut cluster.ctl_command(&["--timeout", "60", "load", "-"]), line.as_bytes());
+        assert!(output.status.success(), "{}", text(&output.stderr));
+        records.insert(line);
+    }
+    // The rebuilt node receives a snapshot, and stores it as a checkpoint.
+    let dir = cluster.state_dir("n1");
+    damage(&mut cluster, "n1", &dir.join("data/manifest"), remove);
+    let is_large = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() > 8_800_000);
+    poll("a checkpoint", || files(&dir.join("data"), "checkpoint-").into_iter().find(|path| is_large(path)));
+    cluster.stop("n1");
+    let salvaged = text(&storage(&["salvage"], &[dir], 0).stdout);
+    let pair = |line: &str| {
+        let record: serde_json::Value = serde_json::from_str(line).unwrap();
+        ["key", "value"].map(|field| record[field].as_str().unwrap()).join("\t")
+    };
+    assert!(salvaged.lines().map(pair).collect::<Records>() == records);
+}
+
+#[test]
 fn a_copied_state_directory_is_refused_until_storage_claim() {
     let mut cluster = Cluster::durable(3, FLAGS);
     let (records, dir, id) = (load(&cluster, "a", 100), cluster.state_dir("n1"), node_id(&cluster, "n1"));

@@ -1,7 +1,9 @@
 //! Values and rows that exceed a log entry.
 
 use haystack_wire::message::data::OpResult;
-use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::message::large::{
+    self, Expected, LARGE_SEQ, LARGE_VALUE_LIMIT, Piece, SLICE_WORK_MAX, Step, Target,
+};
 
 use super::*;
 use crate::store::tree::COPIED_MAX;
@@ -189,4 +191,42 @@ fn one_tick_frees_a_bounded_share_of_expired_long_values() {
         log.call(SECOND, &Call::Tick { free: 100 });
         assert_eq!(log.store.len(), left);
     }
+}
+
+#[test]
+fn a_value_is_joined_over_several_slices_despite_late_copies_snapshots_and_splits() {
+    const FRAGMENT_BYTES: usize = 1 << 20;
+    let (mut log, value) = (Log::new(), pattern(9 * FRAGMENT_BYTES));
+    let commit = TransactionId { seq: LARGE_SEQ, ..FOREIGN };
+    let stage = |log: &mut Log, number: u32| {
+        let bytes = value.slice(number as usize * FRAGMENT_BYTES..).slice(..FRAGMENT_BYTES);
+        let step = Step::Fragment { target: Target::Value(Expiry::Never), len: value.len() as u32, bytes };
+        let pieces = vec![Piece { key: A, expected: Expected::Any, step, is_last: number == 8 }];
+        log.slice(1).stage(commit, &[large::Part { number, pieces }]);
+    };
+    (0..9).for_each(|number| stage(&mut log, number));
+    let (below, staged) = (LogIndex(log.next), log.store.bytes());
+    let slice = |log: &mut Log| log.slice(1).slice(commit, below, SLICE_WORK_MAX);
+    slice(&mut log);
+    assert!(log.store.locks().is_locked(&A) && log.store.is_empty() && log.store.bytes() <= staged);
+    stage(&mut log, 0);
+
+    let id = log.store.freeze(LogIndex(log.next));
+    let restored = restore(&log.store, id, &pull(&log.store, id, &mut Rng::from_u64(1))).unwrap();
+    let digests = [Log { store: restored, next: log.next }, log].map(|mut log| {
+        slice(&mut log);
+        let store = log.store.divide(LogIndex(log.next), slot_of(&A), GroupId(4)).unwrap();
+        let mut half = Log { store, next: log.next + 1 };
+        let slices = (1..5).find(|_| {
+            slice(&mut half);
+            half.store.large_commits().is_empty()
+        });
+        assert_eq!(
+            (slices, log.store.keys().table_bytes(), half.store.keys().table_bytes()),
+            (Some(2), 0, 0)
+        );
+        assert!(half.store.keys().get(&A).unwrap().value == value);
+        half.store.digest()
+    });
+    assert_eq!(digests[0], digests[1]);
 }
