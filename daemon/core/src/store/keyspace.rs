@@ -109,6 +109,12 @@ impl Keyspace {
         }
     }
 
+    /// Also prefetches the locks of these keys, of which a large commit has too many to stay in the cache.
+    fn prefetch_locked<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
+        Lookup::prefetch_all(keys.clone().map(|key| self.rows.table(Table::Locks).lookup(key)));
+        self.prefetch_keys(keys);
+    }
+
     /// Locks a key that is not locked.
     pub(super) fn lock(&mut self, key: &[u8], lock: &LockRow) {
         self.free_if_expired(key);

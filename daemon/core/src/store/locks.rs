@@ -125,8 +125,9 @@ impl Locker {
 
     /// Releases the transaction's lock on a key, and returns the log position at which it was taken.
     pub(super) fn unlock(&mut self, rows: &mut Rows, id: TransactionId, key: &[u8]) -> Option<Version> {
-        let lock = Locks(rows).lock_of(id, key)?;
-        self.reserved -= rows.row(Table::Locks, key).map_or(0, |row| reserved(row.value));
+        let row = rows.row(Table::Locks, key).filter(|row| holder(row) == Some(id))?;
+        let lock = row.version;
+        self.reserved -= reserved(row.value);
         self.large -= u64::from(id.seq == LARGE_SEQ);
         rows.set_row(Table::Locks, key, None);
         set_scheduled(rows, key, true);

@@ -106,7 +106,7 @@ impl Slice<'_> {
 
     /// Returns whether all pieces are applied. If not, the next slice skips those whose keys are unlocked.
     fn apply_pieces(&mut self, pieces: &[Piece]) -> bool {
-        self.keys.prefetch_keys(pieces.iter().map(|piece| &piece.key));
+        self.keys.prefetch_locked(pieces.iter().map(|piece| &piece.key));
         for piece @ Piece { key, step, is_last, .. } in pieces {
             match step {
                 _ if !self.may_change(key) => {}

@@ -57,10 +57,10 @@ impl Keyspace {
         if let Err(refusal) = self.owns_parts(parts) {
             return self.rows.refuse_slot(refusal);
         }
+        self.prefetch_locked(locking(parts).map(|piece| &piece.key));
         if let Some(key) = self.foreign_lock(id, parts) {
             return LargeReply::Locked(self.large_commits().holder_of(key)).into();
         }
-        self.prefetch_keys(locking(parts).map(|piece| &piece.key));
         // A key that the commit has locked was tested then, and no one else can have changed it.
         let has_failed = |piece: &Piece| !self.is_as_expected(piece) && !self.locks().is_locked(&piece.key);
         if locking(parts).any(has_failed) && !mutated!(self.rows.limits, StageUntested) {

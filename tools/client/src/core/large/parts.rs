@@ -86,8 +86,8 @@ fn entries(transaction: Transaction, absences: &Absences) -> Option<Vec<Entry>> 
     for Op { key, action } in then {
         entries.push(Entry { slot: slot_of(&key), key, expected: Expected::Any, action: Some(action) });
     }
-    // The sort is stable, so a key's conditions precede its operation.
-    entries.sort_by(|a, b| (a.slot, &a.key).cmp(&(b.slot, &b.key)));
+    // The sort is stable, so a key's conditions precede its operation. It is linear if both come in the order of their keys.
+    entries.sort_by(|a, b| a.key.cmp(&b.key));
     let mut is_valid = otherwise.is_empty();
     entries.dedup_by(|later, first| {
         let is_same = later.key == first.key;
@@ -98,6 +98,7 @@ fn entries(transaction: Transaction, absences: &Absences) -> Option<Vec<Entry>> 
         }
         is_same
     });
+    entries.sort_by_key(|entry| entry.slot);
     is_valid.then_some(entries)
 }
 
