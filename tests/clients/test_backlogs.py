@@ -10,7 +10,7 @@ import pytest
 import redis
 import rq
 
-from daemons import HOST, Cluster, run
+from daemons import HOST, Cluster, background, run, until
 
 APPS = Path(__file__).parent / "apps"
 
@@ -51,7 +51,8 @@ def test_rq_cleans_its_registry_and_keeps_a_large_result(url):
         expiries = {f"job{n}": now + (-1 if n % 2 else 500) for n in range(first, first + 4000)}
         queue.connection.zadd(registry.key, expiries)
     job = queue.enqueue(operator.mul, b"x", 2_000_000)
-    run("rq", "worker", "--burst", "--url", url)
+    with background("rq", "worker", "--url", url):
+        until(lambda: job.is_finished)
     assert job.return_value() == b"x" * 2_000_000
     assert queue.connection.zcard(registry.key) == 40_001
 
