@@ -143,6 +143,8 @@ pub(super) struct Job {
     read_rows: usize,
     /// In the bulk lane, the number of rows that the job writes, or an estimate until it commits.
     written_rows: usize,
+    /// In the bulk lane, the number of rows and ranges that the job's commands name.
+    selections: usize,
     /// Whether the evaluation's input is one linearizable snapshot of all keys.
     is_atomic: bool,
     /// Whether the commit in flight is a [`Self::compact`] one.

@@ -25,9 +25,10 @@ use crate::protocol::limit::Limit;
 const RENEWAL_PERIOD: Duration = Duration::from_millis(500);
 /// A job gives up its turn if a read gets no answer for this long. The read may wait for a writer that waits for the turn.
 const STALLED_TIME: Duration = Duration::from_secs(1);
-/// The memory of a key in a job's maps, rounds and commit, and that of a row, in addition to their bytes.
+/// The memory of a key in a job's maps, rounds and commit, of a row, and of a request for rows, in addition to their bytes.
 const KEY_BYTES: usize = 768;
 const ROW_BYTES: usize = 128;
+const SELECTION_BYTES: usize = 384;
 pub(in crate::execution) const WRITTEN_ROW_BYTES: usize = 192;
 /// A script's data exists this many times: in the job, in the pipe's frames, and in the interpreter.
 const SCRIPT_COPIES: usize = 3;
@@ -64,6 +65,7 @@ impl Job {
     pub(super) fn prepare_bulk(&mut self) {
         // No leader checks a large commit for claims.
         self.searches_claims = true;
+        self.selections = self.inputs.needs.values().map(|need| need.selects.len()).sum();
         self.written_rows = self.units[0].element_words();
         // The ordinary lane has run the script without guesses, so another timeout needs no second run to be final.
         self.is_suspect =
@@ -166,6 +168,7 @@ impl Job {
         let copies = if self.units[0].calls().next().is_some() { SCRIPT_COPIES } else { 1 };
         data * copies
             + (self.inputs.needs.len() + view.misses.needs.len()) * KEY_BYTES
+            + self.selections * SELECTION_BYTES
             + self.read_rows * ROW_BYTES
             + self.written_rows * WRITTEN_ROW_BYTES
     }

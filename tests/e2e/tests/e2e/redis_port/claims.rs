@@ -124,7 +124,7 @@ fn other_writes_leave_a_job_protected() {
     }
     assert_eq!(ask(&mut admin, "DEL q;RPUSH q 1"), ":1");
     let worker = hold(&store, 0, "BLPOP q 0");
-    let refused = "redis.call('del', 'q') redis.call('set', 'k', string.rep('x', 2000000))";
+    let refused = "redis.call('del', 'q') redis.call('setrange', 'k', 100000000, 'x')";
     assert!(admin.ask(&["EVAL", refused, "0"]).starts_with('-'));
     settle(&store, worker);
     assert_eq!(ask(&mut admin, "LLEN q"), ":1");

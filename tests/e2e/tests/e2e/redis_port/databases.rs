@@ -101,11 +101,9 @@ fn cluster_port_has_only_database_0() {
 #[test]
 fn transaction_that_fails_keeps_the_selected_database() {
     let store = Store::start(PATIENT);
-    let (mut redis, value) = (store.raw(0), "x".repeat(1 << 20));
+    let mut redis = store.raw(0);
     assert_eq!(redis.pipeline("SELECT 2; MULTI; SELECT 3"), "+OK; +OK; +QUEUED");
-    for key in ["a", "b", "c", "d"] {
-        assert_eq!(redis.ask(&["SET", key, &value]), "+QUEUED");
-    }
+    assert_eq!(redis.ask(&["SETRANGE", "k", "100000000", "x"]), "+QUEUED");
     assert!(redis.pipeline("EXEC").starts_with("-ERR"));
     assert!(redis.pipeline("CLIENT INFO").contains(" db=2 "));
 }

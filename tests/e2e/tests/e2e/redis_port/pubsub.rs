@@ -110,9 +110,9 @@ fn publishing_leaves_no_key_and_works_in_a_full_store() {
     fill(redis, 0);
     let large = "x".repeat(1 << 20);
     check_error(redis, &format!("MULTI; PUBLISH c refused; SET k {large}; EXEC"), "OOM");
-    check_error(redis, &format!("MULTI; PUBLISH c {large}; PUBLISH c {large}; EXEC"), "split it");
+    check(redis, &format!("MULTI; PUBLISH c {large}; PUBLISH c {large}; EXEC"), "*2 :1 :1");
     check(redis, &format!("PUBLISH c {large}"), ":1");
-    assert!(next_payload(subscriber) == large);
+    (0..3).for_each(|_| assert!(next_payload(subscriber) == large));
 }
 
 #[test]

@@ -104,9 +104,9 @@ fn connection_limit_and_user_reload_cover_all_threads() {
 #[test]
 fn buffer_limit_applies_to_all_threads_together() {
     let store = start(&[], |_| {});
-    // The unfinished requests take 280 MiB, of which each thread holds a third.
-    let request = encode(&["ECHO", &"x".repeat(7 << 20)]);
-    let clients = [(); 40].map(|()| {
+    // The unfinished requests take 280 MiB, of which each thread holds a third. None is large enough to wait for memory.
+    let request = encode(&["ECHO", &"x".repeat(7 * (1 << 20) / 5)]);
+    let clients = [(); 200].map(|()| {
         let mut redis = admitted(&store);
         redis.send(&request[..request.len() - 3]);
         redis
