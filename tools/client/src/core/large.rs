@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::ids::{GroupId, LogIndex, SessionId, Version};
+use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Version};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{TransactionId, UNCOMMITTED, Verdict};
@@ -68,6 +68,8 @@ struct Attempt {
 #[derive(Debug)]
 struct Staging {
     share: Share,
+    /// The partition's history when the attempt began.
+    history: HistoryId,
     growth: u64,
     /// The positions of the unsent parts.
     parts: VecDeque<usize>,
@@ -127,6 +129,14 @@ impl Run {
         }
     }
 
+    /// If a partition has started a new history during this attempt, and so may have lost parts, returns that history.
+    fn forked(&self, map: &PartitionMap) -> Option<HistoryId> {
+        self.attempt.shares.iter().find_map(|staging| {
+            Some(map.partition_of(staging.share.slots.first)?.history)
+                .filter(|current| *current > staging.history)
+        })
+    }
+
     /// Groups the parts by partition, and returns the `Open`.
     fn begin(&mut self, key: Key, map: &PartitionMap) -> Result<LargeStep, Usage> {
         let mut shares: BTreeMap<Option<GroupId>, Staging> = BTreeMap::new();
@@ -136,7 +146,11 @@ impl Run {
                 return Err(Usage::NoPartition { first: slots.first, last: slots.last });
             }
             let share = Share { slots, below: LogIndex::ZERO };
-            let staging = shares.entry(group).or_insert(Staging { share, growth: 0, parts: VecDeque::new() });
+            let staging = shares.entry(group).or_insert_with(|| {
+                let history =
+                    map.partition_of(slots.first).map_or(HistoryId(0), |partition| partition.history);
+                Staging { share, history, growth: 0, parts: VecDeque::new() }
+            });
             staging.share.slots = join(staging.share.slots, slots);
             staging.growth += growth;
             staging.parts.push_back(at);
@@ -202,6 +216,13 @@ impl Client {
     /// Sends the steps that are due. Returns whether the commit is ready to send its decision.
     pub(super) fn advance_large(&mut self, now: Instant, key: Key) -> bool {
         let (Some(map), Some(op)) = (&self.map, self.ops.get_mut(key)) else { return false };
+        // A `Stage` reaches a new history only through a map that names it, so this check follows every such `Stage`.
+        if !op.may_be_appended()
+            && let Some(history) = op.run().and_then(|run| run.forked(map))
+        {
+            self.fail_forked(now, key, history);
+            return false;
+        }
         if op.work.needs_session() {
             return true;
         }
@@ -296,8 +317,10 @@ impl Client {
         if share.is_some() {
             op.note_progress(now);
         }
-        // The decision's sequence number binds it to one history.
-        op.bound.take_if(|_| is_staged);
+        // The decision is valid only in the history in which the home has its parts.
+        if let Some(bound) = op.bound.as_mut().filter(|_| is_staged) {
+            bound.history = op.history;
+        }
         self.route_again(now, parent);
     }
 

@@ -36,6 +36,8 @@ pub(super) enum Act {
     /// Keeps the request until [`ClientSim::release`].
     Keep,
     Refuse(Refusal),
+    /// Replies with this outcome, without applying the request.
+    Answer(Outcome),
     /// Replies `NotLeader`, with a hint to the daemon at this index.
     PointTo(usize),
 }
@@ -275,6 +277,7 @@ impl ClientSim {
             Act::Ignore => return,
             Act::Keep => return self.daemons[index].kept.push((link, request)),
             Act::Refuse(refusal) => refuse(refusal),
+            Act::Answer(outcome) => (None, outcome),
             Act::PointTo(other) => {
                 let leader = Some(self.daemons[other].node);
                 let epoch = self.cluster().map.as_ref().map_or(Epoch(0), |map| map.epoch);

@@ -4,18 +4,20 @@ mod forwarding;
 
 use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
-use haystack_wire::ids::{GroupId, HistoryId, LogIndex};
+use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
+use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Effect, Refusal, Request as Sent, RequestBody, VALUE_LIMIT};
 use haystack_wire::message::data::{
-    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, Verdict, Wanted,
+    Action, Call, Failure, Kind, Op, OpResult, Pattern, Query, Transaction, TransactionId, Verdict, Wanted,
 };
+use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::cluster::decode_call;
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
 use crate::core::coordinator::PARTICIPANTS_MAX;
-use crate::core::data::{Answer, Request};
+use crate::core::data::{Answer, LargeCommit, Request};
 use crate::core::{self, OpId, Operation};
 use crate::error::Error;
 
@@ -426,6 +428,42 @@ fn a_transaction_aborts_if_a_participant_starts_a_new_history_before_execute() {
     assert!(matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. })));
     sim.run(50);
     assert_eq!((sim.locks(), sim.stored(7)), (0, None));
+}
+
+#[test]
+fn a_large_commit_aborts_if_a_partition_starts_a_new_history_before_the_decision() {
+    let call = |request: &Sent| match &request.body {
+        RequestBody::Command(command) => LargeCall::of(command),
+        _ => None,
+    };
+    let share = Share { slots: SlotRange { first: Slot(0), last: Slot(16383) }, below: LogIndex(9) };
+    let staged = Act::Answer(LargeReply::Staged(share).into());
+    for forked in [0, 3] {
+        let (mut sim, at_once) = (ClientSim::ready(4), staged.clone());
+        sim.daemons[0].rule = Some(Box::new(move |request| {
+            Some(match call(request)? {
+                LargeCall::Open { home, .. } => {
+                    let session = SessionId { group: request.group, index: LogIndex(1) };
+                    Act::Answer(LargeReply::Opened(TransactionId { session, seq: LARGE_SEQ, home }).into())
+                }
+                LargeCall::Stage { .. } if request.group == GroupId(4) => Act::Keep,
+                LargeCall::Stage { .. } => at_once.clone(),
+                _ => Act::Answer(LargeReply::Done.into()),
+            })
+        }));
+        let then = [0, 7].map(|eighth| Op { key: key(eighth), action: Action::Delete }).into();
+        let transaction = Transaction { then, ..Transaction::default() };
+        let op =
+            sim.begin(Request::Large(Box::new(LargeCommit { transaction, ..LargeCommit::default() })), 5000);
+        sim.run(30);
+        sim.cluster().map().partitions[forked].history = HistoryId(1);
+        sim.cluster().record();
+        sim.stored(2 * forked as u16);
+        sim.release_as(0, &staged);
+        assert!(matches!(sim.end(op), Err(Error::HistoryForked { maybe_applied: false, .. })));
+        sim.run(50);
+        assert!(matches!(sim.daemons[0].seen.iter().rev().find_map(call), Some(LargeCall::Abort { .. })));
+    }
 }
 
 #[test]
