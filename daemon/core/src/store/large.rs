@@ -128,9 +128,16 @@ impl<'a> LargeCommits<'a> {
         (phase_of(&row)? == Phase::Committed { session, seq }).then_some(row.version)
     }
 
+    /// The commits that this partition has decided, and that may be only partly applied.
+    pub(super) fn committed(self) -> impl Iterator<Item = TransactionId> {
+        self.records()
+            .filter(|row| matches!(phase_of(row), Some(Phase::Committed { .. })))
+            .filter_map(|row| id_of(&row))
+    }
+
     /// Whether a commit that this partition has decided may be only partly applied.
     pub fn has_committed(self) -> bool {
-        self.records().any(|row| matches!(phase_of(&row), Some(Phase::Committed { .. })))
+        self.committed().next().is_some()
     }
 
     /// The large commit that has locked the key.

@@ -66,6 +66,10 @@ impl Admitter<'_> {
         let check_room = |limit| commits.homed().nth(limit - 1).map_or(Ok(()), |_| Err(Refusal::Overloaded));
         let admission = Admission { growth: command.len() as u64 + RECORD_OVERHEAD, ..Admission::default() };
         let is_needed = match LargeCall::of(command).ok_or(Refusal::Malformed)? {
+            // No slice would be admitted for an invalid range, so its record would never be removed.
+            LargeCall::Open { slots, .. } if slots.iter().any(|slots| slots.first > slots.last) => {
+                return Err(Refusal::Malformed);
+            }
             LargeCall::Open { home, .. } => rows.owned(home).and(check_room(RECORDS_MAX)).map(|()| true)?,
             LargeCall::Renew { id } => rows.owned(id.home).map(|_| false)?,
             LargeCall::Stage { id, growth, parts, .. } => {

@@ -3,7 +3,7 @@
 
 use super::Keyspace;
 use crate::mutation::mutated;
-use crate::store::layout::remaining_ms;
+use crate::store::layout::{holder, remaining_ms};
 use crate::store::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
 use crate::store::tables::Table;
 use crate::store::tree::Record;
@@ -99,6 +99,7 @@ impl Keyspace {
 
     /// Checks that a count at `time` covers every transaction that had committed when the log was decided up to
     /// `confirmed`. Later locks belong to concurrent transactions, and a busy partition is never free of those.
+    /// The count also waits for the large commits that this partition has decided, since it would show some of their keys.
     pub(crate) fn check_count(
         &self,
         confirmed: LogIndex,
@@ -108,13 +109,18 @@ impl Keyspace {
         if self.deadlines().has_overdue(time) {
             return Err(Obstacle::Clock(time));
         }
-        let lock = self
-            .rows
-            .table(Table::Locks)
-            .iter(None)
-            .find(|row| row.version.index < confirmed && is_counted(row.key));
-        let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
-        lock.map_or(Ok(()), |row| Err(Obstacle::EarlierLock(row.share_key(), confirmed)))
+        let committed: Vec<_> = self.large_commits().committed().collect();
+        let obstacle = self.rows.table(Table::Locks).iter(None).find_map(|row| {
+            let is_applying =
+                || !committed.is_empty() && holder(&row).is_some_and(|id| committed.contains(&id));
+            let end = if row.version.index < confirmed {
+                confirmed
+            } else {
+                is_applying().then_some(self.rows.applied)?
+            };
+            is_counted(row.key).then(|| Obstacle::EarlierLock(row.share_key(), end))
+        });
+        obstacle.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock)).map_or(Ok(()), Err)
     }
 
     /// The pairs after the key `after`, or from the start, as [`Self::list`] gives them.

@@ -175,6 +175,20 @@ fn late_copies_of_parts_are_discarded_and_release_only_their_own_locks() {
 }
 
 #[test]
+fn a_count_that_began_between_two_stages_waits_for_the_whole_commit() {
+    let mut log = Log::new();
+    let commit = log.open_commit();
+    log.large(&stage(commit, 0, &[putting(&A, "a")]));
+    let confirmed = LogIndex(log.next);
+    let (decide, share) = log.stage_all(commit, &[putting(&A, "a"), putting(&B, "b")]);
+    log.large(&decide);
+    for is_partial in [true, false] {
+        assert_eq!(log.next_slice(commit, share, 1), is_partial);
+        assert_eq!(log.store.keys().check_count(confirmed, 1, |_| true).is_err(), is_partial);
+    }
+}
+
+#[test]
 fn a_cut_removes_members_with_their_names_in_slices_and_is_one_event() {
     let mut log = Log::new();
     let set = |rows| {
@@ -308,6 +322,8 @@ fn admission_refuses_invalid_parts_long_values_and_too_many_open_commits() {
         Some(Refusal::WrongGroup { .. })
     ));
     assert_eq!(log.admit_large(&LargeCall::Forget { id }), Err(Refusal::Forbidden));
+    let slots = vec![SlotRange { first: LAST, last: FIRST }];
+    assert_eq!(log.admit_large(&LargeCall::Open { home: FIRST, slots }), Err(Refusal::Malformed));
     (1..64).for_each(|_| _ = log.open_commit());
     assert_eq!(
         log.admit_large(&LargeCall::Open { home: FIRST, slots: Vec::new() }),
