@@ -13,7 +13,7 @@ pub const CONNECTIONS_MAX: usize = 10_000;
 pub const TIMEOUT: Duration = Duration::from_millis(2700);
 /// Below feature level 5, the most bytes in one request, and in all commands queued in one transaction.
 pub const REQUEST_BYTES_MAX: usize = 8 << 20;
-/// Below feature level 5, the most words in one request.
+/// The most words in a request that is no command on data or script, and in any request below feature level 5.
 pub const ARGUMENTS_MAX: usize = 65_536;
 /// The most bytes in an inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
@@ -60,6 +60,8 @@ pub const SUBSCRIPTION_BYTES_MAX: usize = 128 << 20;
 pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// The most keys or elements that a unit of the bulk lane names or changes.
 pub const BULK_ITEMS_MAX: usize = 1_000_000;
+/// The most elements of a collection that a command of such a unit reads or pops.
+pub const BULK_READ_ROWS_MAX: u64 = 2_000_000;
 /// The most bytes that such a unit sends or writes: 128 MiB of values, and room for names.
 pub const BULK_BYTES_MAX: usize = 136 << 20;
 /// A reply or message of this size is not copied for each connection.
@@ -141,7 +143,7 @@ impl Limits {
             keys: BULK_ITEMS_MAX,
             // Queue libraries delete up to eight optional keys for each job.
             probed_keys: 8 * BULK_ITEMS_MAX,
-            read_rows: 2_000_000,
+            read_rows: BULK_READ_ROWS_MAX,
             searched_rows: 20_000_000,
             edited_rows: BULK_ITEMS_MAX as u64,
             // 256 MiB of elements, and up to 64 bytes for the subkey and the framing of each.

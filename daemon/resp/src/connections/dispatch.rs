@@ -23,7 +23,7 @@ use crate::commands::view::Listing;
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Cargo, Step, Unit};
-use crate::limits::RESULT_BYTES_MAX;
+use crate::limits::{ARGUMENTS_MAX, RESULT_BYTES_MAX};
 use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Reply};
@@ -34,6 +34,14 @@ type Origin = (u64, bool);
 
 fn as_blocking(step: &Step) -> Option<Blocking> {
     if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }
+}
+
+#[cold]
+fn too_many_words(command: &Command) -> Reply {
+    Limit::RequestSize.error(format!(
+        "ERR the request is too large: the maximum for '{}' is {ARGUMENTS_MAX} arguments; split it",
+        command.name
+    ))
 }
 
 impl Connection {
@@ -165,6 +173,10 @@ impl Connection {
     /// Looks up a request's command, and checks that the connection may run it on the request's keys.
     fn admit(&self, shared: &Shared, words: &[Bytes]) -> Result<&'static Command, Reply> {
         let command = Command::of(words)?;
+        // The bulk lane and its budget do not cover the work and the replies of the other commands.
+        if words.len() > ARGUMENTS_MAX && !matches!(command.kind, Kind::Data(_) | Kind::Eval { .. }) {
+            return Err(too_many_words(command));
+        }
         if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
             let user = self.user()?;
             command.check_keys(words, |key| user.check_key(self.context(shared), key))?;
@@ -217,6 +229,8 @@ impl Connection {
             unit.steps.push(self.step(shared, command, &words)?);
         }
         if let Some(step) = unit.steps.pop_if(|step| as_blocking(step).is_some()) {
+            // A blocked command may wait for any time, so it counts against the limit on running commands instead.
+            self.intake = None;
             self.begin_run(shared, step, position);
         } else {
             self.begin(shared, Work::Unit(unit, Form::Single), position);

@@ -42,8 +42,8 @@ impl Connection {
     #[cold]
     pub(super) fn review_intake(&mut self, shared: &mut Shared) -> bool {
         match self.awaited {
-            // These commands have their own limits, and may take any time.
-            Some(Awaited::Blocked(_) | Awaited::Walk(_)) => self.intake = None,
+            // A walk has its own limits, and may take any time.
+            Some(Awaited::Walk(_)) => self.intake = None,
             Some(_) => {}
             None if self.parser.demand() + self.session.queued_memory() > 0 => return self.reserve(shared),
             None if self.held.is_some() => {}

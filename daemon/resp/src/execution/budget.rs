@@ -2,6 +2,9 @@
 //!
 //! Holders grow step by step, so all of them could end up waiting for each other. One at a time may therefore *overdraw*:
 //! it gets whatever it asks for, finishes, and frees its memory. The total stays below the limit plus one holder.
+//!
+//! Messages and the replies to blocked commands get their reservations without waiting. They need no further memory to be
+//! sent, so nobody may overdraw while they exceed the limit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,6 +22,8 @@ struct Ledger {
     last_number: u64,
     waiting: BTreeSet<u64>,
     overdrawn: Option<u64>,
+    /// The bytes of the attached chunks.
+    unsent: usize,
 }
 
 impl Ledger {
@@ -49,7 +54,13 @@ pub(crate) struct Reservation {
 /// Bytes that keep a reservation alive.
 struct Charged {
     bytes: Bytes,
-    _reservation: Arc<Reservation>,
+    reservation: Arc<Reservation>,
+}
+
+impl Drop for Charged {
+    fn drop(&mut self) {
+        self.reservation.budget.0.write().unsent -= self.bytes.len();
+    }
 }
 
 impl AsRef<[u8]> for Charged {
@@ -76,6 +87,12 @@ impl Budget {
         !ledger.waiting.is_empty() || ledger.shared() > ledger.limit
     }
 
+    /// Whether further messages must do without a reservation.
+    pub(crate) fn is_flooded(&self) -> bool {
+        let ledger = self.0.read();
+        ledger.shared() / 2 > ledger.limit
+    }
+
     /// The reserved bytes, and the number of holders that wait for more.
     pub(crate) fn usage(&self) -> (usize, usize) {
         let ledger = self.0.read();
@@ -91,7 +108,8 @@ impl Reservation {
         if growth > 0 && ledger.overdrawn != Some(self.number) {
             let fits = ledger.shared() + growth <= ledger.limit;
             let is_next = ledger.waiting.first().is_none_or(|oldest| *oldest >= self.number);
-            if !is_next || !fits && ledger.overdrawn.is_some() {
+            let may_overdraw = ledger.overdrawn.is_none() && ledger.unsent <= ledger.limit;
+            if !is_next || !fits && !may_overdraw {
                 ledger.waiting.insert(self.number);
                 return false;
             }
@@ -117,10 +135,12 @@ impl Reservation {
 
     /// Makes the share cover these chunks, until all their clones are dropped.
     pub(crate) fn attach(self: Arc<Self>, chunks: &mut [Bytes]) {
-        self.settle(chunks.iter().map(Bytes::len).sum());
+        let bytes = chunks.iter().map(Bytes::len).sum();
+        self.settle(bytes);
+        self.budget.0.write().unsent += bytes;
         for chunk in chunks {
             *chunk =
-                Bytes::from_owner(Charged { bytes: std::mem::take(chunk), _reservation: Arc::clone(&self) });
+                Bytes::from_owner(Charged { bytes: std::mem::take(chunk), reservation: Arc::clone(&self) });
         }
     }
 }
@@ -156,6 +176,17 @@ mod tests {
         // The fourth holder is the first that does not fit.
         assert_eq!(finished, [3, 0, 1, 2, 4, 5, 6, 7, 8, 9]);
         assert_eq!(budget.usage(), (0, 0));
+    }
+
+    #[test]
+    fn nobody_overdraws_while_unsent_replies_exceed_the_limit() {
+        let (budget, mut reply) = (Budget::default(), [Bytes::from("abc"), Bytes::from("de")]);
+        budget.set_limit(4);
+        budget.reservation().attach(&mut reply);
+        let (next, [sent, _unsent]) = (budget.reservation(), reply);
+        assert!(!next.try_set(5) && budget.is_short());
+        drop(sent);
+        assert!(next.try_set(5));
     }
 
     #[test]

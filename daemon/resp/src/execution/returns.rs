@@ -14,7 +14,7 @@ use super::executor::Executor;
 use super::unit::{Done, Step, Unit};
 use crate::commands::claims::{Element, Settle, Task, queue_of};
 use crate::commands::context::Context;
-use crate::limits::{BULK_ITEMS_MAX, RETURNED_BYTES_MAX};
+use crate::limits::{BULK_READ_ROWS_MAX, RETURNED_BYTES_MAX};
 use crate::protocol::reply::Reply;
 
 /// The units of this module use these IDs, which no connection reaches.
@@ -107,7 +107,7 @@ impl Returns {
 
     /// Reserves enough claim numbers for any pop, and returns the first.
     pub(crate) const fn reserve_claims(&mut self) -> u64 {
-        self.last_claim += BULK_ITEMS_MAX as u64;
+        self.last_claim += BULK_READ_ROWS_MAX;
         self.last_claim
     }
 

@@ -5,7 +5,7 @@ use haystack_wire::Instant;
 use super::Gateway;
 use crate::connections::connection::Connection;
 use crate::execution::pubsub::Push;
-use crate::limits::{BUFFERED_BYTES_MAX, SHARED_BYTES_MIN};
+use crate::limits::BUFFERED_BYTES_MAX;
 
 /// The work of delivery in one loop iteration: about 1,000 short messages, or 1 MiB.
 const DELIVERY_BUDGET: usize = 1 << 20;
@@ -52,7 +52,7 @@ impl Gateway {
 
     fn fan_out(&mut self) {
         let mut budget = DELIVERY_BUDGET;
-        while let Some((id, Push { topic, frame })) =
+        while let Some((id, &Push { ref topic, ref frame, is_shared })) =
             self.shared.pubsub.next_push(&mut budget, &self.shared.pool.budget)
         {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
@@ -62,7 +62,6 @@ impl Gateway {
                 continue;
             };
             self.ready.extend(connection.output.is_empty().then_some(id));
-            let is_shared = frame.len() >= SHARED_BYTES_MIN;
             if is_shared {
                 self.shared.holders.add(self.shared.now, id, false);
             }

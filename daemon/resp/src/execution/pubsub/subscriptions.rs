@@ -77,6 +77,8 @@ pub(crate) struct Push {
     pub(crate) topic: Topic,
     /// The message as a RESP2 array.
     pub(crate) frame: Bytes,
+    /// Whether a reservation covers the frame. If not, each connection copies it into its own limited buffer.
+    pub(crate) is_shared: bool,
 }
 
 #[derive(Debug, Default)]
@@ -226,10 +228,39 @@ impl Subscriptions {
         let mut frame = Vec::with_capacity(reply.size());
         reply.encode(Protocol::V2, &mut frame);
         let mut frame = Bytes::from(frame);
-        if frame.len() >= SHARED_BYTES_MIN {
+        let is_shared = frame.len() >= SHARED_BYTES_MIN && !memory.is_flooded();
+        if is_shared {
             memory.reservation().attach(std::slice::from_mut(&mut frame));
         }
-        self.push = Some(Push { topic, frame });
+        self.push = Some(Push { topic, frame, is_shared });
         Some(cost + subscribers.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_frames_of_many_patterns_take_at_most_twice_the_budget_and_one_more() {
+        let (mut subscriptions, memory) = (Subscriptions::default(), Budget::default());
+        memory.set_limit(SHARED_BYTES_MIN + 1000);
+        for id in 1..=5 {
+            let pattern = Topic { kind: TopicKind::Pattern, name: "*".repeat(id).into() };
+            subscriptions.subscribers.update(&pattern, |subscribers| {
+                subscribers.insert(ConnectionId(id as u64), Skipped { received: 0, posts: Box::default() });
+                true
+            });
+        }
+        let channel = Topic { kind: TopicKind::Channel, name: "c".into() };
+        subscriptions
+            .queue(Item::Message(Message { channel, payload: vec![0; SHARED_BYTES_MIN].into() }, None));
+        let mut work = usize::MAX;
+        let unsent: Vec<_> =
+            std::iter::from_fn(|| Some(subscriptions.next_push(&mut work, &memory)?.1.clone())).collect();
+        assert_eq!(
+            Vec::from_iter(unsent.iter().map(|push| push.is_shared)),
+            [true, true, true, false, false]
+        );
     }
 }

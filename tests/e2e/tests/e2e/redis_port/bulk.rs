@@ -83,6 +83,16 @@ fn blocked_clients_and_subscribers_get_long_values() {
 }
 
 #[test]
+fn only_commands_on_data_may_have_more_than_65536_words() {
+    let daemon = Daemon::start(1, super::PATIENT);
+    let (redis, names) = (&mut daemon.connect(), " get".repeat(65_536));
+    let refusal = run(redis, &format!("COMMAND INFO{names}")).line;
+    assert!(refusal.contains("the maximum for 'command' is 65536"), "{refusal}");
+    check(redis, &format!("RPUSH get job; BLPOP{names} 0"), "*2 $3 get $3 job");
+    daemon.until_metric("bulk_bytes", |bytes| bytes == 0.0);
+}
+
+#[test]
 fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
     let daemon = Daemon::start(1, &["--resp-script-timeout=60s", "--resp-timeout=5s"]);
     let (mut leaver, redis) = (daemon.connect(), &mut daemon.connect());
