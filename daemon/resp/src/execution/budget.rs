@@ -120,6 +120,11 @@ impl Reservation {
         true
     }
 
+    /// Whether this is the holder that others wait for.
+    pub(crate) fn is_overdrawn(&self) -> bool {
+        self.budget.0.read().overdrawn == Some(self.number)
+    }
+
     /// Records memory that is already in use, if it exceeds the share.
     pub(crate) fn cover(&self, bytes: usize) {
         let ledger = &mut *self.budget.0.write();

@@ -419,9 +419,7 @@ impl Executor {
         self.queues.leave(unit);
         match &unit.remote {
             Some(remote) => self.report(remote, done.err()),
-            None if self.lane.is_running => {
-                self.escalations.outbox.push_back(Transfer::Done(unit.owner, done))
-            }
+            None if self.lane.is_running => self.finish_bulk(unit, done),
             None => self.done.push_back((unit.owner, done)),
         }
     }

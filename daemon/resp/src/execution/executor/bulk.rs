@@ -3,19 +3,22 @@
 //! Each unit runs alone, and in no queue of keys: a unit that waits for memory must not delay one that could free some.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use haystack_client::core::data::{Answer, LargeCommit, Request};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
-use super::Executor;
+use super::{Executor, Transfer};
 use crate::commands::script::{Batch, BatchId};
 use crate::execution::backend::{Backend, ConnectionId, Failure, Owner, too_much_data};
 use crate::execution::budget::Reservation;
-use crate::execution::job::{Context, WRITTEN_ROW_BYTES, check_key_count, removed_keys};
-use crate::execution::unit::{Step, Unit};
+use crate::execution::job::{Context, Job, WRITTEN_ROW_BYTES, check_key_count, removed_keys};
+use crate::execution::unit::{Done, Step, Unit};
+use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::limit::Limit;
+use crate::protocol::reply::Reply;
 
 /// The longest time for which a unit tries to commit, however many conflicts it has.
 const UNIT_TIME_MAX: Duration = Duration::from_secs(600);
@@ -37,6 +40,8 @@ pub(crate) struct Lane {
     waiting: Vec<(Unit, usize)>,
     /// The jobs that wait for more memory, each with the answers that have arrived meanwhile.
     pub(super) paused: BTreeMap<u64, Answers>,
+    /// The results that wait for the memory of their encoding, each with the bytes that it needs.
+    results: Vec<(ConnectionId, Done, Arc<Reservation>, usize)>,
     retry_at: Instant,
 }
 
@@ -46,7 +51,8 @@ impl Lane {
     }
 
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        (!self.waiting.is_empty() || !self.paused.is_empty()).then_some(self.retry_at)
+        (!self.waiting.is_empty() || !self.paused.is_empty() || !self.results.is_empty())
+            .then_some(self.retry_at)
     }
 
     fn check(&self, bytes: usize) -> Result<(), Failure> {
@@ -121,12 +127,27 @@ impl Executor {
         owner
     }
 
+    /// Returns a unit's result. Replies can be far larger than the data that was read, so they may have to wait.
+    pub(super) fn finish_bulk(&mut self, unit: &Unit, done: Result<Done, Failure>) {
+        let bytes =
+            if let Ok(Done::Replies(replies)) = &done { replies.iter().map(Reply::size).sum() } else { 0 };
+        match (done, unit.cargo.as_ref().and_then(|cargo| cargo.reservation.as_ref())) {
+            (Ok(done), Some(reservation)) if bytes >= SHARED_BYTES_MIN && !reservation.try_set(bytes) => {
+                self.lane.results.push((unit.owner, done, Arc::clone(reservation), bytes))
+            }
+            (done, _) => self.escalations.outbox.push_back(Transfer::Done(unit.owner, done)),
+        }
+    }
+
     /// Starts the units, and continues the jobs, whose memory is available.
     pub(super) fn retry_reservations(&mut self, now: Instant, backend: &mut Backend) {
         if self.lane.poll_timeout().is_none_or(|at| now < at) {
             return;
         }
         self.lane.retry_at = now + RETRY_PERIOD;
+        let granted =
+            self.lane.results.extract_if(.., |(.., reservation, bytes)| reservation.try_set(*bytes));
+        self.escalations.outbox.extend(granted.map(|(owner, done, ..)| Transfer::Done(owner, Ok(done))));
         for id in self.lane.paused.keys().copied().collect::<Vec<_>>() {
             let answers = self.lane.paused.remove(&id).unwrap_or_default();
             self.reserve_for_job(now, backend, id);
@@ -197,13 +218,50 @@ impl Executor {
 
     /// Each job has an interpreter to itself, and makes no demands: guesses find many keys faster.
     pub(super) fn poll_bulk_scripts(&mut self, now: Instant, unix_ms: u64) -> Option<(BatchId, Batch)> {
-        let at = self
-            .calls
-            .iter()
-            .position(|id| self.jobs.contains_key(id) && !self.lane.paused.contains_key(id))?;
+        // A script's reply exists before its size is known. While a result waits, only the jobs that it may wait for run.
+        let may_run = |job: &Job| {
+            self.lane.results.is_empty()
+                || job.has_turn()
+                || reservation(job.first_unit()).is_some_and(|(it, _)| it.is_overdrawn())
+        };
+        let is_ready = |id: &u64| {
+            self.jobs.get(id).is_some_and(|job| may_run(job)) && !self.lane.paused.contains_key(id)
+        };
+        let at = self.calls.iter().position(is_ready)?;
         let (job, mut batch, id) = (self.calls.remove(at)?, Batch::default(), self.next_id());
         let count = self.jobs.get_mut(&job)?.add_scripts(&mut batch, now, unix_ms, false);
         self.interpreting.insert(id, vec![(job, count)]);
         Some((BatchId(id), batch))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_client::core::{Client, Config};
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+    use crate::execution::budget::Budget;
+    use crate::execution::unit::Cargo;
+
+    #[test]
+    fn a_large_reply_waits_for_memory_and_a_small_one_does_not() {
+        let (now, mut rng, mut executor) = (Instant::ZERO, Rng::from_u64(1), Executor::default());
+        let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
+        let mut backend = Backend::new(client, rng, Default::default(), Default::default());
+        let budget = Budget::default();
+        let other = budget.reservation();
+        assert!(other.try_set(1) && other.is_overdrawn());
+        for (owner, len) in [(1, SHARED_BYTES_MIN), (2, 1)] {
+            let cargo = Some(Box::new(Cargo { reservation: Some(budget.reservation()), ..Cargo::default() }));
+            let unit = Unit { cargo, ..Unit::new(ConnectionId(owner), Vec::new(), now) };
+            executor.finish_bulk(&unit, Ok(Done::Replies(vec![Reply::Bulk(vec![0; len].into())])));
+        }
+        assert!(matches!(executor.escalations.outbox.pop_front(), Some(Transfer::Done(ConnectionId(2), _))));
+        executor.handle_timeout(now, &mut backend);
+        assert!(executor.escalations.outbox.is_empty());
+        drop(other);
+        executor.handle_timeout(now + RETRY_PERIOD, &mut backend);
+        assert!(matches!(executor.escalations.outbox.pop_front(), Some(Transfer::Done(ConnectionId(1), _))));
     }
 }
