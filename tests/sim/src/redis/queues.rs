@@ -49,6 +49,8 @@ struct Pop {
     count: usize,
     /// When the reply arrived, even if it was `UNCERTAIN`.
     answered: Option<u64>,
+    /// How long the pop may run on at an executor or in the bulk lane after its connection has closed.
+    grace: u64,
     /// Whether the client lived to send another command.
     is_confirmed: bool,
     socket: Rc<RefCell<Socket>>,
@@ -122,11 +124,13 @@ async fn pop(io: &mut Connection, prefix: &str) -> Result<usize, Violation> {
     };
     let (id, call) = (io.ledger().queues.pops.len(), Call::new(io.now()));
     let (socket, gateway) = (Rc::clone(&io.socket), io.gateway.clone());
+    let grace = io.settings.timeout.as_nanos() as u64;
     io.ledger().queues.pops.push(Pop {
         source,
         call,
         count,
         answered: None,
+        grace,
         is_confirmed: false,
         socket,
         gateway,
@@ -176,9 +180,10 @@ pub(super) async fn audit(mut io: Connection) -> Check {
 impl Pop {
     /// Whether the pop may have taken a job that its client never saw.
     fn may_have_taken(&self, job: &Job) -> bool {
+        let abandoned = self.socket.borrow().closed.map(|closed| closed + self.grace);
         self.call.outcome == WriteOutcome::Unknown
             && self.source == QUEUES[job.queue].1
-            && self.answered.or(self.socket.borrow().closed).is_none_or(|end| job.push.start <= end)
+            && self.answered.or(abandoned).is_none_or(|end| job.push.start <= end)
     }
 }
 
