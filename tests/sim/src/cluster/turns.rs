@@ -2,6 +2,8 @@
 
 use std::rc::Rc;
 
+use haystack_client::core::Client;
+
 use super::Cluster;
 use super::disks::{begin_identity_write, drive_disk};
 use crate::actor::Actor;
@@ -148,7 +150,7 @@ impl Cluster {
         let (now, clock) = (world.now(), world.hosts[at].clock);
         let local = clock.at(now);
         let mut datagrams = world.read_sockets(at, |socket, from, bytes| {
-            driver.client(socket).handle_datagram(local, from, bytes)
+            gateway_client(driver, socket).handle_datagram(local, from, bytes)
         });
         let level = world.record.references.directory().mode().level;
         driver.gateway.set_level(driver.settings.assumed_level.unwrap_or(level));
@@ -168,10 +170,18 @@ impl Cluster {
         let when = now + world.scenario.cpu.turn + world.scenario.cpu.datagram * datagrams;
         for socket in [Socket::Main, Socket::Bulk] {
             datagrams += world.write_socket((at, socket), when, |buf| {
-                Some(driver.client(socket).poll_transmit(local, buf)?.to)
+                Some(gateway_client(driver, socket).poll_transmit(local, buf)?.to)
             });
         }
         Ok((datagrams, driver.sleep(now, clock)?))
+    }
+}
+
+/// The native client that uses a socket of a gateway's host.
+const fn gateway_client(driver: &mut Driver, socket: Socket) -> &mut Client {
+    match socket {
+        Socket::Main => driver.gateway.client(),
+        Socket::Bulk => driver.bulk.gateway.client(),
     }
 }
 

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use haystack_client::core::Client;
 use haystack_kit::{Dice, Ppm};
 use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply};
 use haystack_wire::Instant;
@@ -23,7 +22,6 @@ use crate::check::{Check, Violation, ensure};
 use crate::clock::Clock;
 use crate::coverage::Coverage;
 use crate::scenario::{MICROS, MILLIS};
-use crate::world::host;
 
 /// The time by which a reply may exceed its deadline, because the gateway checks some deadlines only every 50 ms.
 const LATENESS: Duration = Duration::from_millis(60);
@@ -152,14 +150,6 @@ impl Driver {
         };
         let task = Some(task(connection));
         self.links.insert(id, Link { task, role, socket, sends_at: 0, received: Vec::new(), turn: None });
-    }
-
-    /// The native client that uses a socket of the host.
-    pub(crate) const fn client(&mut self, socket: host::Socket) -> &mut Client {
-        match socket {
-            host::Socket::Main => self.gateway.client(),
-            host::Socket::Bulk => self.bulk.gateway.client(),
-        }
     }
 
     pub(crate) fn is_idle(&self) -> bool {
