@@ -251,9 +251,8 @@ fn edit(io: &mut Io, draft: &mut Draft, key: &Bytes, source: Option<&Bytes>) {
     let mut cuts: Vec<_> = (0..dice.below(3)).map(|_| (dice.below(PLACES), dice.below(PLACES))).collect();
     cuts.retain(|(first, last)| first <= last);
     let share = dice.magnitude(50_000, 800_000) as u32;
-    let places: Vec<_> =
-        (0..PLACES).filter_map(|place| dice.chance(share).then(|| (place, dice.chance(800_000)))).collect();
-    draft.edit((key, source), kind, &cuts, places.into_iter());
+    let places: Vec<_> = (0..PLACES).filter(|_| dice.chance(share)).collect();
+    draft.edit((key, source), kind, &cuts, places.into_iter().map(|place| (place, dice.chance(800_000))));
 }
 
 /// Reads every key of the workload in a healed cluster.
