@@ -40,6 +40,9 @@ const READ_BYTES: usize = 64 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long to pause while the other threads have not taken the connections that were dealt to them.
 const DEAL_PAUSE: Duration = Duration::from_millis(1);
+/// How long a starting daemon lets connections wait for the cluster's feature level. Clients resend as soon as the port is
+/// open, and without the level they would get the limits of an earlier release.
+const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
 /// The most time for which one step of the bulk lane counts.
@@ -58,6 +61,8 @@ pub(super) struct Server {
     listeners: Vec<(Port, TcpListener)>,
     /// When to accept next, if connections may be waiting.
     accept_at: Option<Instant>,
+    /// No connection is accepted before this.
+    accepts_from: Instant,
     tls: Option<Arc<ServerConfig>>,
     streams: IdMap<ConnectionId, Box<Stream>>,
     /// The streams that may have input, without duplicates. Streams in a TLS handshake are queued in `handshaking`,
@@ -100,6 +105,7 @@ impl Server {
         let server = Self {
             gateway,
             measure_at: clock.now(),
+            accepts_from: clock.now() + LEVEL_PATIENCE,
             refusals: Refusals::default(),
             clock,
             poll,
@@ -152,7 +158,7 @@ impl Server {
                     Token(id) => self.handle_event(ConnectionId(id as u64), event),
                 }
             }
-            if self.accept_at.is_some_and(|at| at <= now) {
+            if self.next_accept().is_some_and(|at| at <= now) {
                 self.accept(now, &mut mailbox);
             }
             self.step(now, &mailbox);
@@ -172,6 +178,10 @@ impl Server {
         Ok(())
     }
 
+    fn next_accept(&self) -> Option<Instant> {
+        self.accept_at.map(|at| at.max(self.accepts_from))
+    }
+
     fn timeout(&self) -> Option<Duration> {
         let now = self.clock.now();
         let has_work = self.has_unsent
@@ -179,7 +189,7 @@ impl Server {
             || !self.readable.is_empty()
             || !self.handshaking.is_empty();
         let others = [
-            self.accept_at,
+            self.next_accept(),
             self.workers.poll_timeout(),
             self.lingering.poll_timeout(),
             self.receipts.poll_timeout(),
@@ -214,7 +224,10 @@ impl Server {
             }
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
-            Order::Level(level) => self.gateway.set_level(level),
+            Order::Level(level) => {
+ self.gateway.set_level(level);
+ self.accepts_from = now;
+}
             Order::Node(node) => self.gateway.set_node(node),
             Order::Stop => {
                 self.is_stopping = true;
