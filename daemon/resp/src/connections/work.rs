@@ -255,6 +255,8 @@ impl Connection {
             {
                 self.run.divide(count, matches!(failure, Failure::Unavailable(_)))
             }
+            // The refusal of a merged unit may not apply to any one of its commands, so it must not be logged as theirs.
+            (Form::Run(2..), Err(Failure::Refused(_))) if self.is_abandoned() => {}
             (form, Err(failure)) => self.fail(shared, &form, &failure),
             (_, Ok(Done::Aborted)) => self.reply(&Reply::NilArray),
             (_, Ok(Done::Watches(watches))) => {
