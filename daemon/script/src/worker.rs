@@ -126,7 +126,8 @@ pub fn decode_report(bytes: &[u8], limits: &Limits) -> io::Result<Option<Report>
 /// Explains why a script was aborted, given its worker's exit status.
 pub fn explain_exit(status: ExitStatus, limits: &Limits) -> LimitError {
     if status.signal() == Some(TIME_SIGNAL as i32) {
-        Limit::ScriptTime.abort(format!("it ran for more than {} ms", limits.script_time.as_millis()))
+        let remedy = if limits.is_bulk { "; shorten it, or raise `resp_script_timeout`" } else { "" };
+        Limit::ScriptTime.abort(format!("it ran for more than {} ms{remedy}", limits.script_time.as_millis()))
     } else {
         Limit::Internal.abort(format!("its interpreter ended ({status})"))
     }

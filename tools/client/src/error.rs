@@ -207,7 +207,7 @@ impl fmt::Display for Wait {
 /// The end of the message for a limit that feature level 5 may lift.
 pub(crate) const fn level_advice(may_help: bool) -> &'static str {
     if may_help {
-        ". Larger sizes need feature level 5: upgrade all daemons, then run `haystackctl upgrade finalize`"
+        ". If the cluster is below feature level 5, upgrade all daemons and run `haystackctl upgrade finalize`"
     } else {
         ""
     }

@@ -133,8 +133,8 @@ settings! {
     /// PEM private key of that certificate
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     resp_tls_key: Option<PathBuf>,
-    /// Time within which a Redis command is answered, 100ms to 5s; keep it below the clients' own timeout. A bare number is
-    /// milliseconds [default: 2700ms]
+    /// Time within which a Redis command is answered, unless it is large and makes progress; 100ms to 5s. Keep it below the
+    /// clients' own timeout. A bare number is milliseconds [default: 2700ms]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::millis))]
     #[serde(deserialize_with = "values::de_millis")]
     resp_timeout: Option<u32>,

@@ -225,9 +225,9 @@ impl Server {
             Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
             Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
             Order::Level(level) => {
- self.gateway.set_level(level);
- self.accepts_from = now;
-}
+                self.gateway.set_level(level);
+                self.accepts_from = now;
+            }
             Order::Node(node) => self.gateway.set_node(node),
             Order::Stop => {
                 self.is_stopping = true;

@@ -359,8 +359,8 @@ impl View {
         // Pending changes may have removed most of the stored bytes.
         if source.stored_bytes() > commit_bytes as u64 && !source.view.is_written(from) {
             return Err(over_limit(&format!(
-                "copy too many elements: the maximum is {commit_bytes} bytes; RENAME has no limit if both keys have \
-                 the same {{hash tag}}"
+                "copy too much data: the maximum is {commit_bytes} bytes; copy it in parts, or move it with RENAME to a key \
+                 with the same {{hash tag}}"
             )));
         }
         let [names, order] = Index::ALL.map(|index| source.range(index, 0..u64::MAX));
