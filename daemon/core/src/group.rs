@@ -314,6 +314,11 @@ impl Group {
         self.replica.set_delays(rtt, backlog);
     }
 
+    /// The shortest round trip to the nearest majority.
+    pub(crate) const fn min_rtt(&self) -> Duration {
+        self.requests.min_rtt()
+    }
+
     /// Whether this replica leads, and `node` could take over without fetching much of the log first.
     pub fn is_caught_up(&self, now: Instant, node: NodeId) -> bool {
         self.replica.broadcast.lacks(now, node, Duration::MAX).is_some_and(|bytes| bytes <= TRANSFER_LAG_MAX)

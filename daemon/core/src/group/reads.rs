@@ -168,6 +168,10 @@ impl Reads {
         Ok(())
     }
 
+    pub(super) const fn min_rtt(&self) -> Duration {
+        self.min_rtt
+    }
+
     pub(super) const fn set_min_rtt(&mut self, min_rtt: Duration) {
         self.min_rtt = min_rtt;
     }

@@ -145,6 +145,10 @@ impl Requests {
         self.reads.has_round(nonce)
     }
 
+    pub(super) const fn min_rtt(&self) -> Duration {
+        self.reads.min_rtt()
+    }
+
     pub(super) const fn set_min_rtt(&mut self, min_rtt: Duration) {
         self.reads.set_min_rtt(min_rtt);
     }

@@ -26,6 +26,7 @@ mod fencing;
 mod integrity;
 mod leaving;
 mod links;
+mod long_writes;
 mod memory;
 mod probe;
 mod recover;

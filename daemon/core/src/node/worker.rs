@@ -11,6 +11,7 @@ mod forwards;
 mod histories;
 mod integrity;
 mod load;
+mod long_writes;
 mod memory;
 mod prefetch;
 mod quarantine;
@@ -63,6 +64,7 @@ use durability::Durability;
 use forwards::Forwards;
 use integrity::Integrity;
 use load::LoadMeter;
+use long_writes::LongWrites;
 use memory::MemoryLimiter;
 use quarantine::Quarantine;
 use reclaimer::Reclaimer;
@@ -84,6 +86,7 @@ pub(super) struct Worker {
     timers: GroupTimers,
     reclaimer: Reclaimer,
     throttle: Throttle,
+    long_writes: LongWrites,
     forwards: Forwards,
     outputs: Sink,
     /// The latest partition map, set by the control component.
@@ -126,6 +129,7 @@ impl Worker {
             timers: GroupTimers::default(),
             reclaimer: Reclaimer::default(),
             throttle: Throttle::default(),
+            long_writes: LongWrites::default(),
             forwards: Forwards::default(),
             outputs: Sink::new(),
             map: None,
@@ -359,6 +363,10 @@ impl Worker {
             self.release_writes(now);
             return true;
         }
+        if self.long_writes.poll_timeout().is_some_and(|at| at <= now) {
+            self.release_long_writes(now);
+            return true;
+        }
         let Some(id) = self.timers.pop_due(now) else { return false };
         if let Some(group) = self.groups.get_mut(&id) {
             let [rtt, min_rtt, backlog] = delays(group.replicas());
@@ -414,6 +422,7 @@ impl Worker {
             self.timers.set(id, group.poll_timeout());
             self.reclaimer.watch(group);
             self.throttle.watch(group);
+            self.long_writes.watch(now, group);
             self.snapshots.watch(now, group);
             if let growth @ 1.. = group.take_backup_growth() {
                 self.handle_backup_growth(growth);
@@ -457,7 +466,9 @@ impl Worker {
     }
 
     pub(super) fn poll_group_timeout(&self) -> Option<Instant> {
-        earliest([self.timers.next(), self.reclaimer.poll_timeout(), self.throttle.poll_timeout()])
+        let next =
+            earliest([self.timers.next(), self.reclaimer.poll_timeout(), self.throttle.poll_timeout()]);
+        self.long_writes.poll_timeout().map_or(next, |at| earliest([next, Some(at)]))
     }
 
     pub(super) const fn poll_snapshot_timeout(&self) -> Option<Instant> {

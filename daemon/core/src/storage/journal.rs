@@ -39,6 +39,7 @@ use crate::mutation::{Mutations, mutated};
 use crate::stats::{Durations, counters};
 use crate::store::{Remains, Store};
 use checkpointer::Checkpointer;
+pub(crate) use priority::LONG_WRITE_BYTES;
 use priority::Priority;
 use recorder::{Effects, LoggedVote, Recorder};
 use space::Space;
@@ -138,6 +139,7 @@ pub(crate) struct Journal {
     background_waited: Duration,
     /// A moving average of the time per log sync. It decays while the node is idle.
     sync_time: Duration,
+    fastest_sync: Option<Duration>,
     /// A batch or the manifest did not fit on the disk, and is written again on a later tick.
     awaits_retry: bool,
     background: Option<Background>,
@@ -187,6 +189,7 @@ impl Journal {
             waited: Duration::ZERO,
             background_waited: Duration::ZERO,
             sync_time: Duration::ZERO,
+            fastest_sync: None,
             awaits_retry: false,
             background: None,
             may_have_work: true,
@@ -429,6 +432,19 @@ impl Journal {
         self.sync_time.min(STALL)
     }
 
+    /// The shortest time that a log sync has taken.
+    pub(crate) fn fastest_sync(&self) -> Duration {
+        self.fastest_sync.unwrap_or_default()
+    }
+
+    /// Whether long writes should wait for the background lane. They would outrun it, and all writes would then stop until
+    /// the next segment or the checkpoint is complete.
+    pub(crate) const fn holds_long_writes(&self) -> bool {
+        let is_log_short = self.wal.spares() == 0 && self.wal.room() <= self.wal.manifest().segment_bytes / 2;
+        is_log_short && matches!(self.background, Some(Background::Prefill(_)))
+            || self.priority.holds_long_writes() && self.checkpointer.is_running()
+    }
+
     pub(crate) const fn metadata(&self) -> &Metadata {
         &self.recorder.catalog().metadata
     }
@@ -478,6 +494,11 @@ impl Journal {
             if self.checkpointer.is_behind(groups, &self.space) {
                 self.priority.handle_sealed(now, transaction.len() as u64);
             }
+            if let bytes @ 1.. = self.recorder.take_long_bytes()
+                && self.checkpointer.is_running()
+            {
+                self.priority.handle_long(bytes);
+            }
             self.syncing = effects;
             self.wal.submit(transaction);
         }
@@ -511,6 +532,7 @@ impl Journal {
         if !is_manifest {
             let took = now.saturating_since(self.write_began);
             self.syncs.note(took);
+            self.fastest_sync = Some(self.fastest_sync.map_or(took, |fastest| fastest.min(took)));
             self.sync_time = (self.sync_time * 3 + took.min(STALL)) / 4;
         }
         if !self.wal.handle_written() || self.is_closed {
@@ -557,6 +579,7 @@ impl Journal {
             {
                 self.checkpointer.unpin(end);
             }
+            self.checkpointer.set_awaited(self.priority.holds_long_writes());
             let (work, bytes) = self.checkpointer.poll_work(now, groups, &mut self.recorder, &self.space)?;
             self.stats.checkpoint_written_bytes += bytes;
             self.priority.handle_piece(bytes);

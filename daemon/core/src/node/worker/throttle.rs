@@ -13,28 +13,28 @@ use haystack_wire::message::data::Kind;
 
 use super::Worker;
 use crate::group::{Group, Handled, ReplyTo, is_permitted};
-use crate::storage::Journal;
+use crate::storage::{Journal, LONG_WRITE_BYTES};
 
 /// The interval at which waiting writes are released.
-const PERIOD: Duration = Duration::from_millis(1);
+pub(super) const PERIOD: Duration = Duration::from_millis(1);
 /// A group accumulates unused credit for at most this long.
 const BURST: Duration = Duration::from_millis(50);
 /// A write that has waited this long is refused as `Overloaded`.
-const WAIT_MAX: Duration = Duration::from_secs(2);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(2);
 /// The maximum bytes of all waiting writes. Further writes are refused as `Overloaded`.
-const BYTES_MAX: usize = 128 << 20;
+pub(super) const BYTES_MAX: usize = 128 << 20;
 /// The memory of a waiting write apart from its command.
 const WRITE_OVERHEAD: usize = 256;
 /// The maximum number of one group's writes that are released in one loop iteration.
 const RELEASED_MAX: usize = 4096;
 
 #[derive(Debug)]
-struct Waiting {
-    to: ReplyTo,
-    rights: Rights,
-    request: Request,
-    since: Instant,
-    bytes: usize,
+pub(super) struct Waiting {
+    pub(super) to: ReplyTo,
+    pub(super) rights: Rights,
+    pub(super) request: Request,
+    pub(super) since: Instant,
+    pub(super) bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -76,16 +76,25 @@ impl Worker {
         rights: Rights,
         request: &Request,
     ) -> Handled {
-        if (self.throttle.queues.contains_key(&request.group) || self.log_paused_since().is_some())
-            && let RequestBody::Command(command) = &request.body
+        if let RequestBody::Command(command) = &request.body
+            && (command.len() >= LONG_WRITE_BYTES || self.is_throttled(request.group))
             && Kind::of(command) != Kind::Query
             && self.group(request.group).is_some_and(Group::leads)
             && is_permitted(rights, request)
         {
             let bytes = command.len() + WRITE_OVERHEAD;
-            return self.delay(Waiting { to, rights, request: request.clone(), since: now, bytes });
+            let write = Waiting { to, rights, request: request.clone(), since: now, bytes };
+            if self.is_throttled(request.group) {
+                return self.delay(write);
+            }
+            return self.handle_long_write(now, write);
         }
         self.submit(now, to, rights, request)
+    }
+
+    #[inline]
+    pub(super) fn is_throttled(&self, group: GroupId) -> bool {
+        self.throttle.queues.contains_key(&group) || self.log_paused_since().is_some()
     }
 
     /// Makes the group's writes wait until the next release, and returns how many are waiting.
@@ -95,7 +104,7 @@ impl Worker {
     }
 
     #[cold]
-    fn delay(&mut self, write: Waiting) -> Handled {
+    pub(super) fn delay(&mut self, write: Waiting) -> Handled {
         if self.throttle.bytes + write.bytes > BYTES_MAX {
             return self.refuse(write.to, &write.request, Refusal::Overloaded);
         }

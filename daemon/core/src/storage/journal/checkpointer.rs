@@ -75,6 +75,8 @@ pub(super) struct Checkpointer {
     failing_since: Option<Instant>,
     retry_at: Instant,
     piece: usize,
+    /// Whether long writes wait for the checkpoint.
+    is_awaited: bool,
     mutations: Mutations,
 }
 
@@ -98,6 +100,7 @@ impl Checkpointer {
             failing_since: None,
             retry_at: Instant::default(),
             piece: config.storage.piece,
+            is_awaited: false,
             mutations: config.mutations,
         }
     }
@@ -111,6 +114,10 @@ impl Checkpointer {
     pub(super) fn refresh(&mut self, batch: u64) {
         self.unpin(batch);
         self.refresh_horizon = batch;
+    }
+
+    pub(super) const fn set_awaited(&mut self, is_awaited: bool) {
+        self.is_awaited = is_awaited;
     }
 
     pub(super) fn export(&mut self, stream: u64, view: ViewStart, machine: Machine) {
@@ -261,7 +268,8 @@ impl Checkpointer {
 
     fn is_urgent(&self, groups: &Groups, recorder: &Recorder, space: &Space) -> bool {
         let Some(Running { source: Source::Replica { group, .. }, .. }) = &self.running else { return true };
-        space.is_pressed()
+        self.is_awaited
+            || space.is_pressed()
             || recorder.next_baseless().is_some()
             || groups[group]
                 .store()

@@ -2,6 +2,7 @@
 //!
 //! If the log or the checkpoint's overlay reached its limit, writes would stop for a time that grows with the
 //! partition. Short pauses between the log's transactions slow the writes down before that happens.
+//! Long writes are slowed down earlier, and before they are appended, which spares the short ones those pauses.
 
 use std::time::Duration;
 
@@ -12,6 +13,12 @@ use haystack_wire::Instant;
 const FACTOR: u64 = 3;
 /// The longest pause, which is well below the time after which a leader counts as stalled.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// A command of at least this many bytes is a long write (docs/internals/large-commits.md#long-writes).
+pub(crate) const LONG_WRITE_BYTES: usize = 32 << 10;
+/// The bytes of checkpoint for each byte of long writes. At this rate, checkpoints end before pauses begin.
+const LONG_FACTOR: u64 = 2;
+/// The most bytes of checkpoint that long writes wait for.
+const LONG_OWED_MAX: u64 = 8 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Priority {
@@ -20,6 +27,8 @@ pub(super) struct Priority {
     owed: i64,
     /// Whether the checkpoint has advanced since the last pause began. Pausing for a stalled checkpoint would not help.
     has_advanced: bool,
+    /// The bytes of checkpoint that long writes wait for.
+    long_owed: u64,
 }
 
 impl Priority {
@@ -29,7 +38,17 @@ impl Priority {
         self.paused_since = (self.owed > 0 && std::mem::take(&mut self.has_advanced)).then_some(now);
     }
 
+    /// Accounts for long writes of `bytes` that were logged during a checkpoint.
+    pub(super) fn handle_long(&mut self, bytes: u64) {
+        self.long_owed = (self.long_owed + bytes * LONG_FACTOR).min(LONG_OWED_MAX);
+    }
+
+    pub(super) const fn holds_long_writes(&self) -> bool {
+        self.long_owed > 0
+    }
+
     pub(super) fn handle_piece(&mut self, bytes: u64) {
+        self.long_owed = self.long_owed.saturating_sub(bytes);
         (self.owed, self.has_advanced) = (self.owed.max(0) - bytes as i64, true);
         self.paused_since.take_if(|_| self.owed <= 0);
     }
@@ -51,6 +70,18 @@ impl Priority {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_writes_wait_for_a_bounded_amount_of_checkpoint() {
+        let mut priority = Priority::default();
+        for (logged, owed) in [(100, 200), (1 << 30, LONG_OWED_MAX)] {
+            priority.handle_long(logged);
+            priority.handle_piece(owed - 1);
+            assert!(priority.holds_long_writes() && priority.paused_since().is_none());
+            priority.handle_piece(1);
+            assert!(!priority.holds_long_writes());
+        }
+    }
 
     #[test]
     fn log_pauses_for_an_advancing_checkpoint_but_only_once_for_a_stalled_checkpoint() {

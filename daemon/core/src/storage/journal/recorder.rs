@@ -10,8 +10,10 @@ use haystack_wire::codec::Encode as _;
 use haystack_wire::group_map::GroupMap;
 use haystack_wire::ids::{GroupId, LogIndex, ViewId};
 use haystack_wire::message::SnapshotId;
+use haystack_wire::message::broadcast::Entries;
 use haystack_wire::storage::{Origin, Record};
 
+use super::priority::LONG_WRITE_BYTES;
 use crate::broadcast::Vote;
 use crate::group::{Group, Image};
 use crate::mutation::{Mutations, mutated};
@@ -64,6 +66,7 @@ pub(super) struct Recorder {
     base_pin: u64,
     bases_changed: bool,
     has_ballots: bool,
+    long_bytes: u64,
     /// Only for [`crate::mutation::Mutation::SyncNotAtomic`]: where to cut the transaction.
     cut: Option<usize>,
     mutations: Mutations,
@@ -99,6 +102,7 @@ impl Recorder {
             base_pin: 0,
             bases_changed: true,
             has_ballots: false,
+            long_bytes: 0,
             cut: None,
             mutations,
         }
@@ -335,12 +339,26 @@ impl Recorder {
             let (entries, chain) =
                 (log.chunk(first), log.chain(first).expect("compaction stops at the unlogged entries"));
             let next = first + entries.len() as u64;
+            if entries.bytes().len() >= LONG_WRITE_BYTES {
+                self.note_long(&entries);
+            }
             self.push(Record::Append { stream, first, chain, decided, entries });
             if next == log.len() {
                 return;
             }
             first = next;
         }
+    }
+
+    #[cold]
+    fn note_long(&mut self, entries: &Entries) {
+        let lengths = entries.iter().map(|entry| entry.body.len());
+        self.long_bytes += lengths.filter(|len| *len >= LONG_WRITE_BYTES).sum::<usize>() as u64;
+    }
+
+    /// The bytes of the long writes that were logged since the last call.
+    pub(super) fn take_long_bytes(&mut self) -> u64 {
+        std::mem::take(&mut self.long_bytes)
     }
 }
 
