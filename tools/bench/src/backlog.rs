@@ -30,6 +30,8 @@ const VALUE_BYTES: usize = 16 << 20;
 const DAEMON_BYTES: u64 = 1 << 30;
 /// The pause between the requests of a client on other keys, and between samples of memory.
 const PROBE_PERIOD: Duration = Duration::from_millis(5);
+/// How long a new cluster may take to report all its leaders.
+const LEADERS_PATIENCE: Duration = Duration::from_secs(5);
 
 type Workload = fn(&Options, &AtomicBool, &mut Samples) -> Result<(), String>;
 const WORKLOADS: [(&str, Workload); 3] = [("drain", drain), ("values", values), ("limits", limits)];
@@ -112,7 +114,13 @@ impl System {
         (options, table, row): (&Options, &mut Samples, &str),
         work: impl FnOnce() -> Result<T, String>,
     ) -> Result<T, String> {
-        let (pids, rounds, is_done) = (self.pids(), self.rounds()?, &AtomicBool::new(false));
+        // The status of a cluster that has just started may lack leaders, whose appearance is no election.
+        let (mut rounds, end) = (self.rounds()?, now() + LEADERS_PATIENCE);
+        while rounds.values().any(Option::is_none) && now() < end {
+            pause(PROBE_PERIOD);
+            rounds = self.rounds()?;
+        }
+        let (pids, is_done) = (self.pids(), &AtomicBool::new(false));
         let resident = || pids.iter().map(|pid| family_resident(*pid)).fold(0.0, f64::max);
         let (before, mut others) = (resident(), Tally::default());
         let (result, peak) = thread::scope(|scope| {
