@@ -165,6 +165,11 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
     let (time, memory) = ("ran for more than 200 ms", "MiB of memory");
     // Some scripts approach two limits, and the host's speed decides which they hit first.
     let either = "the script had no effect";
+    // One allocation of 1.2 GB fails at once.
+    let allocate = format!(
+        "local s = ('x'):rep(1e4):rep(1e3) local function allocate() return s{} end",
+        "..s".repeat(119)
+    );
     let cases = [
         ("while true do end", time),
         ("while true do pcall(function() while true do end end) end", time),
@@ -173,9 +178,9 @@ fn a_script_that_exceeds_a_limit_has_no_effect() {
         ("string.find(('a'):rep(100), ('a*'):rep(100) .. 'b')", time),
         ("string.find(('a'):rep(1e6), ('a?'):rep(1e6))", either),
         ("local s = 'x' while true do s = s .. s end", either),
-        ("local s = ('x'):rep(1e3):rep(1e3) table.concat({s, s, s, s, s, s, s, s, s}, s):rep(100)", memory),
+        (&format!("{allocate} allocate()"), memory),
         ("local t = {} while true do t = {t, t} end", either),
-        ("while true do pcall(string.rep, 'x', 2^30) end", memory),
+        (&format!("{allocate} while true do pcall(allocate) end"), memory),
         ("local t = {} for i = 1, 100 do t = {t, t} end return t", either),
         ("local s = ('x'):rep(1e3):rep(1e3) while true do redis.call('set', KEYS[1], s) end", "ERR"),
     ];
