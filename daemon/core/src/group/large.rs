@@ -31,6 +31,8 @@ const ACTIVE_TIME: Duration = Duration::from_millis(1500);
 const SLICE_PAUSE: Duration = Duration::from_micros(1);
 /// The most slices that a home has in flight. A node may lead all of their partitions.
 const SLICES_MAX: usize = 2;
+/// How often a slice that only discards parts is repeated without an answer.
+const DISCARD_REPEATS_MAX: u32 = 8;
 /// How long a backup's request keeps new commits from being decided.
 const BACKUP_PAUSE: Duration = Duration::from_secs(1);
 
@@ -38,8 +40,8 @@ const BACKUP_PAUSE: Duration = Duration::from_secs(1);
 enum State {
     Ready,
     Sent(Instant),
-    /// The slice was repeated. An unavailable partition must not use up the slices in flight.
-    Overdue(Instant),
+    /// The slice was repeated this many times. An unavailable partition must not use up the slices in flight.
+    Overdue(Instant, u32),
 }
 
 /// A share of a closed commit whose partitions may still have parts.
@@ -244,12 +246,21 @@ impl LargeCommits {
         for Task { id, share, serial, state } in &mut self.tasks {
             *state = match *state {
                 State::Ready if in_flight < SLICES_MAX => State::Sent(cx.now),
-                State::Sent(at) | State::Overdue(at) if at + PERIOD <= cx.now => State::Overdue(cx.now),
+                State::Sent(at) if at + PERIOD <= cx.now => State::Overdue(cx.now, 1),
+                State::Overdue(at, repeats) if at + PERIOD <= cx.now => {
+                    State::Overdue(cx.now, repeats.saturating_add(1))
+                }
                 _ => continue,
             };
             in_flight += usize::from(*state == State::Sent(cx.now));
             send(cx, share.slots.first, &LargeCall::Slice { id: *id, share: *share, work, serial: *serial });
         }
+        // Aborted commits of an unavailable partition would use up the home's records. Forgetting them is safe, since parts
+        // without a record count as aborted, and the partition reports them when it returns.
+        self.tasks.retain(|task| {
+            task.share.below > LogIndex::ZERO
+                || !matches!(task.state, State::Overdue(_, DISCARD_REPEATS_MAX..))
+        });
     }
 
     fn forget_finished(&mut self, cx: &mut Context<'_>) {

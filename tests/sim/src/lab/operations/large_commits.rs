@@ -196,6 +196,7 @@ fn check_all_or_nothing(sim: &mut Cluster) -> Check {
 
 /// In each phase, the client dies, the leader of either partition dies, or all daemons lose power.
 pub(crate) fn kills_in_every_phase(mutations: Mutations) -> Check {
+    abort_with_a_silent_participant(&mut start(3, mutations)?)?;
     let sim = &mut start(3, mutations)?;
     for phase in Phase::ALL {
         for group in [HOME, PARTICIPANT] {
@@ -297,6 +298,18 @@ pub(crate) fn a_write_before_the_lock(mutations: Mutations) -> Check {
     overwrite(sim, &string, u64::MAX)?;
     settle(sim)?;
     check_overwritten(sim, string, u64::MAX)
+}
+
+/// A participant does not discard the parts of an aborted commit. The home must not keep a record for it meanwhile.
+fn abort_with_a_silent_participant(sim: &mut Cluster) -> Check {
+    disturb(sim, Phase::Aborted, |sim| {
+        let home = sim.world.leader_of(HOME);
+        let daemon = sim.world.hosts[home].daemon_mut();
+        daemon.into_iter().for_each(|daemon| daemon.node.set_fault_rates(FaultRates::default()));
+        let has_record =
+            |world: &World| world.stores().any(|store| store.large_commits().homed().next().is_some());
+        step_until(sim, "the home has forgotten the commit", |world| !has_record(world)).map(|()| false)
+    })
 }
 
 /// A client stalls before its decision, and sends it when the home has aborted the commit and discarded some parts.
