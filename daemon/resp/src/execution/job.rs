@@ -235,7 +235,13 @@ impl Job {
 
     /// Whether the job's only command has worked for so long that it should continue in the bulk lane.
     pub(super) fn has_outgrown_lane(&self, now: Instant) -> bool {
-        self.inputs.limits.escalates && self.effort.is_long(now) && !self.is_merged() && self.may_abandon()
+        // The bulk lane reads nothing on demand, so a script that follows a chain of keys would need a pass for each.
+        let follows_chain = 2 * self.supplies as usize > self.inputs.needs.len();
+        self.inputs.limits.escalates
+            && self.effort.is_long(now)
+            && !follows_chain
+            && !self.is_merged()
+            && self.may_abandon()
     }
 
     /// Replaces a timeout with a refusal if the job's only command would fail again.
