@@ -24,7 +24,7 @@
 //! The leader replicates to learners as to followers, but they never count towards a majority.
 //!
 //! # Leases
-//! A follower that grants a lease ([`Broadcast::lend`]) defers other candidates' Prepares until it expires. This is
+//! A follower that grants a lease ([`Broadcast::grant_lease`]) defers other candidates' Prepares until it expires. This is
 //! safe: to rule 1 it is only a message delay.
 //!
 //! # Driving it
