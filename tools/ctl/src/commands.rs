@@ -7,7 +7,6 @@ mod coordinator;
 mod dump;
 mod each;
 mod events;
-mod expiring;
 mod found;
 mod get;
 mod import;

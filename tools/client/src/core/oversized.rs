@@ -13,7 +13,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{GroupId, SessionId, Version};
-use haystack_wire::message::client::{Effect, Expect, Refusal, Versioned, Write};
+use haystack_wire::message::client::{Effect, Refusal, Versioned, Write};
 use haystack_wire::message::data::{
     self as wire, Action, Change, Condition, Expiry, Item, Observed, Query, Response, Test, Transaction,
     UNCOMMITTED, Verdict, Wanted,
@@ -251,25 +251,7 @@ fn action(change: Change) -> Action {
     }
 }
 
-fn transaction_of(write: Write) -> Transaction {
-    let put = |key, value| Transaction::single(key, Action::Put { value, expiry: Expiry::Never });
-    match write {
-        Write::Put { key, value } => put(key, value),
-        Write::Delete { key } => Transaction::single(key, Action::Delete),
-        Write::Cas { key, expect, value } => {
-            let test = match expect {
-                Expect::Absent => Test::Absent,
-                Expect::Value(value) => Test::Value(value),
-                Expect::Version(version) => Test::Version(version),
-            };
-            let conditions = vec![Condition { key: key.clone(), test }];
-            let otherwise = vec![wire::Op { key: key.clone(), action: Action::Get }];
-            Transaction { conditions, otherwise, ..put(key, value) }
-        }
-    }
-}
-
-/// The inverse of [`transaction_of`], for answers.
+/// The inverse of [`Transaction::of_write`], for answers.
 fn plain_answer(answer: Answer) -> Result<super::Answer, Error> {
     match answer {
         Answer::Executed { at, verdict: Verdict::Then(_) } => {
@@ -341,7 +323,7 @@ impl Client {
         let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
             return Err(usage.into());
         };
-        self.submit_oversized(now, transaction_of(write), true, usage.into(), deadline)
+        self.submit_oversized(now, Transaction::of_write(write, Expiry::Never), true, usage.into(), deadline)
     }
 
     /// Begins a transaction that one log entry cannot hold, for the given reason.
@@ -379,7 +361,7 @@ impl Client {
             return false;
         };
         let Work::User(Operation::Write(write @ Write::Cas { .. })) = &op.work else { return false };
-        let transaction = transaction_of(write.clone());
+        let transaction = Transaction::of_write(write.clone(), Expiry::Never);
         let Op { session, bytes, deadline, .. } = *op;
         self.take(key);
         if let Some((session, seq)) = session {

@@ -10,12 +10,12 @@ use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
     Resolution, Resolved, Ticket, TxnOutcome, Version, Versioned, Write,
 };
-use haystack_wire::message::data::{Pattern, Transaction};
+use haystack_wire::message::data::{Expiry, Pattern, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
-use super::{expiring, prefix};
+use super::prefix;
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
 use crate::collections::claims::delete_claims;
@@ -178,7 +178,7 @@ fn write(write: Write, ttl_ms: Option<u64>, context: &Context) -> Result<(Versio
     let Some(ttl_ms) = ttl_ms else {
         return settle(&mut context.open()?, &write, context.timeout).map_err(|why| failure(why, context));
     };
-    let outcome = execute(expiring::transaction(write, ttl_ms), context)?;
+    let outcome = execute(Transaction::of_write(write, Expiry::After(ttl_ms)), context)?;
     let found = outcome.results.first().and_then(OpResult::record);
     let actual = found.map(|found| Versioned { value: found.value.clone(), version: found.version });
     Ok((outcome.at, if outcome.succeeded { Effect::Written } else { Effect::Mismatch { actual } }))

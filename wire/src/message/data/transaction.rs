@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::{Feed, Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
+use crate::message::client::{Expect, Write};
 use crate::message::rows::{Base, Edit};
 use crate::slot::slot_of;
 
@@ -321,6 +322,25 @@ impl Transaction {
     /// A transaction of one unconditional operation.
     pub fn single(key: Bytes, action: Action) -> Self {
         Self { then: vec![Op { key, action }], ..Self::default() }
+    }
+
+    /// A plain write that also sets an expiry. If a CAS does not match, the transaction reads the key instead.
+    pub fn of_write(write: Write, expiry: Expiry) -> Self {
+        let put = |key, value| Self::single(key, Action::Put { value, expiry });
+        match write {
+            Write::Put { key, value } => put(key, value),
+            Write::Delete { key } => Self::single(key, Action::Delete),
+            Write::Cas { key, expect, value } => {
+                let test = match expect {
+                    Expect::Absent => Test::Absent,
+                    Expect::Value(value) => Test::Value(value),
+                    Expect::Version(version) => Test::Version(version),
+                };
+                let conditions = vec![Condition { key: key.clone(), test }];
+                let otherwise = vec![Op { key: key.clone(), action: Action::Get }];
+                Self { conditions, otherwise, ..put(key, value) }
+            }
+        }
     }
 
     /// The transaction's only operation, if it always runs exactly one.

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use haystack_client::core::data::{self, Request};
 use haystack_client::{Answer, Connection, Effect, Error, OpId, Operation, Versioned};
-use haystack_wire::message::data::{OpResult, Verdict};
+use haystack_wire::message::data::{Expiry, OpResult, Transaction, Verdict};
 
-use super::super::expiring;
 use super::engine::{End, Pipe};
 use crate::collections::claims::Claims;
 use crate::collections::writer::{Outcome, Writer};
@@ -49,7 +48,9 @@ impl Pipe for ConnectionPipe<'_> {
 
     fn submit(&mut self, operation: Operation, ttl_ms: Option<u64>) -> Result<OpId, Error> {
         let request = match (operation, ttl_ms) {
-            (Operation::Write(write), Some(ms)) => Request::Transaction(expiring::transaction(write, ms)),
+            (Operation::Write(write), Some(ms)) => {
+                Request::Transaction(Transaction::of_write(write, Expiry::After(ms)))
+            }
             (Operation::Resolve(ticket), Some(_)) => Request::Resolve(ticket),
             (operation, _) => return self.connection.submit(operation).inspect(|_| self.plain += 1),
         };
