@@ -35,6 +35,8 @@ const RENEWAL_PERIOD: Duration = Duration::from_millis(OPEN_PATIENCE_MS / 5);
 const STAGE_TIME: Duration = Duration::from_millis(200);
 /// The pause before a commit that has given way to another one starts again.
 const RESTART_PAUSE: Duration = Duration::from_millis(10);
+/// A commit that keeps giving way times out once it has got no further for this long.
+const REPETITION_TIME_MAX: Duration = Duration::from_secs(600);
 
 #[derive(Debug)]
 pub(super) struct Run {
@@ -45,6 +47,10 @@ pub(super) struct Run {
     pub(super) bytes: usize,
     /// How long the commit may go without progress.
     patience: Duration,
+    /// The most `Stage` calls that any attempt has completed.
+    furthest: usize,
+    /// When an attempt last got further than all before it.
+    advanced_at: Instant,
     attempt: Attempt,
 }
 
@@ -58,7 +64,8 @@ struct Attempt {
     current: usize,
     /// The `Open` or the `Stage` calls in flight.
     steps: Vec<Key>,
-    has_staged: bool,
+    /// The number of answered `Stage` calls.
+    staged: usize,
     is_deciding: bool,
     /// The deciding entry, and the latest progress of its slices.
     decided: Option<(Version, u64)>,
@@ -103,7 +110,16 @@ impl Run {
                     .into(),
         })?;
         let bytes = parts.iter().map(|planned| planned.size.bytes).sum();
-        Ok(Self { parts, home_key, limit, is_draining, bytes, patience, attempt: Attempt::default() })
+        let (furthest, advanced_at, attempt) = Default::default();
+        Ok(Self { parts, home_key, limit, is_draining, bytes, patience, furthest, advanced_at, attempt })
+    }
+
+    /// Whether a `Stage` that was just answered counts as progress. Repeating earlier attempts does so only for a while.
+    fn is_advancing(&mut self, now: Instant) -> bool {
+        if self.attempt.staged > self.furthest {
+            (self.furthest, self.advanced_at) = (self.attempt.staged, now);
+        }
+        now < self.advanced_at + REPETITION_TIME_MAX
     }
 
     pub(super) const fn home_key(&self) -> &Bytes {
@@ -164,8 +180,8 @@ impl Run {
     /// The next `Stage`, if the window has room. The first travels alone, so that a commit that must wait for a lock
     /// usually holds none.
     fn next_stage(&mut self, key: Key) -> Option<LargeStep> {
-        let Attempt { id, shares, current, steps, has_staged, .. } = &mut self.attempt;
-        let id = id.filter(|_| steps.len() < if *has_staged { WINDOW } else { 1 })?;
+        let Attempt { id, shares, current, steps, staged, .. } = &mut self.attempt;
+        let id = id.filter(|_| steps.len() < if *staged > 0 { WINDOW } else { 1 })?;
         let staging = shares.get_mut(*current).filter(|staging| !staging.parts.is_empty())?;
         let (mut size, mut parts) = (PartSize { work: 0, bytes: 0 }, Vec::new());
         while let Some(next) = staging.parts.front().map(|at| &self.parts[*at])
@@ -286,7 +302,7 @@ impl Client {
                 return self.restart_large(now, parent);
             }
             (LargeReply::Staged(staged), Some(own)) => {
-                (own.below, attempt.has_staged) = (own.below.max(staged.below), true)
+                (own.below, attempt.staged) = (own.below.max(staged.below), attempt.staged + 1)
             }
             (LargeReply::Conflict, Some(_)) => {
                 let verdict = Verdict::Otherwise(Vec::new());
@@ -294,7 +310,7 @@ impl Client {
             }
             // A commit with locks waits only for commits with higher IDs, so no cycle can form.
             (LargeReply::Locked(Some(holder)), Some(_))
-                if attempt.has_staged && Some(*holder) < attempt.id =>
+                if attempt.staged > 0 && Some(*holder) < attempt.id =>
             {
                 return self.restart_large(now, parent);
             }
@@ -313,8 +329,7 @@ impl Client {
         if op.deadline <= now {
             return self.expire(now, parent);
         }
-        // Restarts alone are no progress.
-        if share.is_some() {
+        if share.is_some() && op.run().is_some_and(|run| run.is_advancing(now)) {
             op.note_progress(now);
         }
         // The decision is valid only in the history in which the home has its parts.
