@@ -104,7 +104,7 @@ fn value_too_long(bytes: usize, limit: usize) -> Reply {
     } else {
         "No setting allows this size, since `value_limit` is at most"
     };
-    Limit::ValueSize.error(format!(
+    Limit::ValueSize.final_error(format!(
         "ERR string exceeds maximum allowed size ({bytes} > {limit} bytes): compress it, or split it across keys. \
          {setting} {}MiB",
         LARGE_VALUE_LIMIT >> 20

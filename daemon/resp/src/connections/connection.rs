@@ -414,7 +414,7 @@ impl Connection {
             } else if let Some(request) = self.next_request(shared) {
                 self.handle_request(shared, request);
             } else if self.parser.needs_memory() {
-                self.reserve(shared);
+                self.admit_large(shared);
             } else {
                 let is_idle = self.parser.is_empty() && !self.session.is_in_transaction();
                 if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {

@@ -3,11 +3,16 @@
 //! A connection reserves memory only while it runs no command. Otherwise that command could wait for the reservation.
 
 use bytes::Bytes;
+use haystack_wire::message::client::KEY_LIMIT;
 
 use super::awaited::{Awaited, Form};
 use super::connection::Connection;
 use super::holders::Intake;
+use super::library::Library;
 use super::shared::Shared;
+use crate::commands::family::Access;
+use crate::commands::table::{Command, Kind};
+use crate::execution::executor::Desertion;
 use crate::execution::unit::{Cargo, Unit};
 use crate::limits::SHARED_BYTES_MIN;
 use crate::protocol::reply::Reply;
@@ -36,6 +41,25 @@ impl Connection {
         self.is_starved &= !self.parser.needs_memory();
         self.parser.grant(intake.granted - queued);
         true
+    }
+
+    /// Refuses a write as soon as it announces a value beyond `value_limit`, and otherwise reserves its memory.
+    #[cold]
+    pub(super) fn admit_large(&mut self, shared: &mut Shared) {
+        if let Some((name, len)) = self.parser.announced().filter(|(_, len)| *len > KEY_LIMIT)
+            && let Some(command) = Command::named(name)
+            && matches!(command.kind, Kind::Data(definition) if definition.access != Access::Read)
+            && let Err(error) = self.context(shared).check_value(len)
+        {
+            self.parser.skip_announced();
+            self.is_starved = false;
+            self.session.abort_transaction();
+            self.running.since = shared.now;
+            self.running.push(command);
+            self.reply(&error);
+        } else {
+            self.reserve(shared);
+        }
     }
 
     /// Frees the reservation if it covers nothing. Returns whether the connection may continue.
@@ -97,6 +121,13 @@ impl Connection {
         };
         let at = (self.has_closed() || self.is_abandoned()).then_some(left_at).or(shared.stop_at);
         let is_running = matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.escalates;
-        shared.executor.escalations.desert(self.id, at.filter(|_| is_running));
+        let may_read = self.session.library() == Library::Unnamed
+            && !self.is_abandoned()
+            && !self.arrival.has_timed_out
+            && shared.stop_at.is_none();
+        shared
+            .executor
+            .escalations
+            .desert(self.id, at.filter(|_| is_running).map(|at| Desertion { at, may_read }));
     }
 }

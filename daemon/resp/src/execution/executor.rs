@@ -42,7 +42,7 @@ use crate::id_map::IdMap;
 use crate::protocol::limit::{Limit, LimitError};
 use bulk::Lane;
 use escalation::Escalations;
-pub(crate) use escalation::Transfer;
+pub(crate) use escalation::{Desertion, Transfer};
 use patience::Activity;
 use suspensions::Suspensions;
 
@@ -395,12 +395,8 @@ impl Executor {
     fn fail(&mut self, now: Instant, backend: &mut Backend, mut unit: Unit, failure: Failure) {
         let is_own = unit.remote.is_none() && !self.cancelled.contains(&unit.owner);
         match &failure {
-            // The native client refuses a long value in the same way as one beyond `value_limit`.
             Failure::Refused(error)
-                if is_own
-                    && backend.limits.escalates
-                    && !unit.is_pipeline
-                    && (error.is_of_lane() || error.limit == Limit::ValueSize) =>
+                if is_own && backend.limits.escalates && !unit.is_pipeline && error.escalates() =>
             {
                 self.queues.leave(&unit);
                 self.escalate(backend, unit, Some(error.limit));

@@ -73,12 +73,19 @@ pub struct LimitError {
     pub limit: Limit,
     /// The error line, which begins with its code. It is logged, so it must not quote keys or values.
     pub text: Box<str>,
+    /// Whether the bulk lane would refuse the request too, so that it need not wait for that lane's memory.
+    is_final: bool,
 }
 
 impl Limit {
     /// The error with this line, as any type that can hold one.
     pub fn error<T: From<LimitError>>(self, text: impl Into<Box<str>>) -> T {
-        LimitError { limit: self, text: text.into() }.into()
+        LimitError { limit: self, text: text.into(), is_final: false }.into()
+    }
+
+    /// Like [`Self::error`], for a request that exceeds the limits of every lane.
+    pub(crate) fn final_error<T: From<LimitError>>(self, text: impl Into<Box<str>>) -> T {
+        LimitError { is_final: true, ..self.error(text) }.into()
     }
 
     /// The error of a script that was stopped for this reason.
@@ -91,13 +98,23 @@ impl LimitError {
     /// Whether the bulk lane has a higher limit than the one that this error reports.
     pub(crate) const fn is_of_lane(&self) -> bool {
         use Limit::{DataSize, Duration, Elements, Keys, ReadRounds, ScriptMemory, ScriptTime};
-        matches!(self.limit, Keys | Elements | DataSize | ReadRounds | Duration | ScriptTime | ScriptMemory)
+        !self.is_final
+            && matches!(
+                self.limit,
+                Keys | Elements | DataSize | ReadRounds | Duration | ScriptTime | ScriptMemory
+            )
+    }
+
+    /// Whether the request may succeed in the bulk lane. The native client refuses a long value in the same way as one
+    /// beyond `value_limit`.
+    pub(crate) fn escalates(&self) -> bool {
+        self.is_of_lane() || self.limit == Limit::ValueSize && !self.is_final
     }
 
     /// The error of the transaction or script in which this one has occurred.
     pub(crate) fn of_whole_unit(&self) -> Self {
         const SUFFIX: &str = ". The whole transaction or script had no effect";
-        self.limit.error([self.text.trim_end_matches(SUFFIX), SUFFIX].concat())
+        Self { text: [self.text.trim_end_matches(SUFFIX), SUFFIX].concat().into(), ..*self }
     }
 }
 

@@ -1,9 +1,11 @@
 //! Applies the [`Limits`] of a lane to the commands on a view.
 
+use std::time::Duration;
+
 use haystack_wire::message::rows::Type;
 
 use super::{Collection, View};
-use crate::limits::Limits;
+use crate::limits::{BULK_READ_ROWS_MAX, Limits};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
@@ -62,14 +64,19 @@ impl View {
 
     /// Refuses a command that would read this many rows.
     pub(crate) fn check_read(&self, count: u64) -> Result<(), Reply> {
-        let Limits { read_rows, result_bytes, .. } = self.limits;
-        if count <= read_rows {
-            return Ok(());
+        let refusal = |Limits { read_rows, result_bytes, .. }| {
+            format!(
+                "ERR the command would read {count} elements: the maximum is {read_rows}, or {result_bytes} bytes; use \
+                 smaller ranges or counts, or scan a hash, set or sorted set"
+            )
+        };
+        if count <= self.limits.read_rows {
+            Ok(())
+        } else if self.limits.escalates && count > BULK_READ_ROWS_MAX {
+            Err(Limit::Elements.final_error(refusal(Limits::large(Duration::ZERO, 0))))
+        } else {
+            Err(Limit::Elements.error(refusal(self.limits)))
         }
-        Err(over_limit(&format!(
-            "read {count} elements: the maximum is {read_rows}, or {result_bytes} bytes; use smaller ranges or \
-             counts, or scan a hash, set or sorted set"
-        )))
     }
 }
 

@@ -1,12 +1,13 @@
 //! Hands the units that are too large for the ordinary lane to the bulk lane (docs/internals/bulk-lane.md).
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use haystack_wire::Instant;
 
 use super::Executor;
 use crate::execution::backend::{Backend, ConnectionId, Failure};
 use crate::execution::unit::{Done, Unit};
+use crate::limits::REQUEST_BYTES_MAX;
 use crate::protocol::limit::Limit;
 
 /// A message between an executor and the bulk lane. Each owner has at most one unit, so their number is bounded.
@@ -17,12 +18,20 @@ pub(crate) enum Transfer {
     Done(ConnectionId, Result<Done, Failure>),
 }
 
+/// A client's departure.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Desertion {
+    /// The time from which its unit is cancelled if it is in the bulk lane.
+    pub(crate) at: Instant,
+    /// Whether the client may have closed only its sending side, as `nc` does.
+    pub(crate) may_read: bool,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Escalations {
-    /// The owners whose units are in the bulk lane.
-    away: BTreeSet<ConnectionId>,
-    /// The owners whose clients have left, each with the time from which its unit is cancelled if it is away.
-    deserters: BTreeMap<ConnectionId, Instant>,
+    /// The owners whose units are in the bulk lane, each with whether its unit runs on for a client that may still read.
+    away: BTreeMap<ConnectionId, bool>,
+    deserters: BTreeMap<ConnectionId, Desertion>,
     pub(crate) outbox: VecDeque<Transfer>,
     /// The number of units handed over so far.
     pub(crate) count: u64,
@@ -30,17 +39,17 @@ pub(crate) struct Escalations {
 
 impl Escalations {
     pub(super) fn is_away(&self, owner: ConnectionId) -> bool {
-        self.away.contains(&owner)
+        self.away.contains_key(&owner)
     }
 
     pub(super) fn cancel(&mut self, owner: ConnectionId) {
         self.outbox.push_back(Transfer::Cancel(owner));
     }
 
-    /// Sets the time from which the owner's unit is cancelled if it is in the bulk lane. `None` means never.
-    pub(crate) fn desert(&mut self, owner: ConnectionId, at: Option<Instant>) {
-        match at {
-            Some(at) => self.deserters.insert(owner, at),
+    /// Records whether the owner's client has left.
+    pub(crate) fn desert(&mut self, owner: ConnectionId, desertion: Option<Desertion>) {
+        match desertion {
+            Some(desertion) => self.deserters.insert(owner, desertion),
             None => self.deserters.remove(&owner),
         };
     }
@@ -50,7 +59,9 @@ impl Escalations {
     }
 
     pub(super) fn take_deserted(&mut self, now: Instant) -> Vec<ConnectionId> {
-        let is_due = |owner: &ConnectionId, at: &mut Instant| *at <= now && self.away.contains(owner);
+        let is_due = |owner: &ConnectionId, it: &mut Desertion| {
+            it.at <= now && self.away.get(owner).is_some_and(|runs_on| !(*runs_on && it.may_read))
+        };
         self.deserters.extract_if(.., is_due).map(|(owner, _)| owner).collect()
     }
 }
@@ -64,7 +75,9 @@ impl Executor {
         let cargo = unit.cargo.get_or_insert_default();
         cargo.exceeded = cargo.exceeded.or(exceeded);
         self.escalations.count += 1;
-        self.escalations.away.insert(unit.owner);
+        // Below feature level 5 such a request runs to its end, and shell scripts rely on that.
+        let runs_on = cargo.request_bytes <= REQUEST_BYTES_MAX && unit.calls().next().is_none();
+        self.escalations.away.insert(unit.owner, runs_on);
         self.escalations.outbox.push_back(Transfer::Run(Box::new(unit)));
     }
 

@@ -33,6 +33,19 @@ impl Parser {
         matches!(&self.large, Some(large) if large.demand > large.granted)
     }
 
+    /// The first word of a large request, and the length of the long string that it is waiting for.
+    pub(crate) fn announced(&self) -> Option<(&Bytes, usize)> {
+        let large = self.large.as_ref()?;
+        Some((large.words.first()?, large.long.as_ref()?.0))
+    }
+
+    /// Discards the request with the [announced](Self::announced) string.
+    pub(crate) fn skip_announced(&mut self) {
+        if let Some((len, arrived)) = self.large.take().and_then(|large| large.long) {
+            self.refuse(0..len - arrived.len());
+        }
+    }
+
     /// Lets the current request use this much memory.
     pub(crate) fn grant(&mut self, bytes: usize) {
         self.large.iter_mut().for_each(|large| large.granted = bytes);

@@ -39,7 +39,7 @@ impl Daemon {
 #[test]
 fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
     for partitions in [1, 64] {
-        let daemon = Daemon::start(partitions, super::PATIENT);
+        let daemon = Daemon::start(partitions, &[]);
         let (redis, long) = (&mut daemon.connect(), "x".repeat(2 << 20));
         check(
             redis,
@@ -70,7 +70,7 @@ fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
 
 #[test]
 fn blocked_clients_and_subscribers_get_long_values() {
-    let daemon = Daemon::start(4, super::PATIENT);
+    let daemon = Daemon::start(4, &[]);
     let ([mut writer, mut worker, mut subscriber], long) =
         ([(); 3].map(|()| daemon.connect()), "x".repeat(3 << 20));
     subscriber.ask(&["SUBSCRIBE", "news"]);
@@ -84,7 +84,7 @@ fn blocked_clients_and_subscribers_get_long_values() {
 
 #[test]
 fn only_commands_on_data_may_have_more_than_65536_words() {
-    let daemon = Daemon::start(1, super::PATIENT);
+    let daemon = Daemon::start(1, &[]);
     let (redis, names) = (&mut daemon.connect(), " get".repeat(65_536));
     let refusal = run(redis, &format!("COMMAND INFO{names}")).line;
     assert!(refusal.contains("the maximum for 'command' is 65536"), "{refusal}");
@@ -94,7 +94,7 @@ fn only_commands_on_data_may_have_more_than_65536_words() {
 
 #[test]
 fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
-    let daemon = Daemon::start(1, &["--resp-script-timeout=60s", "--resp-timeout=5s"]);
+    let daemon = Daemon::start(1, &["--resp-script-timeout=60s"]);
     let (mut leaver, redis) = (daemon.connect(), &mut daemon.connect());
     leaver.send(&encode(&["EVAL", "redis.call('set', KEYS[1], 1) for _ = 1, 5e9 do end", "1", "k"]));
     daemon.until_metric("bulk_bytes", |bytes| bytes > 0.0);
@@ -138,7 +138,7 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 #[test]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     // With this limit, a daemon assumes that it has 1 GiB, and lets large requests share 128 MiB.
-    let daemon = Daemon::start(4, &["--memory-limit=400MiB", "--value-limit=4MiB", "--resp-timeout=5s"]);
+    let daemon = Daemon::start(4, &["--memory-limit=400MiB", "--value-limit=4MiB"]);
     let [fitting, oversized] = [4 << 20, 24 << 20].map(|len| encode(&["SET", "k", &"x".repeat(len)]));
     thread::scope(|scope| {
         for (request, expected) in [(&fitting, "+OK"), (&oversized, "value_limit")].repeat(50) {
@@ -154,4 +154,28 @@ fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     let peak = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
     assert!(peak.parse::<u64>().unwrap() < 640 << 10, "the daemon used {peak} KiB");
     daemon.until_metric("bulk_bytes", |bytes| bytes == 0.0);
+}
+
+#[test]
+fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
+    let daemon = Daemon::start(1, &[]);
+    let (redis, len) = (&mut daemon.connect(), 17 << 20);
+    redis.send(format!("*4\r\n$5\r\nRPUSH\r\n$1\r\nk\r\n${len}\r\n").as_bytes());
+    assert!(redis.next().unwrap().line.contains("value_limit"));
+    redis.send(("x".repeat(len) + "\r\n$4\r\nlast\r\n").as_bytes());
+    check(redis, "EXISTS k", ":0");
+
+    let refusal = run(redis, "SADD set a; SRANDMEMBER set -2000001").line;
+    assert!(refusal.contains("the maximum is 2000000"), "{refusal}");
+    daemon.until_metric("bulk_units_total", |count| count == 0.0);
+}
+
+#[test]
+fn a_command_runs_to_its_end_after_its_client_closes_the_sending_side() {
+    let daemon = Daemon::start(64, &[]);
+    let (mut redis, line) = (daemon.connect(), format!("DEL {}", each(32_000, "k#")));
+    check(&mut redis, "SET k1 1", "+OK");
+    redis.send(&encode(&line.split_whitespace().collect::<Vec<_>>()));
+    redis.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
+    assert_eq!(redis.next().unwrap().line, ":1");
 }
