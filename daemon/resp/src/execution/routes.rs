@@ -68,8 +68,9 @@ impl Routes {
         let anchor = if map.partitions.len() == 1 {
             last_key().clone()
         } else {
-            let strays = self.expects(now, unit, Decline::Spans)
-                || unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
+            let is_scattered =
+                unit.calls().next().is_some() && unit.partition_switches(map) >= SCATTERED_SWITCHES;
+            let strays = is_scattered || self.expects(now, unit, Decline::Spans);
             let own = unit.home_key()?;
             let home = if strays { last_key() } else { own };
             let (mut anchors, mut newly_busy) = (Vec::new(), Vec::new());
@@ -79,8 +80,10 @@ impl Routes {
             });
             if !strays && !unit.spans_partitions(map) {
                 anchors.pop().map_or_else(|| home.clone(), |(_, anchor)| anchor)
-            } else if anchors.is_empty() && newly_busy.is_empty() && !unit.is_contested {
-                // Some reads are remote wherever the unit runs, so it moves only to share a commit.
+            } else if anchors.is_empty() && newly_busy.is_empty() && !unit.is_contested && !is_scattered {
+                // Some reads are remote wherever the unit runs, so it moves only to share a commit. A scattered
+                // script moves at once: a gateway that keeps winning never notices its rivals, which would each need a
+                // turn in all its partitions.
                 return None;
             } else {
                 // Units with different homes can share a commit only in a partition beyond them all.

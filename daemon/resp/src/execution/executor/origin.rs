@@ -5,7 +5,7 @@ use haystack_client::core::data::{Answer, Request};
 use haystack_wire::Instant;
 
 use super::Executor;
-use crate::execution::backend::{Backend, ConnectionId, Deadline, Doubt, Failure, Owner, Reach};
+use crate::execution::backend::{Backend, ConnectionId, Doubt, Failure, Owner, Reach};
 use crate::execution::parcel::pack;
 use crate::execution::report::{Decline, Report, Results, Terms};
 use crate::execution::unit::{Done, Step, Unit};
@@ -57,8 +57,8 @@ impl Executor {
         let Some(payload) = pack(now, &unit, terms, with_sources) else {
             return self.admit(now, backend, Unit { stays: true, ..unit });
         };
-        let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
-        backend.submit(now, Owner::Forward(unit.owner), Request::Forward { key, payload }, deadline);
+        // The executor returns a pipeline in time to be divided. Recalling it earlier would cost it its place in the queues.
+        backend.submit(now, Owner::Forward(unit.owner), Request::Forward { key, payload }, unit.deadline);
         self.forwarded += 1;
         self.sent.insert(unit.owner, unit);
     }
