@@ -16,7 +16,6 @@ use haystack_wire::time::earliest;
 use super::awaited::{Awaited, Form, Work};
 use super::blocked::{Blocked, Phase};
 use super::connection::Connection;
-use super::library::Library;
 use super::shared::Shared;
 use super::users::User;
 use crate::commands::blocking::{Attempt, Blocking, Findings};
@@ -151,7 +150,7 @@ impl Connection {
         // The readers of a stream wake together, and share jobs only if they queue.
         (unit.must_queue, unit.is_solo) = (is_woken, !shared.config.batches);
         let work = Work::Unit(unit, Form::Single);
-        if let Some(doubt) = self.obstacle(shared, &work).cloned() {
+        if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             blocked.fence = Some(doubt.id);
             shared.backend.resolve(now, owner, doubt, self.deadline);
         } else if let Work::Unit(unit, _) = work {
@@ -170,8 +169,7 @@ impl Connection {
         match (blocked.fence.take(), outcome) {
             (_, Err(failure)) => self.pause(shared, blocked, &failure),
             (Some(id), Ok(_)) => {
-                self.doubts.retain(|doubt| doubt.id != id);
-                self.settles_before_scripts &= !self.doubts.is_empty();
+                self.doubts.settle(id);
                 self.attempt(shared, blocked);
             }
             (None, Ok(answer)) => {
@@ -313,7 +311,7 @@ impl Connection {
         blocked.charge = Some(bytes);
         shared.blocked.bytes += bytes;
         shared.stats.blocked += 1;
-        self.client.is_blocked.store(true, Relaxed);
+        self.session.client.is_blocked.store(true, Relaxed);
         Ok(())
     }
 
@@ -323,7 +321,7 @@ impl Connection {
         let Some(bytes) = blocked.charge else { return };
         shared.blocked.bytes -= bytes;
         shared.stats.blocked -= 1;
-        self.client.is_blocked.store(false, Relaxed);
+        self.session.client.is_blocked.store(false, Relaxed);
         // As in Redis, the wait does not count as the command's time.
         self.running.since = shared.now;
         // The time spent blocked does not count against the rest of the pipeline.
@@ -338,9 +336,8 @@ impl Connection {
     /// Whether no client will read the reply. A tool such as `nc` closes its sending side at once, and still gets the
     /// result of a command that need not wait.
     fn has_left(&self, blocked: &Blocked) -> bool {
-        let may_be_tool = blocked.charge.is_none()
-            && self.session.library() == Library::Unnamed
-            && !self.arrival.has_timed_out;
+        let may_be_tool =
+            blocked.charge.is_none() && self.session.library.is_unnamed && !self.arrival.has_timed_out;
         !self.is_serving() || self.has_closed() && !may_be_tool
     }
 

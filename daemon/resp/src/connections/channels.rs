@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::connection::Connection;
+use super::session::Session;
 use super::shared::{Port, Shared};
 use crate::commands::context::pattern_too_long;
 use crate::commands::glob;
@@ -15,7 +15,7 @@ use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
-impl Connection {
+impl Session {
     /// Cluster clients ask every primary and add up the answers, so on their port a daemon reports only its own subscribers.
     pub(super) fn inspect_pubsub(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         let (user, audience) = (self.user()?, &mut shared.backend.audience);

@@ -7,7 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 
 use super::clients::{Action, Client, Interrupt};
-use super::connection::Connection;
+use super::library::Library;
+use super::session::Session;
 use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::pubsub::TopicKind;
@@ -54,17 +55,17 @@ fn filter(clients: &mut Vec<Arc<Client>>, name: &[u8], value: &Bytes) -> Result<
     Ok(())
 }
 
-impl Connection {
+impl Session {
     /// Shows the session's state to the other connections.
     pub(super) fn publish_profile(&self) {
-        let (session, mut profile) = (&self.session, self.client.profile.write());
-        profile.name.clone_from(&session.name);
-        session.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
-        profile.library.clone_from(&session.library);
-        (profile.database, profile.protocol) = (session.database, self.protocol_number());
+        let mut profile = self.client.profile.write();
+        profile.name.clone_from(&self.name);
+        self.user.as_ref().map_or("", |user| &user.name).clone_into(&mut profile.user);
+        profile.library.clone_from(&self.library_info);
+        (profile.database, profile.protocol) = (self.database, self.protocol_number());
         profile.subscriptions = [TopicKind::Channel, TopicKind::Pattern, TopicKind::Shard]
             .map(|kind| self.subscriber.count(kind));
-        profile.queued = session.multi().map(|multi| multi.queued.len());
+        profile.queued = self.multi().map(|multi| multi.queued.len());
     }
 
     /// The connections of this daemon that the user may see. Only an administrator of all keys sees those of other users.
@@ -80,11 +81,10 @@ impl Connection {
     pub(super) fn client(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         // Earlier commands of the same transaction may have changed the session.
         self.publish_profile();
-        let session = &mut self.session;
         match (&*lowercase(&words[1]), &words[2..]) {
-            (b"id", []) => return Ok(Reply::Integer(self.id.0.cast_signed())),
-            (b"getname", []) if session.name.is_empty() => return Ok(Reply::Nil),
-            (b"getname", []) => return Ok(Reply::bulk(session.name.clone())),
+            (b"id", []) => return Ok(Reply::Integer(self.client.id.0.cast_signed())),
+            (b"getname", []) if self.name.is_empty() => return Ok(Reply::Nil),
+            (b"getname", []) => return Ok(Reply::bulk(self.name.clone())),
             (b"info", []) => return Ok(Reply::Text(self.client.line(shared.now))),
             (b"list", options) => return self.list_clients(shared, options),
             (b"unblock", arguments) => return self.unblock(shared, arguments),
@@ -98,10 +98,13 @@ impl Connection {
             (b"no-evict" | b"no-touch", [mode]) if matches!(&*lowercase(mode), b"on" | b"off") => {}
             (b"no-evict" | b"no-touch", _) => return Err(SYNTAX),
             (b"reply", [mode]) => return self.set_reply_mode(mode),
-            (b"setname", [name]) => session.name = label(name, "Client names")?,
+            (b"setname", [name]) => self.name = label(name, "Client names")?,
             (b"setinfo", [field, value]) => match &*lowercase(field) {
-                b"lib-name" => session.library[0] = label(value, "lib-name")?,
-                b"lib-ver" => session.library[1] = label(value, "lib-ver")?,
+                b"lib-name" => {
+                    self.library_info[0] = label(value, "lib-name")?;
+                    self.library = Library::named(&self.library_info[0]);
+                }
+                b"lib-ver" => self.library_info[1] = label(value, "lib-ver")?,
                 _ => return Err(Reply::error(format!("ERR Unrecognized option '{}'", echoed(field)))),
             },
             (name @ (b"id" | b"getname" | b"info" | b"kill" | b"reply" | b"setname" | b"setinfo"), _) => {
@@ -114,6 +117,21 @@ impl Connection {
                 ));
             }
         }
+        Ok(OK)
+    }
+
+    /// `CLIENT REPLY`.
+    fn set_reply_mode(&mut self, mode: &[u8]) -> Result<Reply, Reply> {
+        if self.exec.is_some() {
+            return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
+        }
+        self.muted_replies = match &*lowercase(mode) {
+            b"on" => 0,
+            b"off" => u64::MAX,
+            // The reply to this command is skipped too.
+            b"skip" => self.muted_replies.max(2),
+            _ => return Err(SYNTAX),
+        };
         Ok(OK)
     }
 
@@ -159,7 +177,7 @@ impl Connection {
                 _ => filter(&mut clients, name, value)?,
             }
         }
-        clients.retain(|client| !skips_own || client.id != self.id);
+        clients.retain(|client| !skips_own || client.id != self.client.id);
         for client in &clients {
             shared.pool.clients.write().remove(&client.id);
             shared.interrupts.push(Interrupt {

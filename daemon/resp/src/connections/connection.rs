@@ -11,14 +11,15 @@ use super::blocked::Deliveries;
 use super::clients::Client;
 use super::command_stats::{CommandStats, Running};
 use super::discovery::Knowledge;
+use super::doubts::Doubts;
 use super::holders::Intake;
+use super::input::Input;
 use super::output::{KEPT_BYTES, Output};
 use super::pipeline::Run;
-use super::session::{Exec, Session};
+use super::session::Session;
 use super::shared::{Port, Shared};
 use super::stats::Stats;
-use super::subscriber::Subscriber;
-use crate::execution::backend::{ConnectionId, Doubt};
+use crate::execution::backend::ConnectionId;
 use crate::limits::CONNECTION_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
 use crate::protocol::parser::{Parsed, Parser, ProtocolError};
@@ -52,12 +53,7 @@ enum Life {
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) id: ConnectionId,
-    pub(super) port: Port,
-    /// The local and the remote address.
-    pub(super) addresses: (SocketAddr, SocketAddr),
     pub(super) session: Session,
-    pub(super) subscriber: Subscriber,
-    pub(super) client: Arc<Client>,
     pub(super) command_stats: Arc<CommandStats>,
     pub(super) running: Running,
     pub(super) arrival: Arrival,
@@ -65,32 +61,18 @@ pub(super) struct Connection {
     life: Life,
     /// Whether the client has closed the connection. Input that it sent earlier may still be unread.
     pub(super) has_hung_up: bool,
-    pub(super) parser: Parser,
+    pub(super) input: Input,
     pub(super) intake: Option<Box<Intake>>,
-    /// Whether the input holds no complete request.
-    pub(super) is_starved: bool,
-    pub(super) held: Option<Request>,
     pub(super) run: Run,
     pub(super) awaited: Option<Awaited>,
     pub(super) deliveries: Deliveries,
-    /// Set while the current command is an `EXEC`.
-    pub(super) exec: Option<Exec>,
     /// When the current command started, and when it must be answered.
     pub(super) started: Instant,
     pub(super) deadline: Instant,
     /// Bytes of the running command.
     pub(super) running_bytes: usize,
-    /// The connection's writes of unknown outcome, at most one per partition.
-    pub(super) doubts: Vec<Doubt>,
-    /// Whether a script has reached the partition of such a write through an undeclared key.
-    pub(super) settles_before_scripts: bool,
-    /// Commands that start before this stream offset were queued behind a failed command, and are refused.
-    pub(super) refused_below: u64,
+    pub(super) doubts: Doubts,
     pub(super) output: Output,
-    /// When the output must be sent, if it waits for the replies to the rest of a pipeline.
-    pub(super) flush_at: Option<Instant>,
-    /// Whether the driver has stopped reading.
-    is_paused: bool,
     pub(super) is_runnable: bool,
     /// The bytes charged to [`Stats`] for the buffers and for the running command.
     charged: [u64; 2],
@@ -105,34 +87,27 @@ impl Connection {
     ) -> Self {
         Self {
             id,
-            port,
-            addresses,
-            session: Session::new(shared.default_user()),
-            client: Arc::new(Client::new(id, shared.index, addresses, shared.now)),
+            session: Session::new(
+                port,
+                Arc::new(Client::new(id, shared.index, addresses, shared.now)),
+                shared,
+            ),
             command_stats: Arc::clone(&shared.pool.commands[shared.index]),
             running: Running::default(),
-            subscriber: Subscriber::default(),
             arrival: Arrival::default(),
             knowledge: Knowledge::new(shared.pool.primaries.read().generation),
             life: Life::Open,
             has_hung_up: false,
-            parser: Parser::default(),
+            input: Input::new(),
             intake: None,
-            is_starved: true,
-            held: None,
             run: Run::default(),
             awaited: None,
             deliveries: Deliveries::default(),
-            exec: None,
             started: shared.now,
             deadline: shared.now,
             running_bytes: 0,
-            doubts: Vec::new(),
-            settles_before_scripts: false,
-            refused_below: 0,
+            doubts: Doubts::default(),
             output: Output::default(),
-            flush_at: None,
-            is_paused: false,
             is_runnable: false,
             charged: [0; 2],
         }
@@ -160,7 +135,8 @@ impl Connection {
         // A client that does not read yet may be blocked in writing its pipeline.
         let limit = if self.is_blocked() { self.buffer_limit() } else { READ_AHEAD_BYTES };
         matches!(self.life, Life::Open)
-            && (self.parser.buffered() < limit || self.is_starved && !self.parser.needs_memory())
+            && (self.input.parser.buffered() < limit
+                || self.input.is_starved && !self.input.parser.needs_memory())
     }
 
     fn is_blocked(&self) -> bool {
@@ -174,51 +150,41 @@ impl Connection {
                 self.arrival.handle_close();
             }
             (Life::Open, _) => {
-                if self.awaited.is_none() && self.run.is_empty() && !self.has_input() {
+                if self.awaited.is_none() && self.run.is_empty() && self.input.is_empty() {
                     self.arrival = Arrival::default();
                 }
-                self.parser.push(bytes);
+                self.input.parser.push(bytes);
                 self.deliveries.confirm();
-                self.arrival.handle_input(self.parser.buffered() >= READ_AHEAD_BYTES);
+                self.arrival.handle_input(self.input.parser.buffered() >= READ_AHEAD_BYTES);
             }
             _ => return,
         }
-        self.is_starved = false;
-        self.is_paused = !self.wants_input();
-    }
-
-    /// Whether the client has sent more than the requests that were dispatched.
-    const fn has_input(&self) -> bool {
-        self.held.is_some() || !self.parser.is_empty()
+        self.input.is_starved = false;
+        self.input.is_paused = !self.wants_input();
     }
 
     /// Whether the current command arrived by itself, and not in a pipeline.
     pub(super) fn is_lone_command(&self) -> bool {
-        !self.arrival.has_replies && self.run.len() <= 1 && !self.has_input()
-    }
-
-    /// Refuses commands until the input runs out at the end of a command.
-    pub(super) const fn refuse_pipeline(&mut self) {
-        self.refused_below = if self.parser.is_empty() { self.parser.position() } else { u64::MAX };
+        !self.arrival.has_replies && self.run.len() <= 1 && self.input.is_empty()
     }
 
     /// Sets the deadline of a command that starts now. The time for which it was held counts, as it does for the client.
     pub(super) fn start_timeout(&mut self, shared: &Shared) {
         self.started = self.arrival.held_since.unwrap_or(shared.now);
         self.deadline =
-            self.session.library().deadline(shared.config.timeout, self.arrival.sent_at, self.started);
+            self.session.library.deadline(shared.config.timeout, self.arrival.sent_at, self.started);
     }
 
     /// The bytes received and sent so far.
     pub(super) const fn traffic(&self) -> u64 {
-        self.parser.received() + self.deliveries.sent
+        self.input.parser.received() + self.deliveries.sent
     }
 
     pub(super) fn handle_sent(&mut self, bytes: usize) {
         self.output.advance(bytes);
         self.deliveries.handle_sent(bytes);
-        self.flush_at = None;
-        self.is_paused |= !self.wants_input();
+        self.output.flush_at = None;
+        self.input.is_paused |= !self.wants_input();
     }
 
     pub(super) fn reply(&mut self, reply: &Reply) {
@@ -247,7 +213,7 @@ impl Connection {
         if self.is_serving() {
             self.life = Life::Closing(error);
         }
-        (self.parser, self.intake, self.held) = (Parser::default(), None, None);
+        (self.input.parser, self.intake, self.input.held) = (Parser::default(), None, None);
         self.run.clear();
         self.session.end_transaction();
     }
@@ -312,9 +278,9 @@ impl Connection {
     }
 
     const fn freeable_bytes(&self) -> usize {
-        self.parser.memory()
+        self.input.parser.memory()
             + self.output.memory()
-            + self.subscriber.deferred.capacity()
+            + self.session.subscriber.deferred.capacity()
             + self.session.bytes(self.intake.is_some())
             + self.run.bytes()
             + self.deliveries.bytes
@@ -335,9 +301,11 @@ impl Connection {
 
     /// Whether [`Self::advance`] can make progress, or the driver needs a notification.
     pub(super) fn needs_turn(&self, shared: &Shared) -> bool {
-        let has_work =
-            !self.is_starved || self.held.is_some() || !self.run.is_empty() || shared.stop_at.is_some();
-        let is_large = self.intake.is_some() || self.parser.needs_memory();
+        let has_work = !self.input.is_starved
+            || self.input.held.is_some()
+            || !self.run.is_empty()
+            || shared.stop_at.is_some();
+        let is_large = self.intake.is_some() || self.input.parser.needs_memory();
         has_work
             || !self.output.is_empty()
             || !matches!(self.life, Life::Open)
@@ -354,23 +322,9 @@ impl Connection {
 
     pub(super) fn has_news(&mut self) -> bool {
         let wants_input = self.wants_input();
-        std::mem::replace(&mut self.is_paused, !wants_input) && wants_input
+        std::mem::replace(&mut self.input.is_paused, !wants_input) && wants_input
             || !self.output.is_empty() && !self.may_delay_output()
             || self.is_finished()
-    }
-
-    pub(super) fn next_request(&mut self, shared: &mut Shared) -> Option<Request> {
-        if self.held.is_some() || self.is_starved {
-            return self.held.take();
-        }
-        let position = self.parser.position();
-        let parsed = self.parser.next_within(self.session.user.is_none(), &shared.requests).transpose();
-        self.is_starved = parsed.is_none() || self.parser.buffered() == 0;
-        if self.parser.is_empty() {
-            self.refused_below = self.refused_below.min(self.parser.position());
-        }
-        shared.stats.commands += u64::from(parsed.is_some());
-        parsed.map(|parsed| Request { parsed, position, is_resumed: false })
     }
 
     /// Begins commands until one must wait. Returns whether it stopped only to let other connections run.
@@ -380,7 +334,7 @@ impl Connection {
             shared.executor.cancel(shared.now, &mut shared.backend, self.id);
         }
         if self.awaited.is_none() && shared.executor.waiters.holds(self.id) {
-            if self.has_input() || !self.run.is_empty() {
+            if !self.input.is_empty() || !self.run.is_empty() {
                 self.arrival.held_since.get_or_insert(shared.now);
             }
             return false;
@@ -404,19 +358,19 @@ impl Connection {
             if let Life::Closing(error) = &mut self.life {
                 error.take().inspect(|error| self.reply(error));
             }
-            if !self.is_serving() || self.is_blocked() && self.parser.buffered() < self.buffer_limit() {
+            if !self.is_serving() || self.is_blocked() && self.input.parser.buffered() < self.buffer_limit() {
                 return false;
             }
             if self.output.len() - self.output.shared_bytes() >= self.buffer_limit() {
                 self.evict(shared);
             } else if !self.run.is_empty() {
                 self.start_run(shared);
-            } else if let Some(request) = self.next_request(shared) {
+            } else if let Some(request) = self.input.next(shared, self.session.user.is_none()) {
                 self.handle_request(shared, request);
-            } else if self.parser.needs_memory() {
+            } else if self.input.parser.needs_memory() {
                 self.admit_large(shared);
             } else {
-                let is_idle = self.parser.is_empty() && !self.session.is_in_transaction();
+                let is_idle = self.input.parser.is_empty() && !self.session.is_in_transaction();
                 if matches!(self.life, Life::Ended) || is_idle && shared.stop_at.is_some() {
                     self.close(None);
                 }
@@ -442,7 +396,7 @@ impl Connection {
                 }
                 // The commands of a run never change the session.
                 if self.run.is_empty() {
-                    self.publish_profile();
+                    self.session.publish_profile();
                 }
             }
             Ok(Parsed::TooManyWords) => {

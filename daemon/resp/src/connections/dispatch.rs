@@ -11,19 +11,17 @@ use super::deferred::{self, check_op, deferrable};
 use super::loads::Loads;
 use super::pubsub::sets_event_classes;
 use super::scripts::{self, check_flush_mode};
-use super::session::{Multi, Session};
+use super::session::Multi;
 use super::shared::{Port, Shared};
-use super::users::User;
 use crate::commands::blocking::Blocking;
-use crate::commands::context::{Context, integer};
+use crate::commands::context::integer;
 use crate::commands::native::{Native, Output};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
-use crate::commands::view::Listing;
 use crate::execution::keyspace::Keyspace;
 use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::{Cargo, Step, Unit};
-use crate::limits::{ARGUMENTS_MAX, RESULT_BYTES_MAX};
+use crate::limits::RESULT_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::parser::Parsed;
 use crate::protocol::reply::{OK, Reply};
@@ -34,14 +32,6 @@ type Origin = (u64, bool);
 
 fn as_blocking(step: &Step) -> Option<Blocking> {
     if let Step::Op(Op::Family(request)) = step { Blocking::of(request) } else { None }
-}
-
-#[cold]
-fn too_many_words(command: &Command) -> Reply {
-    Limit::RequestSize.error(format!(
-        "ERR the request is too large: the maximum for '{}' is {ARGUMENTS_MAX} arguments; split it",
-        command.name
-    ))
 }
 
 impl Connection {
@@ -58,7 +48,7 @@ impl Connection {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
-        let command = self.admit(shared, &words).inspect_err(|error| {
+        let command = self.session.admit(shared, &words).inspect_err(|error| {
             // Redis would have watched the keys, so a pipelined EXEC must not run unguarded.
             if matches!(error, Reply::Refused(_)) && words[0].eq_ignore_ascii_case(b"watch") {
                 self.session.break_watches();
@@ -66,11 +56,16 @@ impl Connection {
             self.session.abort_transaction();
             Command::named(&words[0]).inspect(|command| self.command_stats.add(command, Figure::Rejected, 1));
         })?;
-        self.client.note_command(command, shared.now);
-        if self.port == Port::Cluster {
-            self.check_topology(shared, command, &words).inspect_err(|_| self.session.abort_transaction())?;
+        self.session.client.note_command(command, shared.now);
+        if self.session.port == Port::Cluster {
+            // Several libraries pass a redirect within a pipeline or a transaction on to the application.
+            let may_redirect =
+                self.is_lone_command() && !self.session.is_in_transaction() && !self.session.is_watching();
+            self.knowledge
+                .check(shared, &self.session, may_redirect, command, &words)
+                .inspect_err(|_| self.session.abort_transaction())?;
         }
-        self.exec = self.session.exec().filter(|_| matches!(command.kind, Kind::Exec));
+        self.session.exec = self.session.pending_exec().filter(|_| matches!(command.kind, Kind::Exec));
         let is_control = matches!(
             command.kind,
             Kind::Multi | Kind::Exec | Kind::Discard | Kind::Watch | Kind::Quit | Kind::Reset
@@ -95,7 +90,7 @@ impl Connection {
             }
         }
         self.check_database(shared, command)?;
-        let involves_pubsub = self.subscriber.is_subscribed()
+        let involves_pubsub = self.session.subscriber.is_subscribed()
             || command.publishes()
             || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
         if involves_pubsub && self.waits_for_pubsub(shared, command, &words, origin.0)? {
@@ -106,11 +101,11 @@ impl Connection {
                 return self.begin_large(shared, command, words, origin.0);
             }
             Kind::Data(_) | Kind::Eval { .. } => {
-                let step = self.step(shared, command, &words)?;
+                let step = self.session.step(shared, command, &words)?;
                 self.begin_run(shared, step, origin.0);
                 return Ok(());
             }
-            Kind::Local(Local::Info) if self.needs_census(shared, &words[1..]) => {
+            Kind::Local(Local::Info) if self.session.needs_census(shared, &words[1..]) => {
                 shared.key_counter.join(shared.now, &mut shared.backend, self.id);
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
                 return Ok(());
@@ -122,11 +117,18 @@ impl Connection {
                 return Ok(());
             }
             Kind::Local(local) if self.intake.is_some() => {
-                return self.local(shared, local, &words).map(|reply| self.reply_of_any_size(shared, reply));
+                return self
+                    .session
+                    .local(shared, local, &words)
+                    .map(|reply| self.reply_of_any_size(shared, reply));
             }
-            Kind::Local(local) => self.local(shared, local, &words)?,
-            Kind::Alone(Alone::Auth) => self.auth(shared, &words)?,
-            Kind::Alone(Alone::Hello) => self.hello(shared, &words)?,
+            Kind::Local(local) => self.session.local(shared, local, &words)?,
+            Kind::Alone(Alone::Auth) => {
+                self.session.auth(shared, &words).inspect(|_| self.check_subscriptions())?
+            }
+            Kind::Alone(Alone::Hello) => {
+                self.session.hello(shared, &words).inspect(|_| self.check_subscriptions())?
+            }
             Kind::Multi if self.session.is_in_transaction() => {
                 return Err(Reply::error("ERR MULTI calls can not be nested"));
             }
@@ -142,10 +144,7 @@ impl Connection {
                 OK
             }
             Kind::Reset => {
-                self.unsubscribe_all(shared);
-                let library = std::mem::take(&mut self.session.library);
-                self.session = Session::new(shared.default_user());
-                self.session.library = library;
+                self.session.reset(shared);
                 Reply::Status("RESET".into())
             }
             Kind::Quit => {
@@ -162,28 +161,6 @@ impl Connection {
         Ok(())
     }
 
-    pub(super) const fn context(&self, shared: &Shared) -> Context {
-        Context { is_cluster: matches!(self.port, Port::Cluster), ..shared.context(self.session.database) }
-    }
-
-    pub(super) fn user(&self) -> Result<&Arc<User>, Reply> {
-        self.session.user.as_ref().ok_or_else(|| Reply::error("NOAUTH Authentication required."))
-    }
-
-    /// Looks up a request's command, and checks that the connection may run it on the request's keys.
-    fn admit(&self, shared: &Shared, words: &[Bytes]) -> Result<&'static Command, Reply> {
-        let command = Command::of(words)?;
-        // The bulk lane and its budget do not cover the work and the replies of the other commands.
-        if words.len() > ARGUMENTS_MAX && !matches!(command.kind, Kind::Data(_) | Kind::Eval { .. }) {
-            return Err(too_many_words(command));
-        }
-        if !matches!(command.kind, Kind::Alone(Alone::Auth | Alone::Hello) | Kind::Quit | Kind::Reset) {
-            let user = self.user()?;
-            command.check_keys(words, |key| user.check_key(self.context(shared), key))?;
-        }
-        Ok(command)
-    }
-
     /// As in Redis, wrong arguments fail only their own command, when the transaction runs.
     fn queue(
         &mut self,
@@ -193,14 +170,14 @@ impl Connection {
     ) -> Result<(), Reply> {
         match command.kind {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
-            Kind::Alone(alone) if alone.is_listing() => drop(self.listing(command, &words)?),
+            Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, &words)?),
             Kind::Alone(_) => {
                 return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
             }
-            Kind::PubSub(verb) => self.check_pubsub(command, verb, &words)?,
+            Kind::PubSub(verb) => self.session.check_pubsub(command, verb, &words)?,
             Kind::Data(definition) => {
-                if let Ok(op) = Op::parse(definition, &words, self.context(shared)) {
-                    check_op(self.user()?, definition, &op)?;
+                if let Ok(op) = Op::parse(definition, &words, self.session.context(shared)) {
+                    check_op(self.session.user()?, definition, &op)?;
                 }
             }
             _ => {}
@@ -222,11 +199,14 @@ impl Connection {
     ) -> Result<(), Reply> {
         let mut unit = self.unit(Vec::new());
         if deferrable(command).is_some() {
-            let steps =
-                deferred::defer(Arc::clone(self.user()?), vec![(command, words)], vec![self.context(shared)]);
+            let steps = deferred::defer(
+                Arc::clone(self.session.user()?),
+                vec![(command, words)],
+                vec![self.session.context(shared)],
+            );
             unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
         } else {
-            unit.steps.push(self.step(shared, command, &words)?);
+            unit.steps.push(self.session.step(shared, command, &words)?);
         }
         if let Some(step) = unit.steps.pop_if(|step| as_blocking(step).is_some()) {
             // A blocked command may wait for any time, so it counts against the limit on running commands instead.
@@ -251,11 +231,11 @@ impl Connection {
         // While a slot is redirected, each command must be checked for that slot.
         while self.run.has_room()
             && self.knowledge.redirected_slot(shared.now).is_none()
-            && let Some(request) = self.next_request(shared)
+            && let Some(request) = self.input.next(shared, self.session.user.is_none())
         {
             match self.following_step(shared, &request).filter(|(step, _)| as_blocking(step).is_none()) {
                 Some((step, bytes)) => self.run.push(step, bytes),
-                None => return self.held = Some(request),
+                None => return self.input.held = Some(request),
             }
         }
     }
@@ -264,33 +244,16 @@ impl Connection {
     fn following_step(&mut self, shared: &mut Shared, request: &Request) -> Option<(Step, usize)> {
         let Ok(Parsed::Request(words)) = &request.parsed else { return None };
         let command = self
+            .session
             .admit(shared, words)
             .ok()
             .filter(|it| matches!(it.kind, Kind::Data(_) | Kind::Eval { .. }))?;
         if self.needs_level_probe(shared, command, words) {
             return None;
         }
-        let step = self.step(shared, command, words).ok()?;
+        let step = self.session.step(shared, command, words).ok()?;
         self.running.push(command);
         Some((step, size_of_words(words)))
-    }
-
-    /// Parses a command on keys, or a script call.
-    fn step(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
-        let Kind::Data(definition) = command.kind else {
-            return self.eval(shared, command, words, &mut Loads::default(), 0);
-        };
-        deferred::parse(self.user()?, definition, words, self.context(shared))
-    }
-
-    fn listing(&self, command: &Command, words: &[Bytes]) -> Result<Listing, Reply> {
-        let user = self.user()?;
-        user.check_right(user.rights.read, command.name)?;
-        Ok(Listing {
-            words: words.to_vec(),
-            database: self.session.database,
-            prefixes: user.prefixes.clone(),
-        })
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
@@ -304,7 +267,7 @@ impl Connection {
         let resumed = || Request { parsed: Ok(Parsed::Request(words.to_vec())), position, is_resumed: true };
         let needs_map = match command.kind {
             Kind::Data(_) => return None,
-            Kind::Local(Local::Cluster) if self.port == Port::Standalone => return None,
+            Kind::Local(Local::Cluster) if self.session.port == Port::Standalone => return None,
             Kind::Local(Local::Cluster)
             | Kind::Alone(Alone::DbSize | Alone::Flush | Alone::Keys | Alone::RandomKey | Alone::Scan) => {
                 true
@@ -315,7 +278,7 @@ impl Connection {
         if needs_map {
             return shared.topology().is_none().then(|| Work::Map(resumed()));
         }
-        let read = self.script_lookup(shared, command, words)?;
+        let read = self.session.script_lookup(shared, command, words)?;
         Some(Work::Unit(self.unit(vec![read]), Form::Lookup(resumed())))
     }
 
@@ -324,8 +287,8 @@ impl Connection {
     }
 
     fn work(&mut self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Result<Work, Reply> {
-        let user = self.user()?;
-        let context = self.context(shared);
+        let user = self.session.user()?;
+        let context = self.session.context(shared);
         match command.kind {
             Kind::Watch if self.session.is_in_transaction() => {
                 Err(Reply::error("ERR WATCH inside MULTI is not allowed"))
@@ -362,15 +325,32 @@ impl Connection {
             }
             _ => {
                 // A queued SELECT applies to the later commands, but lasts only if the transaction succeeds.
-                let (before, work) = (self.session.database, self.exec(shared));
+                let (before, work) = (self.session.database, self.execute(shared));
                 let after = std::mem::replace(&mut self.session.database, before);
-                self.exec.iter_mut().for_each(|exec| exec.database = after);
+                self.session.exec.iter_mut().for_each(|exec| exec.database = after);
                 work
             }
         }
     }
 
-    fn exec(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
+    /// The work for a `SCRIPT` command outside a transaction.
+    fn script(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Work, Reply> {
+        if scripts::is_flush(words) {
+            let user = self.session.user()?;
+            user.check_right(user.rights.admin, "script|flush")?;
+            check_flush_mode(&words[2..])
+                .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
+            *shared.pool.scripts.write() = Default::default();
+            return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
+        }
+        let mut loads = Loads::default();
+        Ok(match self.session.script_step(shared, words, &mut loads, 0)? {
+            Step::Reply(reply) => Work::Reply(reply),
+            step => Work::Unit(self.unit(vec![step]), Form::Load(loads)),
+        })
+    }
+
+    fn execute(&mut self, shared: &mut Shared) -> Result<Work, Reply> {
         self.session.multi().ok_or(Reply::error("ERR EXEC without MULTI"))?;
         let (multi, watches) = self.session.end_transaction();
         let Some(Multi { queued, bytes, is_aborted: false, .. }) = multi else {
@@ -383,21 +363,21 @@ impl Connection {
         let defers = self.intake.is_some();
         let (mut steps, mut reply_bytes) = (Vec::with_capacity(if defers { 0 } else { queued.len() }), 0);
         let (mut loads, mut contexts) =
-            (Loads::default(), Vec::from_iter(defers.then(|| self.context(shared))));
+            (Loads::default(), Vec::from_iter(defers.then(|| self.session.context(shared))));
         for (at, (command, words)) in queued.iter().enumerate() {
             self.running.push(command);
             let step = match command.kind {
                 _ if defers && deferrable(command).is_some() => continue,
-                Kind::Local(local) => self.local(shared, local, words).map(Step::Reply),
+                Kind::Local(local) => self.session.local(shared, local, words).map(Step::Reply),
                 Kind::PubSub(verb) => self.pubsub(shared, command, verb, words).map(Step::Reply),
-                Kind::Alone(Alone::Script) => self.script_step(shared, words, &mut loads, at),
+                Kind::Alone(Alone::Script) => self.session.script_step(shared, words, &mut loads, at),
                 Kind::Alone(alone) if alone.is_listing() => {
-                    self.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
+                    self.session.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
                 }
-                Kind::Eval { .. } => self.eval(shared, command, words, &mut loads, at),
-                _ => self.step(shared, command, words),
+                Kind::Eval { .. } => self.session.eval(shared, command, words, &mut loads, at),
+                _ => self.session.step(shared, command, words),
             };
-            contexts.extend(defers.then(|| self.context(shared)));
+            contexts.extend(defers.then(|| self.session.context(shared)));
             let step = step.unwrap_or_else(Step::Reply);
             if let Step::Reply(Reply::Refused(error)) = step {
                 return Err(error.of_whole_unit().into());
@@ -418,7 +398,7 @@ impl Connection {
         let mut unit = self.unit(steps);
         unit.watches = watches.keys.into_values().collect();
         if defers {
-            let steps = deferred::defer(Arc::clone(self.user()?), queued, contexts);
+            let steps = deferred::defer(Arc::clone(self.session.user()?), queued, contexts);
             unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
         }
         Ok(Work::Unit(unit, Form::Exec(loads)))

@@ -3,7 +3,6 @@
 
 use super::awaited::Form;
 use super::connection::Connection;
-use super::library::Library;
 use super::refusals::Refused;
 use super::shared::{Port, Shared};
 use crate::execution::backend::Failure;
@@ -44,7 +43,9 @@ impl Connection {
                     match failure.reply_as(self.no_effect_code()) {
                         // phpredis shows the application only one error for a whole pipeline.
                         Reply::Error(text)
-                            if self.arrival.has_replies && self.exec.is_none() && self.may_be_phpredis() =>
+                            if self.arrival.has_replies
+                                && self.session.exec.is_none()
+                                && self.may_be_phpredis() =>
                         {
                             Reply::error(format!("{text}. Earlier commands may have been applied"))
                         }
@@ -62,41 +63,41 @@ impl Connection {
         }
         match failure {
             Failure::Refused(_) | Failure::Skipped => return,
-            Failure::Unsettled => self.settles_before_scripts = true,
-            Failure::Uncertain(doubt) => self.doubts.extend(doubt.clone()),
+            Failure::Unsettled => self.doubts.blocks_scripts = true,
+            Failure::Uncertain(doubt) => self.doubts.add(doubt.clone()),
             _ => {}
         }
-        self.refuse_pipeline();
+        self.input.refuse_pipeline();
         self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
     }
 
     #[cold]
     pub(super) fn note_refusal(&self, error: &LimitError) {
-        let refused =
-            Refused { error: error.clone(), client: self.addresses.1, command: self.running.name() };
+        let refused = Refused {
+            error: error.clone(),
+            client: self.session.client.addresses.1,
+            command: self.running.name(),
+        };
         self.command_stats.refusals.write().note(refused);
     }
 
     /// go-redis resends a whole pipeline whose first reply is `TRYAGAIN`. That is safe only if all of the pipeline has
     /// arrived and is refused, because the gateway cannot tell a late part of it from new commands.
     fn is_resend_unsafe(&self, shared: &Shared) -> bool {
-        let may_be_pipeline = match self.session.library() {
-            Library::GoRedis => true,
-            Library::Unnamed => !self.is_lone_command(),
-            _ => false,
-        };
-        let is_first = !self.arrival.has_replies && self.exec.is_none();
+        let library = self.session.library;
+        let may_be_pipeline = library.retries_pipelines && !(library.is_unnamed && self.is_lone_command());
+        let is_first = !self.arrival.has_replies && self.session.exec.is_none();
         let is_complete = self.arrival.is_silent_for(shared.config.timeout / SILENCE_SHARE, shared.now);
         may_be_pipeline && is_first && !is_complete && !shared.has_stopped()
     }
 
     fn may_be_phpredis(&self) -> bool {
-        self.session.library() == Library::Unnamed && self.session.protocol == Protocol::V2
+        self.session.library.is_unnamed && self.session.protocol == Protocol::V2
     }
 
     /// The start of the error for a command that had no effect.
     fn no_effect_code(&self) -> &'static str {
-        match (self.port, self.exec) {
+        match (self.session.port, self.session.exec) {
             // After `TRYAGAIN`, cluster clients resend a transaction without the `WATCH` that guarded it.
             (Port::Cluster, Some(exec)) if exec.is_watched => {
                 "EXECABORT Transaction discarded because of: TRYAGAIN"
@@ -111,7 +112,7 @@ impl Connection {
     /// raise an exception for errors within an array, except for those that begin with `ERR`. Other libraries get the
     /// plain error, since some of them raise nothing for an array.
     fn shape(&self, error: Reply) -> Reply {
-        let (exec, text) = match (self.exec, &error) {
+        let (exec, text) = match (self.session.exec, &error) {
             (Some(exec), Reply::Error(text)) => (exec, &**text),
             (Some(exec), Reply::Refused(refusal)) => (exec, &*refusal.text),
             _ => return error,
@@ -122,7 +123,8 @@ impl Connection {
             // phpredis waits for each `QUEUED` before it sends `EXEC`.
             _ => exec.is_watched || self.is_lone_command(),
         };
-        if is_misread && exec.commands > 0 && self.port == Port::Standalone && self.may_be_phpredis() {
+        if is_misread && exec.commands > 0 && self.session.port == Port::Standalone && self.may_be_phpredis()
+        {
             if let Reply::Refused(refusal) = &error {
                 self.note_refusal(refusal);
             }

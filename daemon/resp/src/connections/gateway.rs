@@ -352,8 +352,8 @@ impl Gateway {
             self.ready.push_back(oldest);
         };
         let connection = Box::new(Connection::new(id, port, (local, remote), &self.shared));
-        connection.publish_profile();
-        self.shared.pool.clients.write().insert(id, Arc::clone(&connection.client));
+        connection.session.publish_profile();
+        self.shared.pool.clients.write().insert(id, Arc::clone(&connection.session.client));
         self.connections.insert(id, connection);
         self.shared.stats.accepted += 1;
         self.shared.stats.connections = self.connections.len() as u64;
@@ -473,11 +473,11 @@ impl Gateway {
                 connection.is_runnable = has_more;
                 self.runnable.extend(has_more.then_some(id));
                 if connection.has_news() {
-                    let is_held = std::mem::take(&mut connection.subscriber.is_unannounced)
+                    let is_held = std::mem::take(&mut connection.session.subscriber.is_unannounced)
                         && self.shared.pubsub.hold_output(now, id);
                     self.ready.extend((!is_held).then_some(id));
-                } else if connection.may_delay_output() && connection.flush_at.is_none() {
-                    connection.flush_at = Some(now + OUTPUT_DELAY_MAX);
+                } else if connection.may_delay_output() && connection.output.flush_at.is_none() {
+                    connection.output.flush_at = Some(now + OUTPUT_DELAY_MAX);
                     self.delayed.push_back((now + OUTPUT_DELAY_MAX, id));
                 }
                 connection.charge(&mut self.shared.stats);
@@ -488,7 +488,8 @@ impl Gateway {
         self.deliver(now);
         self.run_pubsub(now);
         while let Some((at, id)) = self.delayed.pop_front_if(|(at, _)| *at <= now) {
-            let is_due = self.connections.get_mut(&id).and_then(|it| it.flush_at.take_if(|due| *due == at));
+            let is_due =
+                self.connections.get_mut(&id).and_then(|it| it.output.flush_at.take_if(|due| *due == at));
             self.ready.extend(is_due.map(|_| id));
         }
         // Once a client has its reply, `INFO` on any gateway must count the command.

@@ -7,9 +7,8 @@ use haystack_wire::database::Database;
 use haystack_wire::message::census::KeyCounts;
 use haystack_wire::slot::SLOTS;
 
-use super::awaited::Awaited;
 use super::command_stats::Figure;
-use super::connection::Connection;
+use super::session::Session;
 use super::shared::{Port, Shared};
 use super::stats::Stats;
 use crate::commands::pubsub::TopicKind;
@@ -34,7 +33,7 @@ enum Audience {
     ReadersOfAll,
 }
 
-type Section = (&'static str, Audience, fn(&Connection, &Shared) -> String);
+type Section = (&'static str, Audience, fn(&Session, &Shared) -> String);
 
 const SECTIONS: [Section; 10] = [
     ("Server", Audience::Everyone, server),
@@ -67,22 +66,22 @@ fn human(bytes: u64) -> String {
     }
 }
 
-fn server(connection: &Connection, shared: &Shared) -> String {
+fn server(session: &Session, shared: &Shared) -> String {
     let uptime = shared.now.saturating_since(shared.started).as_secs();
     fields! {
         redis_version: REDIS_VERSION,
         server_name: "stormy-haystack",
         haystack_version: env!("CARGO_PKG_VERSION"),
-        redis_mode: connection.mode(),
+        redis_mode: session.mode(),
         arch_bits: usize::BITS,
-        tcp_port: connection.addresses.0.port(),
+        tcp_port: session.client.addresses.0.port(),
         server_time_usec: shared.unix_ms * 1000,
         uptime_in_seconds: uptime,
         uptime_in_days: uptime / (24 * 3600),
     }
 }
 
-fn clients(_: &Connection, shared: &Shared) -> String {
+fn clients(_: &Session, shared: &Shared) -> String {
     let stats = shared.daemon_stats();
     fields! {
         connected_clients: stats.connections,
@@ -92,7 +91,7 @@ fn clients(_: &Connection, shared: &Shared) -> String {
     }
 }
 
-fn memory(connection: &Connection, shared: &Shared) -> String {
+fn memory(session: &Session, shared: &Shared) -> String {
     let (used, peak, limit) = (shared.resident_bytes, shared.peak_bytes, shared.config.memory_limit);
     let mut text = fields! {
         used_memory: used,
@@ -104,20 +103,20 @@ fn memory(connection: &Connection, shared: &Shared) -> String {
         maxmemory_human: human(limit),
         maxmemory_policy: "noeviction",
     };
-    if connection.reads_all() {
+    if session.reads_all() {
         text += &fields! { used_memory_dataset: shared.pool.node.read().stored_bytes };
     }
     text
 }
 
-fn persistence(connection: &Connection, shared: &Shared) -> String {
+fn persistence(session: &Session, shared: &Shared) -> String {
     let mut text = fields! {
         loading: 0,
         rdb_bgsave_in_progress: 0,
         aof_enabled: u8::from(shared.config.is_durable),
         aof_rewrite_in_progress: 0,
     };
-    if connection.reads_all() {
+    if session.reads_all() {
         // A durable cluster saves each write before acknowledging it, and any other cluster never does.
         let unsaved = COMMANDS.iter().filter(|it| !shared.config.is_durable && it.flags().contains(&"write"));
         let succeeded =
@@ -136,9 +135,9 @@ fn topics(shared: &Shared) -> String {
     }
 }
 
-fn stats(connection: &Connection, shared: &Shared) -> String {
-    let topics = connection.reads_all().then(|| topics(shared));
-    let counters = shared.counters().into_iter().filter(|(_, audience, _)| connection.is_in(*audience));
+fn stats(session: &Session, shared: &Shared) -> String {
+    let topics = session.reads_all().then(|| topics(shared));
+    let counters = shared.counters().into_iter().filter(|(_, audience, _)| session.is_in(*audience));
     let baseline = shared.pool.baseline.read();
     let since_reset =
         |name, count: u64| count.saturating_sub(baseline.counters.get(name).copied().unwrap_or(0));
@@ -148,7 +147,7 @@ fn stats(connection: &Connection, shared: &Shared) -> String {
         .collect()
 }
 
-fn command_stats(_: &Connection, shared: &Shared) -> String {
+fn command_stats(_: &Session, shared: &Shared) -> String {
     let baseline = shared.pool.baseline.read();
     let line = |command: &Command| {
         let (new, old) = (shared.figures(command), baseline.commands.get(command.index).unwrap_or(&[0; 4]));
@@ -164,27 +163,27 @@ fn command_stats(_: &Connection, shared: &Shared) -> String {
     COMMANDS.iter().filter_map(line).collect()
 }
 
-fn error_stats(_: &Connection, shared: &Shared) -> String {
+fn error_stats(_: &Session, shared: &Shared) -> String {
     shared.errors().into_iter().map(|(code, count)| format!("errorstat_{code}:count={count}\r\n")).collect()
 }
 
-fn cluster(connection: &Connection, shared: &Shared) -> String {
-    let mut text = fields! { cluster_enabled: u8::from(connection.port == Port::Cluster) };
+fn cluster(session: &Session, shared: &Shared) -> String {
+    let mut text = fields! { cluster_enabled: u8::from(session.port == Port::Cluster) };
     text.extend(shared.topology().map(|it| fields! { haystack_cluster_id: it.map.cluster }));
-    if connection.reads_all() {
+    if session.reads_all() {
         let stale = u64::from(SLOTS).saturating_sub(shared.key_counter.fresh_slots);
         text += &fields! { haystack_keyspace_stale_slots: stale };
     }
     text
 }
 
-fn keyspace(connection: &Connection, shared: &Shared) -> String {
+fn keyspace(session: &Session, shared: &Shared) -> String {
     let is_own = |slot| {
         shared.topology().is_some_and(|it| it.map.partition_of(slot).is_some_and(|part| it.owns(part)))
     };
     let line = |database: Database| {
         let number = database.number();
-        let includes = |slot| connection.port == Port::Standalone || number == 0 && is_own(slot);
+        let includes = |slot| session.port == Port::Standalone || number == 0 && is_own(slot);
         let KeyCounts { keys, expiring, mean_ttl_ms } = shared.key_counter.total(database, includes);
         (keys > 0).then(|| format!("db{number}:keys={keys},expires={expiring},avg_ttl={mean_ttl_ms}\r\n"))
     };
@@ -240,9 +239,9 @@ impl Shared {
     }
 }
 
-impl Connection {
+impl Session {
     fn reads_all(&self) -> bool {
-        self.session.user.as_ref().is_some_and(|user| user.reads_all())
+        self.user.as_ref().is_some_and(|user| user.reads_all())
     }
 
     fn is_in(&self, audience: Audience) -> bool {
@@ -252,12 +251,6 @@ impl Connection {
     /// Whether the keys should be counted before `INFO` is answered with these sections.
     pub(super) fn needs_census(&self, shared: &Shared, wanted: &[Bytes]) -> bool {
         shared.backend.has_collections && self.reads_all() && is_wanted("Keyspace", wanted)
-    }
-
-    pub(super) fn handle_census(&mut self, shared: &mut Shared) {
-        if let Some(Awaited::Census(wanted)) = self.awaited.take() {
-            self.reply(&self.info(shared, &wanted));
-        }
     }
 
     pub(super) fn info(&self, shared: &Shared, wanted: &[Bytes]) -> Reply {

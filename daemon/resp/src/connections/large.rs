@@ -8,7 +8,6 @@ use haystack_wire::message::client::KEY_LIMIT;
 use super::awaited::{Awaited, Form};
 use super::connection::Connection;
 use super::holders::Intake;
-use super::library::Library;
 use super::shared::Shared;
 use crate::commands::family::Access;
 use crate::commands::table::{Command, Kind};
@@ -28,7 +27,7 @@ impl Connection {
         let intake = self.intake.get_or_insert_with(|| {
             Box::new(Intake { reservation: budget.reservation(), granted: 0, is_waiting: false })
         });
-        let demand = queued + self.parser.demand();
+        let demand = queued + self.input.parser.demand();
         if demand > intake.granted {
             let bytes = demand + demand / SPARE_SHARE;
             intake.is_waiting = !intake.reservation.try_set(bytes);
@@ -38,21 +37,21 @@ impl Connection {
             }
             intake.granted = bytes;
         }
-        self.is_starved &= !self.parser.needs_memory();
-        self.parser.grant(intake.granted - queued);
+        self.input.is_starved &= !self.input.parser.needs_memory();
+        self.input.parser.grant(intake.granted - queued);
         true
     }
 
     /// Refuses a write as soon as it announces a value beyond `value_limit`, and otherwise reserves its memory.
     #[cold]
     pub(super) fn admit_large(&mut self, shared: &mut Shared) {
-        if let Some((name, len)) = self.parser.announced().filter(|(_, len)| *len > KEY_LIMIT)
+        if let Some((name, len)) = self.input.parser.announced().filter(|(_, len)| *len > KEY_LIMIT)
             && let Some(command) = Command::named(name)
             && matches!(command.kind, Kind::Data(definition) if definition.access != Access::Read)
-            && let Err(error) = self.context(shared).check_value(len)
+            && let Err(error) = self.session.context(shared).check_value(len)
         {
-            self.parser.skip_announced();
-            self.is_starved = false;
+            self.input.parser.skip_announced();
+            self.input.is_starved = false;
             self.session.abort_transaction();
             self.running.since = shared.now;
             self.running.push(command);
@@ -69,8 +68,10 @@ impl Connection {
             // A walk has its own limits, and may take any time.
             Some(Awaited::Walk(_)) => self.intake = None,
             Some(_) => {}
-            None if self.parser.demand() + self.session.queued_memory() > 0 => return self.reserve(shared),
-            None if self.held.is_some() => {}
+            None if self.input.parser.demand() + self.session.queued_memory() > 0 => {
+                return self.reserve(shared);
+            }
+            None if self.input.held.is_some() => {}
             None => self.intake = None,
         }
         true
@@ -114,14 +115,14 @@ impl Connection {
     /// Has the running command cancelled if it is in the bulk lane, now or later, since nobody will wait for it.
     #[cold]
     pub(super) fn desert(&self, shared: &mut Shared) {
-        let left_at = if self.is_abandoned() || self.session.library().awaits_replies() {
+        let left_at = if self.is_abandoned() || self.session.library.awaits_replies {
             shared.now
         } else {
             self.arrival.patience_end()
         };
         let at = (self.has_closed() || self.is_abandoned()).then_some(left_at).or(shared.stop_at);
         let is_running = matches!(self.awaited, Some(Awaited::Unit(_))) && shared.backend.limits.escalates;
-        let may_read = self.session.library() == Library::Unnamed
+        let may_read = self.session.library.is_unnamed
             && !self.is_abandoned()
             && !self.arrival.has_timed_out
             && shared.stop_at.is_none();

@@ -54,7 +54,7 @@ impl Connection {
             return Ok(());
         }
         self.session.end_transaction();
-        self.context(shared).check_level()
+        self.session.context(shared).check_level()
     }
 
     /// Sends a query that only a leader at level 4 accepts. The request keeps a third of its time.
@@ -88,10 +88,10 @@ impl Connection {
         {
             // Some libraries ignore a failed SELECT, and would then write to database 0.
             Some(_) if command.kind == Kind::Local(Local::Select) => {
-                let database =
-                    Context { has_collections: true, ..self.context(shared) }.parse_database(&words[1]);
+                let database = Context { has_collections: true, ..self.session.context(shared) }
+                    .parse_database(&words[1]);
                 let reply = database.map(|database| self.session.database = database).err().unwrap_or(OK);
-                self.publish_profile();
+                self.session.publish_profile();
                 self.reply(&reply);
             }
             Some(failure) => {
@@ -104,7 +104,7 @@ impl Connection {
             }
             None => match self.prerequisite(shared, command, words, request.position) {
                 Some(work) => self.begin(shared, work, request.position),
-                None => self.held = Some(request),
+                None => self.input.held = Some(request),
             },
         }
     }

@@ -6,67 +6,105 @@ use haystack_wire::Instant;
 
 use crate::limits::TIMEOUT;
 
-/// The cluster client of Jedis resends a command after 2 s, and redis-rb does so after 1 s.
-const JEDIS_TIMEOUT: Duration = Duration::from_millis(1700);
-const REDIS_RB_TIMEOUT: Duration = Duration::from_millis(850);
 /// A command of an unnamed client gets this much time, however old its pipeline is.
 const UNNAMED_TIMEOUT_MIN: Duration = Duration::from_millis(1500);
 /// A command of go-redis does not start with less time than this, since its outcome could remain unknown.
 const START_TIME_MIN: Duration = Duration::from_millis(200);
 
-/// A library, as named by `CLIENT SETINFO LIB-NAME`.
+/// When a library gives up on a reply by default, and may resend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Library {
-    /// The client may be phpredis, which sends no name, or an old release of any library.
-    Unnamed,
-    GoRedis,
-    Ioredis,
-    Jedis,
-    RedisPy,
-    RedisRb,
-    /// Sidekiq uses redis-client, but waits 3 s for a reply.
-    Sidekiq,
-    Other,
+enum Timeout {
+    /// Later than [`TIMEOUT`], or never.
+    Long,
+    /// Shortly after this time.
+    PerCommand(Duration),
+    /// Shortly after [`TIMEOUT`], for a whole pipeline.
+    PerPipeline,
+    Unknown,
 }
 
-impl Library {
-    /// Libraries append details to their names in parentheses.
-    pub(super) fn named(name: &str) -> Self {
-        match name.split_once('(').map_or(name, |(name, _)| name) {
-            "" | "phpredis" => Self::Unnamed,
-            "go-redis" => Self::GoRedis,
-            "ioredis" => Self::Ioredis,
-            "jedis" => Self::Jedis,
-            "redis-py" => Self::RedisPy,
-            "redis-rb" | "redis-client" if name.contains("sidekiq") => Self::Sidekiq,
-            "redis-rb" | "redis-client" => Self::RedisRb,
-            _ => Self::Other,
-        }
-    }
+/// What makes a cluster client fetch the topology before it sends a command to all primaries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Refresh {
+    AfterRedirect,
+    AfterClusterDown,
+    Always,
+}
 
-    /// Whether the library closes a connection with unanswered commands only after it has given up on them.
-    pub(super) const fn awaits_replies(self) -> bool {
-        matches!(self, Self::GoRedis | Self::Jedis | Self::RedisPy | Self::RedisRb | Self::Sidekiq)
+/// How a library behaves with its default options.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Library {
+    /// It may be phpredis, an old release of any library, or a tool such as `nc` or `redis-cli`.
+    pub(super) is_unnamed: bool,
+    timeout: Timeout,
+    /// It closes a connection with unanswered commands only after it has given up on them.
+    pub(super) awaits_replies: bool,
+    /// It resends a whole pipeline whose first reply is `TRYAGAIN`.
+    pub(super) retries_pipelines: bool,
+    pub(super) refresh: Refresh,
+    /// It does not connect to a cluster that reports `fail`, not even to the healthy partitions.
+    pub(super) needs_cluster_ok: bool,
+}
+
+const OTHER: Library = Library {
+    is_unnamed: false,
+    timeout: Timeout::Long,
+    awaits_replies: false,
+    retries_pipelines: false,
+    refresh: Refresh::AfterRedirect,
+    needs_cluster_ok: false,
+};
+const BLOCKING: Library = Library { awaits_replies: true, ..OTHER };
+
+/// The libraries, by the names that they give in `CLIENT SETINFO LIB-NAME`.
+static LIBRARIES: &[(&[&str], Library)] = &[
+    (
+        &["", "phpredis"],
+        Library { is_unnamed: true, timeout: Timeout::Unknown, retries_pipelines: true, ..OTHER },
+    ),
+    (
+        &["go-redis"],
+        Library {
+            timeout: Timeout::PerPipeline,
+            retries_pipelines: true,
+            refresh: Refresh::Always,
+            ..BLOCKING
+        },
+    ),
+    (&["ioredis"], Library { needs_cluster_ok: true, ..OTHER }),
+    (&["jedis"], Library { timeout: Timeout::PerCommand(Duration::from_millis(1700)), ..BLOCKING }),
+    (&["redis-py"], Library { refresh: Refresh::AfterClusterDown, ..BLOCKING }),
+    (
+        &["redis-rb", "redis-client"],
+        Library { timeout: Timeout::PerCommand(Duration::from_millis(850)), ..BLOCKING },
+    ),
+    (&["sidekiq"], BLOCKING),
+];
+
+impl Library {
+    /// Libraries append details to their names in parentheses. Sidekiq appears there, and sets a timeout of its own.
+    pub(super) fn named(name: &str) -> &'static Self {
+        let (name, details) = name.split_once('(').unwrap_or((name, ""));
+        let name = if details.contains("sidekiq") { "sidekiq" } else { name };
+        LIBRARIES.iter().find(|(names, _)| names.contains(&name)).map_or(&OTHER, |(_, library)| library)
     }
 
     /// When a command that starts `now` must be answered, if the client finished sending its pipeline at `sent_at`.
-    pub(super) fn deadline(self, timeout: Duration, sent_at: Instant, now: Instant) -> Instant {
-        let limit = match self {
+    pub(super) fn deadline(&self, timeout: Duration, sent_at: Instant, now: Instant) -> Instant {
+        let limit = match self.timeout {
             // An operator who has raised the timeout has raised the clients' timeouts too.
             _ if timeout > TIMEOUT => now + timeout,
-            // go-redis has one read deadline for a whole pipeline.
-            Self::GoRedis => sent_at + TIMEOUT,
-            Self::Unnamed => (sent_at + TIMEOUT).max(now + UNNAMED_TIMEOUT_MIN),
-            Self::Jedis => now + JEDIS_TIMEOUT,
-            Self::RedisRb => now + REDIS_RB_TIMEOUT,
-            Self::Ioredis | Self::RedisPy | Self::Sidekiq | Self::Other => now + timeout,
+            Timeout::PerPipeline => sent_at + TIMEOUT,
+            Timeout::Unknown => (sent_at + TIMEOUT).max(now + UNNAMED_TIMEOUT_MIN),
+            Timeout::PerCommand(time) => now + time,
+            Timeout::Long => now + timeout,
         };
         limit.min(now + timeout)
     }
 
     /// Whether the rest of a pipeline must be refused, because the client is about to time out and resend all of it.
-    pub(super) fn is_out_of_time(self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
-        self == Self::GoRedis && timeout <= TIMEOUT && sent_at + TIMEOUT < now + START_TIME_MIN
+    pub(super) fn is_out_of_time(&self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
+        self.timeout == Timeout::PerPipeline && timeout <= TIMEOUT && sent_at + TIMEOUT < now + START_TIME_MIN
     }
 }
 
@@ -98,9 +136,9 @@ mod tests {
 
     #[test]
     fn only_a_pipeline_of_go_redis_runs_out_of_time() {
-        assert!(!Library::GoRedis.is_out_of_time(TIMEOUT, at(0), at(2500)));
-        assert!(Library::GoRedis.is_out_of_time(TIMEOUT, at(0), at(2501)));
-        assert!(!Library::GoRedis.is_out_of_time(2 * TIMEOUT, at(0), at(60_000)));
-        assert!(!Library::Unnamed.is_out_of_time(TIMEOUT, at(0), at(60_000)));
+        assert!(!Library::named("go-redis").is_out_of_time(TIMEOUT, at(0), at(2500)));
+        assert!(Library::named("go-redis").is_out_of_time(TIMEOUT, at(0), at(2501)));
+        assert!(!Library::named("go-redis").is_out_of_time(2 * TIMEOUT, at(0), at(60_000)));
+        assert!(!Library::named("").is_out_of_time(TIMEOUT, at(0), at(60_000)));
     }
 }

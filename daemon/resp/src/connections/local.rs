@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::client_command::label;
-use super::connection::Connection;
 use super::info::REDIS_VERSION;
+use super::session::Session;
 use super::settings::{latency, slow_log};
 use super::shared::{Port, Shared};
 use crate::commands::context::integer;
@@ -47,7 +47,7 @@ fn followers_in_majority(shared: &Shared) -> i64 {
     partitions.map(|partition| partition.replicas.len() as i64 / 2).min().unwrap_or(0)
 }
 
-impl Connection {
+impl Session {
     pub(super) fn local(
         &mut self,
         shared: &mut Shared,
@@ -60,10 +60,10 @@ impl Connection {
             }
             Local::Echo | Local::Ping | Local::Time => stateless::answer(local, words, shared.unix_ms),
             Local::Select => {
-                self.session.database = self.context(shared).parse_database(&words[1])?;
+                self.database = self.context(shared).parse_database(&words[1])?;
                 Ok(OK)
             }
-            Local::Acl => match (&*lowercase(&words[1]), &self.session.user) {
+            Local::Acl => match (&*lowercase(&words[1]), &self.user) {
                 (b"whoami", Some(user)) => Ok(Reply::bulk(user.name.clone())),
                 _ => Err(unknown_subcommand(words, "WHOAMI; manage users with `haystackd user`")),
             },
@@ -80,10 +80,9 @@ impl Connection {
                     }
                 }))
             }
-            Local::Cluster => Ok(shared
-                .topology()
-                .ok_or_else(|| Failure::no_map().reply())?
-                .answer(words, self.session.library())),
+            Local::Cluster => {
+                Ok(shared.topology().ok_or_else(|| Failure::no_map().reply())?.answer(words, self.library))
+            }
             Local::Command => command(words),
             Local::Config => self.config(shared, words),
             Local::Latency => latency(words),
@@ -98,7 +97,7 @@ impl Connection {
                 Ok(Reply::Array(vec![Reply::bulk("master"), Reply::Integer(0), Reply::Array(Vec::new())]))
             }
             Local::Unwatch => {
-                self.session.unwatch();
+                self.unwatch();
                 Ok(OK)
             }
             Local::Wait => match integer(&words[1]).and(integer(&words[2]))? {
@@ -116,7 +115,7 @@ impl Connection {
     }
 
     pub(super) const fn protocol_number(&self) -> i64 {
-        match self.session.protocol {
+        match self.protocol {
             Protocol::V2 => 2,
             Protocol::V3 => 3,
         }
@@ -129,14 +128,13 @@ impl Connection {
         };
         if user.is_none() {
             shared.stats.auth_failures += 1;
-            shared.refused = Some(self.addresses.1);
+            shared.refused = Some(self.client.addresses.1);
             let hint = if name == b"default" { " Without a user name, the user is `default`." } else { "" };
             return Err(Reply::error(format!(
                 "WRONGPASS invalid username-password pair or user is disabled.{hint}"
             )));
         }
-        self.session.user = user;
-        self.check_subscriptions();
+        self.user = user;
         Ok(OK)
     }
 
@@ -154,7 +152,7 @@ impl Connection {
 
     pub(super) fn hello(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         let protocol = match words.get(1).map(|word| integer(word)) {
-            None => self.session.protocol,
+            None => self.protocol,
             Some(Ok(2)) => Protocol::V2,
             Some(Ok(3)) => Protocol::V3,
             Some(Ok(_)) => return Err(Reply::error("NOPROTO unsupported protocol version")),
@@ -176,19 +174,19 @@ impl Connection {
             }
         }
         credentials.map(|(user, token)| self.authenticate(shared, user, token)).transpose()?;
-        if self.session.user.is_none() {
+        if self.user.is_none() {
             return Err(Reply::error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
                  <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",
             ));
         }
-        self.session.protocol = protocol;
-        name.into_iter().for_each(|name| self.session.name = name);
+        self.protocol = protocol;
+        name.into_iter().for_each(|name| self.name = name);
         Ok(Reply::fields([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
             ("proto", Reply::Integer(self.protocol_number())),
-            ("id", Reply::Integer(self.id.0.cast_signed())),
+            ("id", Reply::Integer(self.client.id.0.cast_signed())),
             ("mode", Reply::bulk(self.mode())),
             ("role", Reply::bulk("master")),
             ("modules", Reply::Array(Vec::new())),

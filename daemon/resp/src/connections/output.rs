@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Buf as _, Bytes};
+use haystack_wire::Instant;
 
 /// An empty buffer keeps this much memory.
 pub(super) const KEPT_BYTES: usize = 4096;
@@ -17,6 +18,8 @@ pub(super) struct Output {
     buffer: Vec<u8>,
     /// The sent part of the buffer. It is empty while there are chunks.
     sent: usize,
+    /// When the output must be sent, if it waits for the replies to the rest of a pipeline.
+    pub(super) flush_at: Option<Instant>,
 }
 
 impl Output {

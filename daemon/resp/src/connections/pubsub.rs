@@ -4,24 +4,17 @@ use bytes::Bytes;
 
 use super::awaited::{Awaited, Form, Request, Work};
 use super::connection::Connection;
-use super::shared::{Port, Shared};
+use super::shared::Shared;
+use super::subscriptions::put_push;
 use crate::commands::event_classes::EventClasses;
-use crate::commands::pubsub::{Topic, TopicKind};
+use crate::commands::pubsub::Topic;
 use crate::commands::table::{Command, Kind, Local, PubSub};
 use crate::execution::backend::Failure;
 use crate::execution::pubsub::{Gate, Setting};
 use crate::execution::unit::Step;
-use crate::limits::{SUBSCRIBER_BYTES_MAX, SUBSCRIPTION_BYTES_MAX};
-use crate::protocol::limit::Limit;
+use crate::limits::SUBSCRIBER_BYTES_MAX;
 use crate::protocol::parser::Parsed;
-use crate::protocol::reply::{OK, Protocol, Reply, SYNTAX};
-use crate::protocol::words::lowercase;
-
-/// Appends an encoded array, as a push if the protocol has pushes.
-fn put_push(out: &mut Vec<u8>, protocol: Protocol, array: &[u8]) {
-    out.push(if protocol == Protocol::V3 { b'>' } else { b'*' });
-    out.extend_from_slice(&array[1..]);
-}
+use crate::protocol::reply::{OK, Reply};
 
 /// Whether the words of a `CONFIG` command set `notify-keyspace-events` and nothing else.
 pub(super) fn sets_event_classes(words: &[Bytes]) -> bool {
@@ -29,11 +22,6 @@ pub(super) fn sets_event_classes(words: &[Bytes]) -> bool {
 }
 
 impl Connection {
-    /// Whether the client could not tell an ordinary reply from a message.
-    pub(super) fn is_in_subscriber_mode(&self) -> bool {
-        self.subscriber.is_subscribed() && self.session.protocol == Protocol::V2
-    }
-
     /// Refuses a command that subscriber mode forbids. Otherwise returns whether the command must wait at a [`Gate`], in
     /// which case it is dispatched again later.
     pub(super) fn waits_for_pubsub(
@@ -50,13 +38,13 @@ impl Connection {
                 | Kind::Quit
                 | Kind::Reset
         );
-        if self.is_in_subscriber_mode() && !is_allowed {
+        if self.session.is_in_subscriber_mode() && !is_allowed {
             return Err(Reply::error(format!(
                 "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
                 command.name
             )));
         }
-        if std::mem::take(&mut self.subscriber.has_waited) || !shared.backend.has_collections {
+        if std::mem::take(&mut self.session.subscriber.has_waited) || !shared.backend.has_collections {
             return Ok(false);
         }
         let gate = match self.session.multi() {
@@ -68,13 +56,13 @@ impl Connection {
                 subscribe
                     .into_iter()
                     .chain(queued())
-                    .find_map(|(command, words)| self.gate(shared, command, words))
+                    .find_map(|(command, words)| self.session.gate(shared, command, words))
             }
-            _ => self.gate(shared, command, words),
+            _ => self.session.gate(shared, command, words),
         };
         if matches!(gate, Some(Gate::Subscribe(_))) {
             // Taken before the wait, since some clients publish without waiting for the reply to `SUBSCRIBE`.
-            self.subscriber.horizon = shared.pubsub.horizon(&shared.backend.audience);
+            self.session.subscriber.horizon = shared.pubsub.horizon(&shared.backend.audience);
         }
         if gate.is_none_or(|gate| {
             shared.pubsub.pass(shared.now, &mut shared.backend, self.id, gate, self.deadline)
@@ -86,45 +74,17 @@ impl Connection {
         Ok(true)
     }
 
-    fn gate(&self, shared: &mut Shared, command: &Command, words: &[Bytes]) -> Option<Gate> {
-        let Shared { pubsub, backend, .. } = shared;
-        Some(match (command.kind, words) {
-            (Kind::PubSub(PubSub::Subscribe(_)), _) => Gate::Subscribe(self.session.database),
-            (Kind::PubSub(PubSub::Inspect), _) if self.port == Port::Standalone => pubsub.count_gate(),
-            _ if command.publishes() => Gate::Publish,
-            _ if !self.subscriber.is_subscribed() => return None,
-            (Kind::PubSub(PubSub::Unsubscribe(kind)), [_, name]) => {
-                pubsub.delivery_gate(&backend.audience, Some(&Topic { kind, name: name.clone() }))
-            }
-            (
-                Kind::PubSub(PubSub::Unsubscribe(_)) | Kind::Local(Local::Ping) | Kind::Quit | Kind::Reset,
-                _,
-            ) => pubsub.delivery_gate(&backend.audience, None),
-            _ => return None,
-        })
-    }
-
     /// Ends the wait at a gate.
     pub(super) fn handle_gate(&mut self, shared: &mut Shared, may_run: bool) {
         let Some(Awaited::Gate(request)) = self.awaited.take() else { return };
         if may_run {
-            (self.held, self.subscriber.has_waited) = (Some(request), true);
+            (self.input.held, self.session.subscriber.has_waited) = (Some(request), true);
         } else {
             let failure = Failure::timeout(
                 "the partition that carries pub/sub did not answer; see `haystackctl status`",
             );
             self.fail(shared, &Form::Lookup(request), &failure);
         }
-    }
-
-    /// Checks that the connection's user may run a command.
-    pub(super) fn check_pubsub(&self, command: &Command, verb: PubSub, words: &[Bytes]) -> Result<(), Reply> {
-        let user = self.user()?;
-        user.check_right(user.rights.read || matches!(verb, PubSub::Unsubscribe(_)), command.name)?;
-        let PubSub::Subscribe(kind) = verb else { return Ok(()) };
-        words[1..]
-            .iter()
-            .try_for_each(|name| Topic { kind, name: name.clone() }.check(&user.name, &user.prefixes))
     }
 
     pub(super) fn pubsub(
@@ -135,25 +95,25 @@ impl Connection {
         words: &[Bytes],
     ) -> Result<Reply, Reply> {
         shared.context(self.session.database).check_level()?;
-        self.check_pubsub(command, verb, words)?;
+        self.session.check_pubsub(command, verb, words)?;
         let (PubSub::Subscribe(kind) | PubSub::Unsubscribe(kind)) = verb else {
-            return self.inspect_pubsub(shared, words);
+            return self.session.inspect_pubsub(shared, words);
         };
         let is_wanted = matches!(verb, PubSub::Subscribe(_));
         let mut topics: Vec<Topic> = words[1..].iter().map(|name| Topic::new(kind, name)).collect();
         if is_wanted {
-            self.check_room(shared, &topics)?;
+            self.session.check_room(shared, &topics)?;
         } else if topics.is_empty() {
-            let from_first = self.subscriber.topics().range(Topic::new(kind, b"")..);
+            let from_first = self.session.subscriber.topics().range(Topic::new(kind, b"")..);
             topics.extend(from_first.take_while(|topic| topic.kind == kind).cloned());
         }
         let mut confirmations = Vec::new();
         if topics.is_empty() {
-            self.confirm(&mut confirmations, command, kind, Reply::Nil);
+            self.session.confirm(&mut confirmations, command, kind, Reply::Nil);
         }
         for topic in topics {
-            self.set_subscription(shared, &topic, is_wanted);
-            self.confirm(&mut confirmations, command, kind, Reply::Bulk(topic.name));
+            self.session.set_subscription(shared, &topic, is_wanted);
+            self.session.confirm(&mut confirmations, command, kind, Reply::Bulk(topic.name));
         }
         // Confirmations are pushes, which `CLIENT REPLY` does not silence.
         if self.session.muted_replies > 0 {
@@ -162,62 +122,17 @@ impl Connection {
         Ok(Reply::Encoded(confirmations.into()))
     }
 
-    fn check_room(&self, shared: &Shared, topics: &[Topic]) -> Result<(), Reply> {
-        let added: usize =
-            topics.iter().filter(|it| !self.subscriber.topics().contains(it)).map(Topic::weight).sum();
-        let holder = if self.subscriber.weight() + added > SUBSCRIPTION_BYTES_MAX / 2 {
-            "connection"
-        } else if shared.backend.audience.local().read().weight + added > SUBSCRIPTION_BYTES_MAX {
-            "daemon"
-        } else {
-            return Ok(());
-        };
-        Err(Limit::Connections.error(format!(
-            "ERR too many subscriptions on this {holder}: a daemon allows about 250000 channels or 16384 patterns, and a \
-             connection half of that; unsubscribe from some, or use another {holder}"
-        )))
-    }
-
-    fn confirm(&self, out: &mut Vec<u8>, command: &Command, kind: TopicKind, name: Reply) {
-        let shards = self.subscriber.count(TopicKind::Shard);
-        let count = if kind == TopicKind::Shard { shards } else { self.subscriber.topics().len() - shards };
-        let mut array = Vec::new();
-        Reply::Array(vec![Reply::bulk(command.name), name, Reply::count(count)])
-            .encode(self.session.protocol, &mut array);
-        put_push(out, self.session.protocol, &array);
-    }
-
-    fn set_subscription(&mut self, shared: &mut Shared, topic: &Topic, is_wanted: bool) {
-        if !self.subscriber.set(topic, is_wanted) {
-            return;
-        }
-        self.subscriber.is_provisional |= self.exec.is_some();
-        if is_wanted {
-            shared.stats.subscribers += u64::from(self.subscriber.topics().len() == 1);
-            self.subscriber.is_unannounced = true;
-            shared.pubsub.subscribe(&shared.backend.audience, self.id, topic, &self.subscriber.horizon);
-        } else {
-            shared.stats.subscribers -= u64::from(!self.subscriber.is_subscribed());
-            shared.pubsub.unsubscribe(&shared.backend.audience, self.id, topic);
-        }
-    }
-
-    pub(super) fn unsubscribe_all(&mut self, shared: &mut Shared) {
-        while let Some(topic) = self.subscriber.topics().first().cloned() {
-            self.set_subscription(shared, &topic, false);
-        }
-    }
-
     /// Queues a message for the client. Returns false if the client has too many unread bytes for that.
     pub(super) fn push(&mut self, frame: &Bytes, is_shared: bool) -> bool {
         // A shared message may be longer than the limit.
-        let unread =
-            self.output.len() + self.subscriber.deferred.len() + if is_shared { 0 } else { frame.len() };
+        let unread = self.output.len()
+            + self.session.subscriber.deferred.len()
+            + if is_shared { 0 } else { frame.len() };
         let protocol = self.session.protocol;
         if unread > SUBSCRIBER_BYTES_MAX {
             return false;
         } else if matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
-            put_push(&mut self.subscriber.deferred, protocol, frame);
+            put_push(&mut self.session.subscriber.deferred, protocol, frame);
         } else if is_shared {
             put_push(self.output.buffer(), protocol, &frame[..1]);
             self.output.share(frame.slice(1..));
@@ -230,7 +145,7 @@ impl Connection {
     /// Does what the end of a command, or of the connection, means for its subscriptions.
     #[inline]
     pub(super) fn tend_subscriber(&mut self, shared: &mut Shared) {
-        if self.subscriber.is_subscribed() || self.subscriber.is_provisional {
+        if self.session.subscriber.is_subscribed() || self.session.subscriber.is_provisional {
             self.update_subscriber(shared);
         }
     }
@@ -238,18 +153,18 @@ impl Connection {
     #[inline(never)]
     fn update_subscriber(&mut self, shared: &mut Shared) {
         if self.is_serving() && !matches!(self.awaited, Some(Awaited::Unit(_) | Awaited::Fence(..))) {
-            if self.subscriber.is_provisional {
+            if self.session.subscriber.is_provisional {
                 self.close(Some(Reply::error(
                     "ERR a transaction that changed subscriptions has failed; connect again",
                 )));
             } else {
-                let deferred = std::mem::take(&mut self.subscriber.deferred);
+                let deferred = std::mem::take(&mut self.session.subscriber.deferred);
                 self.output.buffer().extend(deferred);
             }
         }
         if !self.is_serving() {
-            shared.stats.subscribers -= u64::from(self.subscriber.is_subscribed());
-            let topics = std::mem::take(&mut self.subscriber).into_topics();
+            shared.stats.subscribers -= u64::from(self.session.subscriber.is_subscribed());
+            let topics = std::mem::take(&mut self.session.subscriber).into_topics();
             shared.pubsub.depart(&shared.backend.audience, self.id, topics);
         }
     }
@@ -257,7 +172,7 @@ impl Connection {
     /// Closes the connection if its user has changed, and may not have all its subscriptions.
     pub(super) fn check_subscriptions(&mut self) {
         let Some(user) = &self.session.user else { return };
-        let checked = self.subscriber.topics().iter().try_for_each(|topic| {
+        let checked = self.session.subscriber.topics().iter().try_for_each(|topic| {
             user.check_right(user.rights.read, "subscribe")
                 .and_then(|()| topic.check(&user.name, &user.prefixes))
         });
@@ -266,24 +181,9 @@ impl Connection {
         }
     }
 
-    /// `CLIENT REPLY`.
-    pub(super) fn set_reply_mode(&mut self, mode: &[u8]) -> Result<Reply, Reply> {
-        if self.exec.is_some() {
-            return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
-        }
-        self.session.muted_replies = match &*lowercase(mode) {
-            b"on" => 0,
-            b"off" => u64::MAX,
-            // The reply to this command is skipped too.
-            b"skip" => self.session.muted_replies.max(2),
-            _ => return Err(SYNTAX),
-        };
-        Ok(OK)
-    }
-
     /// `CONFIG SET notify-keyspace-events`.
     pub(super) fn set_event_classes(&self, shared: &Shared, letters: &[u8]) -> Result<Work, Reply> {
-        let (classes, user) = (EventClasses::parse(letters)?, self.user()?);
+        let (classes, user) = (EventClasses::parse(letters)?, self.session.user()?);
         let allowed = user
             .check_right(user.rights.admin, "config|set")
             .and_then(|()| shared.context(self.session.database).check_level());

@@ -4,16 +4,13 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::awaited::{Form, Work};
-use super::connection::Connection;
 use super::loads::{Loads, no_script};
+use super::session::Session;
 use super::shared::Shared;
 use crate::commands::native::{Native, Output};
 use crate::commands::op::Op;
 use crate::commands::script::{Call, Hash, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
-use crate::execution::keyspace::Keyspace;
-use crate::execution::scan::{Goal, Walk};
 use crate::execution::unit::Step;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
@@ -39,10 +36,10 @@ pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
     if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
 
-impl Connection {
+impl Session {
     /// The step that reads the scripts which a request names and the cache lacks, if there are any.
     pub(super) fn script_lookup(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> Option<Step> {
-        let queued = if let Kind::Exec = command.kind { &self.session.multi()?.queued[..] } else { &[] };
+        let queued = if let Kind::Exec = command.kind { &self.multi()?.queued[..] } else { &[] };
         let named =
             queued.iter().flat_map(|(command, words)| hashes(command, words)).chain(hashes(command, words));
         let missing: BTreeSet<Hash> = named
@@ -51,23 +48,6 @@ impl Connection {
             .collect();
         (!missing.is_empty()).then(|| {
             Step::Op(Op::Native(Native::read_each(missing.into_iter().map(Hash::key), Output::Values)))
-        })
-    }
-
-    /// The work for a `SCRIPT` command outside a transaction.
-    pub(super) fn script(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Work, Reply> {
-        if is_flush(words) {
-            let user = self.user()?;
-            user.check_right(user.rights.admin, "script|flush")?;
-            check_flush_mode(&words[2..])
-                .map_err(|_| Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"))?;
-            *shared.pool.scripts.write() = Default::default();
-            return Walk::new(Goal::Delete, Keyspace::scripts(), None).map(Box::new).map(Work::Walk);
-        }
-        let mut loads = Loads::default();
-        Ok(match self.script_step(shared, words, &mut loads, 0)? {
-            Step::Reply(reply) => Work::Reply(reply),
-            step => Work::Unit(self.unit(vec![step]), Form::Load(loads)),
         })
     }
 
@@ -121,7 +101,7 @@ impl Connection {
             shared.cache_script(call.hash, &call.source);
             call
         };
-        call.keys = keys.iter().map(|name| self.session.database.key(name)).collect();
+        call.keys = keys.iter().map(|name| self.database.key(name)).collect();
         call.arguments = arguments.to_vec();
         call.scope.is_read_only = matches!(command.kind, Kind::Eval { is_read_only: true, .. });
         Ok(Step::Script(call))
@@ -134,7 +114,7 @@ impl Connection {
                 .error(format!("ERR the script is longer than {} bytes", context.value_limit)));
         }
         let scope = Scope::new(context, &user.name, &user.prefixes, user.rights);
-        let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.session.protocol);
+        let (keys, arguments, protocol) = (Vec::new(), Vec::new(), self.protocol);
         Ok(Box::new(Call { source, hash, only_loads: false, keys, arguments, protocol, scope }))
     }
 }

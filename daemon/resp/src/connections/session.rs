@@ -1,4 +1,4 @@
-//! A connection's session state: its user, protocol version and open transaction.
+//! A connection's session state: its user, protocol version, subscriptions and open transaction.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use haystack_wire::database::Database;
 
+use super::clients::Client;
 use super::library::Library;
+use super::shared::{Port, Shared};
+use super::subscriber::Subscriber;
 use super::users::User;
 use crate::commands::table::Command;
 use crate::execution::unit::Watch;
@@ -18,14 +21,20 @@ use crate::protocol::words::size_of_words;
 /// The memory of a queued command, in addition to that of its words.
 const COMMAND_BYTES: usize = 128;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Session {
+    pub(super) port: Port,
+    pub(super) client: Arc<Client>,
     pub(super) user: Option<Arc<User>>,
     pub(super) protocol: Protocol,
     pub(super) database: Database,
     pub(super) name: String,
     /// The name and version of the client's library.
-    pub(super) library: [String; 2],
+    pub(super) library_info: [String; 2],
+    pub(super) library: &'static Library,
+    pub(super) subscriber: Subscriber,
+    /// Set while the current command is an `EXEC`.
+    pub(super) exec: Option<Exec>,
     /// How many of the next replies `CLIENT REPLY` has silenced.
     pub(super) muted_replies: u64,
     multi: Option<Multi>,
@@ -60,8 +69,29 @@ pub(super) struct Exec {
 }
 
 impl Session {
-    pub(super) fn new(user: Option<Arc<User>>) -> Self {
-        Self { user, ..Self::default() }
+    pub(super) fn new(port: Port, client: Arc<Client>, shared: &Shared) -> Self {
+        Self {
+            port,
+            client,
+            user: shared.default_user(),
+            protocol: Protocol::default(),
+            database: Database::default(),
+            name: String::new(),
+            library_info: Default::default(),
+            library: Library::named(""),
+            subscriber: Subscriber::default(),
+            exec: None,
+            muted_replies: 0,
+            multi: None,
+            watches: Watches::default(),
+        }
+    }
+
+    /// `RESET`.
+    pub(super) fn reset(&mut self, shared: &mut Shared) {
+        self.unsubscribe_all(shared);
+        let old = std::mem::replace(self, Self::new(self.port, Arc::clone(&self.client), shared));
+        (self.library_info, self.library, self.subscriber) = (old.library_info, old.library, old.subscriber);
     }
 
     /// The memory of the watches, and of the queued commands unless a reservation covers them.
@@ -78,15 +108,11 @@ impl Session {
         self.multi.is_some()
     }
 
-    pub(super) fn library(&self) -> Library {
-        Library::named(&self.library[0])
-    }
-
     pub(super) fn is_watching(&self) -> bool {
         !self.watches.keys.is_empty() || self.watches.is_broken
     }
 
-    pub(super) fn exec(&self) -> Option<Exec> {
+    pub(super) fn pending_exec(&self) -> Option<Exec> {
         self.multi().map(|multi| Exec {
             commands: multi.queued.len(),
             is_watched: self.is_watching(),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use haystack_wire::database::Database;
 
-use super::connection::Connection;
+use super::session::Session;
 use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::glob;
@@ -61,7 +61,7 @@ fn unchangeable(name: &[u8]) -> Reply {
     })
 }
 
-impl Connection {
+impl Session {
     fn settings(&self, shared: &Shared) -> Vec<(&'static str, String)> {
         let (config, context) = (&shared.config, self.context(shared));
         let databases = if context.has_collections && !context.is_cluster { Database::COUNT } else { 1 };

@@ -62,7 +62,7 @@ impl Topology<'_> {
     }
 
     /// Answers a `CLUSTER` command.
-    pub(super) fn answer(&self, words: &[Bytes], library: Library) -> Reply {
+    pub(super) fn answer(&self, words: &[Bytes], library: &Library) -> Reply {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"keyslot", [key]) => Reply::Integer(slot_of(key).0.into()),
             (b"myid", []) => self.peers.first().map_or(Reply::Nil, |me| Reply::bulk(me.id())),
@@ -79,15 +79,14 @@ impl Topology<'_> {
         }
     }
 
-    fn info(&self, library: Library) -> Reply {
+    fn info(&self, library: &Library) -> Reply {
         let lacks_majority = |partition: &&Partition| {
             let up = partition.replicas.iter().filter(|node| self.live.contains(node)).count();
             !self.live.is_empty() && 2 * up <= partition.replicas.len()
         };
         let failing = self.map.partitions.iter().filter(lacks_majority);
         let failed: u64 = failing.map(|partition| u64::from(partition.last.0 - partition.first.0) + 1).sum();
-        // ioredis does not connect to a cluster that reports `fail`, not even to its healthy partitions.
-        let is_ok = failed == 0 || library == Library::Ioredis && failed < SLOTS.into();
+        let is_ok = failed == 0 || library.needs_cluster_ok && failed < SLOTS.into();
         Reply::Text(format!(
             "cluster_state:{0}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{1}\r\ncluster_slots_pfail:0\r\n\
              cluster_slots_fail:{failed}\r\ncluster_known_nodes:{2}\r\ncluster_size:{2}\r\ncluster_current_epoch:{3}\r\n\

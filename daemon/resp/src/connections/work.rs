@@ -11,9 +11,8 @@ use super::connection::Connection;
 use super::pipeline::Budget;
 use super::shared::{Port, Shared};
 use crate::commands::op::Op;
-use crate::commands::pubsub::database_of_mailbox;
 use crate::commands::view::Listing;
-use crate::execution::backend::{Doubt, Failure, Owner};
+use crate::execution::backend::{Failure, Owner};
 use crate::execution::pubsub::Setting;
 use crate::execution::scan::Walk;
 use crate::execution::unit::{Done, Step};
@@ -30,16 +29,16 @@ const TIMEOUT_SHARE: u32 = 3;
 impl Connection {
     /// The reason, if any, why the command at this stream offset must not use the store.
     pub(super) fn refusal(&self, shared: &Shared, position: u64) -> Option<Failure> {
-        if position < self.refused_below {
+        if self.input.is_refused(position) {
             return Some(Failure::Skipped);
         }
         if self.is_too_costly(shared) {
             return Some(Failure::busy());
         }
-        if self.arrival.has_timed_out || self.has_hung_up && self.session.library().awaits_replies() {
+        if self.arrival.has_timed_out || self.has_hung_up && self.session.library.awaits_replies {
             return Some(Failure::cancelled());
         }
-        if self.session.library().is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
+        if self.session.library.is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
             return Some(Failure::timeout(
                 "its pipeline would outlast the default read timeout of go-redis; send shorter pipelines",
             ));
@@ -84,33 +83,9 @@ impl Connection {
         self.begin(shared, Work::Unit(unit, Form::Run(count)), u64::MAX);
     }
 
-    /// A write of unknown outcome that could still be applied after this work.
-    pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
-        let group = |key: &Bytes| shared.backend.partition(key);
-        self.doubts.iter().find(|doubt| match work {
-            // The keys of deferred commands are not known yet.
-            Work::Unit(unit, _) if unit.cargo.is_some() => true,
-            Work::Unit(unit, _) => {
-                let (home, mut is_shared) = (group(&doubt.ticket.key), false);
-                unit.for_each_place(|key| is_shared |= group(key) == home);
-                if let Some(reach) = &doubt.reach {
-                    is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
-                    unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));
-                }
-                // No message may overtake an uncertain one, whichever mailbox it uses.
-                let notifies = shared.backend.audience.classes().covers_commands();
-                is_shared |= database_of_mailbox(&doubt.ticket.key).is_some()
-                    && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
-                is_shared || self.settles_before_scripts && unit.steps.iter().any(Step::may_miss)
-            }
-            Work::Walk(_) => true,
-            Work::Reply(_) | Work::Resolve(_) | Work::Map(_) => false,
-        })
-    }
-
     fn start(&mut self, shared: &mut Shared, work: Work) {
         let (now, owner) = (shared.now, Owner::Connection(self.id));
-        if let Some(doubt) = self.obstacle(shared, &work).cloned() {
+        if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
             return shared.backend.resolve(now, owner, doubt, self.deadline);
         }
@@ -120,7 +95,7 @@ impl Connection {
             Work::Unit(mut unit, form) => {
                 unit.is_solo = !shared.config.batches;
                 if !self.doubts.is_empty() {
-                    unit.doubted = self.doubts.iter().flat_map(Doubt::keys).cloned().collect();
+                    unit.doubted = self.doubts.keys();
                 }
                 if self.intake.is_some() {
                     self.load(&mut unit, &form);
@@ -148,10 +123,12 @@ impl Connection {
         let Some(topology) = shared.topology() else {
             return self.fail(shared, &Form::Single, &Failure::no_map());
         };
-        let is_partial = self.port == Port::Cluster && !walk.is_of_scripts();
+        let is_partial = self.session.port == Port::Cluster && !walk.is_of_scripts();
         let may_overlap = walk.tolerates_overlap();
         let includes = |partition: &_| {
-            !is_partial || topology.owns(partition) || may_overlap && self.may_overlook(shared, partition)
+            !is_partial
+                || topology.owns(partition)
+                || may_overlap && self.knowledge.may_overlook(shared, &self.session, partition)
         };
         match walk.next_request(topology.map, includes) {
             Some(request) => {
@@ -193,14 +170,14 @@ impl Connection {
                     Err(failure) if walk.has_deleted() => {
                         // Give the client no ticket, since it would resolve only the write of the last page.
                         if let Failure::Uncertain(doubt) = failure {
-                            self.doubts.extend(doubt);
+                            self.doubts.add(doubt);
                         }
                         self.fail(shared, &Form::Single, &Failure::Uncertain(None));
                     }
                     Err(Failure::Refused(error))
                         if error.is_of_lane()
                             && shared.backend.limits.escalates
-                            && self.port == Port::Standalone
+                            && self.session.port == Port::Standalone
                             && let Some(pattern) = walk.listed_pattern() =>
                     {
                         self.list_in_bulk(shared, pattern.clone())
@@ -215,16 +192,17 @@ impl Connection {
             }
             (Some(Awaited::Blocked(blocked)), outcome) => self.handle_resolved(shared, blocked, outcome),
             (Some(Awaited::Fence(id, work)), Ok(_)) => {
-                self.doubts.retain(|doubt| doubt.id != id);
-                self.settles_before_scripts &= !self.doubts.is_empty();
+                self.doubts.settle(id);
                 self.begin(shared, *work, u64::MAX);
             }
             (Some(Awaited::Fence(_, work)), Err(_)) => {
                 self.fail(shared, &work.into_form(), &Failure::Unsettled);
-                self.settles_before_scripts = false;
+                self.doubts.blocks_scripts = false;
             }
             (Some(Awaited::Level(request)), outcome) => self.handle_level_probe(shared, request, outcome),
-            (Some(Awaited::Map(request)), _) if shared.topology().is_some() => self.held = Some(request),
+            (Some(Awaited::Map(request)), _) if shared.topology().is_some() => {
+                self.input.held = Some(request)
+            }
             (Some(Awaited::Map(_)), _) => self.fail(shared, &Form::Single, &Failure::no_map()),
             (_, Ok(Answer::Executed { .. } | Answer::Forwarded(_))) => self.reply(&Reply::Integer(1)),
             (_, Ok(Answer::NeverApplies)) => self.reply(&Reply::Integer(0)),
@@ -233,12 +211,18 @@ impl Connection {
         }
     }
 
+    pub(super) fn handle_census(&mut self, shared: &mut Shared) {
+        if let Some(Awaited::Census(wanted)) = self.awaited.take() {
+            self.reply(&self.session.info(shared, &wanted));
+        }
+    }
+
     /// Makes the changes to the session last that a successful `EXEC` has made.
     fn finish_transaction(&mut self) {
-        self.subscriber.is_provisional = false;
-        if let Some(exec) = self.exec.filter(|exec| exec.database != self.session.database) {
+        self.session.subscriber.is_provisional = false;
+        if let Some(exec) = self.session.exec.filter(|exec| exec.database != self.session.database) {
             self.session.database = exec.database;
-            self.publish_profile();
+            self.session.publish_profile();
         }
     }
 
@@ -283,7 +267,7 @@ impl Connection {
             (Form::Load(loads), Ok(Done::Replies(replies))) => self.reply(&loads.finish(shared, replies)[0]),
             (Form::Lookup(request), Ok(Done::Replies(replies))) => {
                 shared.cache_found_scripts(&replies);
-                self.held = Some(request);
+                self.input.held = Some(request);
             }
             (form, Ok(Done::Replies(mut replies))) => {
                 if shared.backend.mutation.is("PipelineReordered") {

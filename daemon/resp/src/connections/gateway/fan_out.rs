@@ -30,7 +30,7 @@ impl Gateway {
 
     fn disconnect_subscribers(&mut self) {
         self.for_each(|connection, shared| {
-            if connection.subscriber.is_subscribed() {
+            if connection.session.subscriber.is_subscribed() {
                 shared.stats.subscribers_interrupted += 1;
                 connection.close(None);
             }
@@ -44,7 +44,7 @@ impl Gateway {
             let subscribers = self
                 .connections
                 .values()
-                .filter(|it| it.subscriber.is_subscribed() && it.evictable_bytes() > 0);
+                .filter(|it| it.session.subscriber.is_subscribed() && it.evictable_bytes() > 0);
             let Some(slowest) = subscribers.max_by_key(|it| it.evictable_bytes()) else { return };
             self.update(slowest.id, Connection::evict);
         }
@@ -57,7 +57,7 @@ impl Gateway {
         {
             // A delivery can span loop iterations, so the connection may have unsubscribed since it began.
             let Some(connection) =
-                self.connections.get_mut(&id).filter(|it| it.subscriber.topics().contains(topic))
+                self.connections.get_mut(&id).filter(|it| it.session.subscriber.topics().contains(topic))
             else {
                 continue;
             };

@@ -1,0 +1,61 @@
+//! A connection's writes of unknown outcome, which its later commands must not overtake.
+
+use bytes::Bytes;
+
+use super::awaited::Work;
+use super::shared::Shared;
+use crate::commands::pubsub::database_of_mailbox;
+use crate::execution::backend::Doubt;
+use crate::execution::unit::Step;
+
+#[derive(Debug, Default)]
+pub(super) struct Doubts {
+    /// At most one per partition.
+    writes: Vec<Doubt>,
+    /// Whether a script has reached the partition of such a write through an undeclared key.
+    pub(super) blocks_scripts: bool,
+}
+
+impl Doubts {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.writes.is_empty()
+    }
+
+    pub(super) fn add(&mut self, doubt: Option<Doubt>) {
+        self.writes.extend(doubt);
+    }
+
+    /// Forgets a write that has been applied, or never will be.
+    pub(super) fn settle(&mut self, id: u64) {
+        self.writes.retain(|doubt| doubt.id != id);
+        self.blocks_scripts &= !self.is_empty();
+    }
+
+    pub(super) fn keys(&self) -> Box<[Bytes]> {
+        self.writes.iter().flat_map(Doubt::keys).cloned().collect()
+    }
+
+    /// A write of unknown outcome that could still be applied after this work.
+    pub(super) fn obstacle(&self, shared: &Shared, work: &Work) -> Option<&Doubt> {
+        let group = |key: &Bytes| shared.backend.partition(key);
+        self.writes.iter().find(|doubt| match work {
+            // The keys of deferred commands are not known yet.
+            Work::Unit(unit, _) if unit.cargo.is_some() => true,
+            Work::Unit(unit, _) => {
+                let (home, mut is_shared) = (group(&doubt.ticket.key), false);
+                unit.for_each_place(|key| is_shared |= group(key) == home);
+                if let Some(reach) = &doubt.reach {
+                    is_shared |= reach.may_stray && unit.steps.iter().any(Step::may_miss);
+                    unit.for_each_place(|key| is_shared |= reach.may_stray || reach.keys.contains(key));
+                }
+                // No message may overtake an uncertain one, whichever mailbox it uses.
+                let notifies = shared.backend.audience.classes().covers_commands();
+                is_shared |= database_of_mailbox(&doubt.ticket.key).is_some()
+                    && unit.steps.iter().any(|step| step.mailbox().is_some() || notifies && step.writes());
+                is_shared || self.blocks_scripts && unit.steps.iter().any(Step::may_miss)
+            }
+            Work::Walk(_) => true,
+            Work::Reply(_) | Work::Resolve(_) | Work::Map(_) => false,
+        })
+    }
+}
