@@ -12,6 +12,7 @@ pub mod download;
 pub mod election;
 pub(crate) mod format;
 pub mod forward;
+pub mod gateways;
 pub mod large;
 pub mod maintenance;
 pub mod membership;
@@ -38,6 +39,7 @@ use directory::{DirectoryMessage, PartitionMap};
 use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck};
 pub use format::COUNTER_LIMIT;
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
+use gateways::GatewayReport;
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::MemoryReport;
@@ -220,6 +222,8 @@ pub enum PeerMessage {
     },
     /// The partitions that the coordinator cannot split, if there are any. Class 2: it precedes [`Self::Report`].
     Oversized(Vec<Oversized>),
+    /// The state of the sender's Redis port. Class 1: each report replaces the previous one.
+    Gateway(GatewayReport),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -335,6 +339,7 @@ tagged!(PeerMessage {
     28 => Oversized(partitions: Many::cut(OVERSIZED_MAX, 3, Plain)),
     29 => CheckLeader(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     30 => LeaderConfirmed(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
+    31 => Gateway(report: Plain),
 });
 
 tagged!(ClientMessage {

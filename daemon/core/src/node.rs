@@ -195,6 +195,16 @@ impl Node {
         self.worker.set_executor(has_executor);
     }
 
+    /// Sets whether Redis clients may be sent to this daemon, and how long it may take to answer their writes if it fails.
+    pub fn set_serving(&mut self, now: Instant, is_serving: bool, grace_ms: u32) {
+        self.with_control(now, |control, cx| control.set_serving(cx, is_serving, grace_ms));
+    }
+
+    /// The daemon to which Sentinel clients should be sent. `None` while one is being chosen.
+    pub const fn sentinel_primary(&self) -> Option<NodeId> {
+        self.control.cluster().sentinel_primary()
+    }
+
     /// The next forwarded command for the executor. Commands arrive in [`Self::handle_datagram`].
     #[inline]
     pub fn poll_forwarded(&mut self) -> Option<Forwarded> {

@@ -58,16 +58,30 @@ pub struct Meta {
 pub const RESP_TAG: &str = "resp";
 /// The tag that holds the address of a daemon's port for Redis Cluster clients.
 pub const RESP_CLUSTER_TAG: &str = "resp_cluster";
+/// The tag that holds the address of a daemon's Sentinel port.
+pub const RESP_SENTINEL_TAG: &str = "resp_sentinel";
+/// The tag that holds the `HOST:PORT` at which clients reach a daemon's Redis port, if that is not its address.
+pub const RESP_ANNOUNCE_TAG: &str = "resp_announce";
 
-/// The status counter that holds the port of a node's [`RESP_TAG`] or [`RESP_CLUSTER_TAG`].
+/// The status counter that is present for the node that Sentinel ports name as the primary.
+pub fn primary_counter(node: NodeId) -> String {
+    format!("{RESP_SENTINEL_TAG}.{node}.primary")
+}
+
+/// The status counter that holds the port of the address in one of a node's tags.
 pub fn port_counter(tag: &str, node: NodeId) -> String {
     format!("{tag}.{node}.port")
 }
 
 impl Meta {
+    /// The value of a tag.
+    pub fn tag(&self, tag: &str) -> Option<&str> {
+        self.tags.iter().find(|(name, _)| name == tag).map(|(_, value)| value.as_str())
+    }
+
     /// The address that a tag holds.
     pub fn address(&self, tag: &str) -> Option<SocketAddr> {
-        self.tags.iter().find(|(name, _)| name == tag)?.1.parse().ok()
+        self.tag(tag)?.parse().ok()
     }
 
     /// Drops tags from the end until the metadata fits [`META_LIMIT`].

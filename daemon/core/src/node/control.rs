@@ -415,6 +415,10 @@ impl Control {
         self.settle(cx);
     }
 
+    pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
+        self.cluster.set_serving(cx, is_serving, grace_ms);
+    }
+
     pub(super) fn set_addr(&mut self, cx: &mut Context<'_>, addr: SocketAddr) {
         self.cluster.set_addr(cx.now, addr);
         self.settle(cx);

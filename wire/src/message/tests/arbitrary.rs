@@ -25,6 +25,7 @@ use crate::message::directory::*;
 use crate::message::election::{
     GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LEASE_MAX, LeaderCheck,
 };
+use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
 use crate::message::{COUNTER_LIMIT, ClientMessage, ForwardToken, PeerMessage, ServerMessage, SnapshotId};
@@ -465,6 +466,9 @@ pub(super) fn peer_message() -> BoxedStrategy<PeerMessage> {
         1 => any::<bool>().prop_map(|exiting| Stopping { exiting }),
         1 => (amount(), vec((group(), amount()).prop_map(|(group, bytes)| PartitionSize { group, bytes }), 0..4))
             .prop_map(|(limit, unshared)| Memory(MemoryReport { limit, unshared })),
+        1 => (any::<bool>(), 0..1_u64 << 40, 0..1024_u32, option::of(node())).prop_map(|(is_serving, term, partitions, node)| {
+            Gateway(GatewayReport { is_serving, grace_ms: 3 * partitions, hears_primary: term & 1 == 0, operations: term / 3, partitions, choice: node.map(|node| PrimaryChoice { term, node }) })
+        }),
         1 => addr().prop_map(|addr| Misaddressed { addr }),
         1 => amount().prop_map(|mark| ReportPull { mark }),
         1 => (amount(), vec(report(), 0..5)).prop_map(|(mark, replicas)| Report { mark, replicas }),

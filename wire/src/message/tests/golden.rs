@@ -30,6 +30,7 @@ use crate::message::broadcast::{BroadcastMessage, Entries, Entry, EntryKind};
 use crate::message::client::*;
 use crate::message::directory::*;
 use crate::message::election::{GroupHeartbeat, Heartbeat, HeartbeatAck, HeartbeatBody, LeaderCheck};
+use crate::message::gateways::{GatewayReport, PrimaryChoice};
 use crate::message::large::LargeReply;
 use crate::message::memory::{MemoryReport, PartitionSize};
 use crate::message::snapshot::Part;
@@ -340,6 +341,17 @@ fn peers() -> Vec<(PeerMessage, String)> {
         (PeerMessage::SnapshotGone { group, snapshot }, "10 05 43e8 d1*16 c1*8".to_owned()),
         (PeerMessage::Forward { token, request }, "06 3132333435363738 404d 05 00 02 03 'key' 00".to_owned()),
         (PeerMessage::Forwarded { token, reply }, "07 3132333435363738 404d 00 06".to_owned()),
+        (
+            PeerMessage::Gateway(GatewayReport {
+                is_serving: true,
+                grace_ms: 5,
+                hears_primary: false,
+                operations: 9,
+                partitions: 2,
+                choice: Some(PrimaryChoice { term: 3, node: NodeId([7; 16]) }),
+            }),
+            format!("1f 01 05 09 02 01 03 {} 00", "07".repeat(16)),
+        ),
         (PeerMessage::Misaddressed { addr: ([10, 0, 0, 1], 7400).into() }, "19 04 0a000001 1ce8".to_owned()),
         (PeerMessage::Stopping { exiting: true }, "12 01".to_owned()),
         (

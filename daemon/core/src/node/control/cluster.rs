@@ -9,6 +9,7 @@ mod conflicts;
 mod events;
 mod fence;
 mod fork;
+mod gateways;
 mod map;
 mod membership;
 mod names;
@@ -50,6 +51,7 @@ use addresses::Addresses;
 use conflicts::Conflicts;
 use events::EventLog;
 use fence::Fence;
+use gateways::Gateways;
 use membership::Membership;
 pub(in crate::node) use membership::{Liveness, node_info};
 use names::Names;
@@ -85,6 +87,7 @@ pub(in crate::node) struct Cluster {
     fence: Fence,
     names: Names,
     profiles: Profiles,
+    gateways: Gateways,
     outdated: Outdated,
     /// The latest known epoch and coordinator.
     beacon: Beacon,
@@ -125,6 +128,7 @@ impl Cluster {
             conflicts: Conflicts::default(),
             fence: Fence::new(now),
             names,
+            gateways: Gateways::new(identity.node),
             outdated: Outdated::new(),
             beacon: Beacon::default(),
             map: None,
@@ -162,6 +166,9 @@ impl Cluster {
             self.send_inquiries(cx);
         }
         self.membership.handle_timeout(cx);
+        if self.gateways.is_due(cx.now) {
+            self.gateways.review(cx, &self.membership, &self.profiles);
+        }
         if self.next_map_check <= cx.now {
             self.drop_superseded(cx);
             self.probe_predecessors(cx.now);
@@ -227,11 +234,13 @@ impl Cluster {
     ) {
         self.unintroduced.remove(&link);
         self.membership.handle_link_down(link);
+        self.gateways.handle_link_down(link);
         if cx.transport.peers().any(|(_, other)| other == node) {
             // The closed link led to an earlier boot of this peer. Its current boot is still connected.
             return;
         }
         self.profiles.handle_link_down(cx, node);
+        self.gateways.primary.forget(node);
         self.bootstrap.on_down(node);
         self.events.emit(Event::Peer { node, addr, up: false });
     }
@@ -248,6 +257,11 @@ impl Cluster {
             PeerMessage::Profile(profile) => {
                 profile.witnessed.into_iter().for_each(|mark| self.check_witness(cx, mark));
                 self.profiles.handle_profile(cx, from, *profile);
+            }
+            PeerMessage::Gateway(report) => {
+                if self.gateways.handle_report(from, report) {
+                    self.gateways.review(cx, &self.membership, &self.profiles);
+                }
             }
             PeerMessage::Inventory(inventory) => self.handle_inventory(cx, from, *inventory),
             PeerMessage::Misaddressed { addr } => self.on_misaddressed(cx.now, from, addr),
@@ -270,6 +284,16 @@ impl Cluster {
             self.stats.drop_no_cluster += 1;
             self.bootstrap.on_gossip(now, from, &gossip);
         }
+    }
+
+    pub(super) fn set_serving(&mut self, cx: &mut Context<'_>, is_serving: bool, grace_ms: u32) {
+        let own = &mut self.gateways.primary.own;
+        (own.is_serving, own.grace_ms) = (is_serving, grace_ms);
+        self.gateways.review(cx, &self.membership, &self.profiles);
+    }
+
+    pub(in crate::node) const fn sentinel_primary(&self) -> Option<NodeId> {
+        self.gateways.primary.named
     }
 
     /// Announces that this process is ending.

@@ -16,7 +16,9 @@ use haystack_wire::message::admin::{
 };
 use haystack_wire::message::directory::{NodeInfo, Standing};
 use haystack_wire::message::maintenance::Condition;
-use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG, port_counter};
+use haystack_wire::message::membership::{
+    RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
+};
 use haystack_wire::message::memory::MemoryUsage;
 use haystack_wire::message::splitting::Oversized;
 use haystack_wire::message::{PeerMessage, ServerMessage};
@@ -166,9 +168,12 @@ impl StatusCollector {
         status.counters.extend(troubled.into_iter().flat_map(counters));
         status.counters.extend(memory_counters(cx.worker, reports));
         status.counters.extend(healthy.into_iter().flat_map(counters));
+        status.counters.extend(cluster.sentinel_primary().map(|node| (primary_counter(node), 1)));
         for member in cluster.membership().members().filter(|member| reports.contains_key(&member.node)) {
             let port = |tag| Some((port_counter(tag, member.node), member.meta.address(tag)?.port().into()));
-            status.counters.extend([RESP_TAG, RESP_CLUSTER_TAG].into_iter().filter_map(port));
+            status
+                .counters
+                .extend([RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG].into_iter().filter_map(port));
         }
         self.replies.push_back(StatusReply { status, requests });
     }

@@ -207,6 +207,12 @@ impl Worker {
         self.load.led.iter().filter(|(_, measured)| measured.is_reported).filter_map(report).collect()
     }
 
+    /// The operations per second in the partitions that this node leads, and the number of those partitions.
+    pub(in crate::node) fn led_traffic(&self) -> (u64, u32) {
+        let led = self.load.led.values().filter(|measured| measured.is_reported);
+        led.fold((0, 0), |(operations, count), measured| (operations + measured.operations, count + 1))
+    }
+
     /// Whether `request` starts a watch that should wait for a split. A burst of watches reaches the partition's limit
     /// faster than the coordinator reacts. Clients retry `Overloaded`, whereas `TooManyWatchers` would end the watch.
     pub(super) fn watch_awaits_split(&mut self, now: Instant, request: &Request) -> bool {

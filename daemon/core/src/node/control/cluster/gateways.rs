@@ -1,0 +1,72 @@
+//! Exchanges reports on the Redis ports with all linked peers, from which follows the Sentinel [`Primary`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::link::LinkId;
+use haystack_wire::message::PeerMessage;
+use haystack_wire::message::gateways::{GatewayReport, LEVEL_GATEWAYS};
+use haystack_wire::message::membership::MemberState;
+
+use super::membership::Membership;
+use super::profiles::Profiles;
+use crate::group::Group;
+use crate::membership::primary::Primary;
+use crate::node::control::Context;
+
+/// The shortest time between two periodic reviews. They share the node's other timers.
+const REVIEW_PAUSE: Duration = Duration::from_millis(50);
+
+#[derive(Debug)]
+pub(super) struct Gateways {
+    pub(super) primary: Primary,
+    sent: BTreeMap<LinkId, GatewayReport>,
+    next_review: Instant,
+}
+
+impl Gateways {
+    pub(super) fn new(me: NodeId) -> Self {
+        Self { primary: Primary::new(me), sent: BTreeMap::new(), next_review: Instant::ZERO }
+    }
+
+    pub(super) fn handle_link_down(&mut self, link: LinkId) {
+        self.sent.remove(&link);
+    }
+
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.next_review <= now && !(self.primary.is_unused() && self.sent.is_empty())
+    }
+
+    /// Takes a peer's report, and returns whether it may change the named daemon.
+    pub(super) fn handle_report(&mut self, from: NodeId, report: GatewayReport) -> bool {
+        let is_urgent = report.choice > self.primary.own.choice || self.primary.named == Some(from);
+        self.primary.handle_report(from, report);
+        is_urgent
+    }
+
+    pub(super) fn review(&mut self, cx: &mut Context<'_>, membership: &Membership, profiles: &Profiles) {
+        self.next_review = cx.now + REVIEW_PAUSE;
+        let own = &mut self.primary.own;
+        (own.operations, own.partitions) = if own.is_serving { cx.worker.led_traffic() } else { (0, 0) };
+        let silence = |node| {
+            let Some(member) = membership.members().find(|member| member.node == node) else {
+                return Some(Duration::MAX);
+            };
+            let is_dead = member.state > MemberState::Suspect;
+            cx.transport.silence(cx.now, node, member.addr).or(is_dead.then_some(Duration::MAX))
+        };
+        self.primary.review(cx.now, cx.worker.group(GroupId::DIRECTORY).is_some_and(Group::leads), silence);
+        let report = self.primary.own;
+        let lacks_report = |(link, node): &(LinkId, NodeId)| {
+            self.sent.get(link).copied().unwrap_or_default() != report
+                && profiles.supported_by(*node) >= LEVEL_GATEWAYS
+        };
+        for (link, _) in cx.transport.peers().filter(lacks_report).collect::<Vec<_>>() {
+            if cx.transport.send_if_heard(cx.now, link, &PeerMessage::Gateway(report)) {
+                self.sent.insert(link, report);
+            }
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! What nodes tell each other about their Redis ports (docs/internals/failover.md#the-sentinel-primary).
+
+use super::format::{Amount, Counter, Flag, Maybe, Plain, record};
+use crate::ids::NodeId;
+
+/// Nodes that support this feature level understand a [`GatewayReport`], whatever the cluster's level is.
+pub const LEVEL_GATEWAYS: u32 = 5;
+
+/// The daemon that Sentinel clients are sent to. Of two choices, the greater one holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PrimaryChoice {
+    /// One more than the term of the choice that this one replaces.
+    pub term: u64,
+    /// The daemon's node.
+    pub node: NodeId,
+}
+
+/// The state of the sender's Redis port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct GatewayReport {
+    /// Whether the port serves clients on other hosts.
+    pub is_serving: bool,
+    /// For how long the port may have unanswered writes after the sender falls silent, or from now if it does not serve.
+    pub grace_ms: u32,
+    /// The operations per second in the partitions that the sender leads.
+    pub operations: u64,
+    /// The number of those partitions.
+    pub partitions: u32,
+    /// The greatest choice that the sender knows.
+    pub choice: Option<PrimaryChoice>,
+    /// Whether the sender hears that daemon, and knows it to serve.
+    pub hears_primary: bool,
+}
+
+record!(PrimaryChoice { term: Counter, node: Plain });
+record!(GatewayReport {
+    is_serving: Flag,
+    grace_ms: Amount,
+    operations: Counter,
+    partitions: Amount,
+    choice: Maybe(Plain),
+    hears_primary: Flag
+});
