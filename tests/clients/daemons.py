@@ -1,6 +1,7 @@
 """Real daemons on reserved loopback ports."""
 
 import errno
+import http.client
 import json
 import os
 import signal
@@ -10,7 +11,7 @@ import tempfile
 import time
 import tomllib
 import urllib.request
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 BINARIES = Path(os.environ.get("HAYSTACK_BINARIES") or Path(os.environ["HAYSTACK_TARGET"], "debug"))
@@ -69,7 +70,7 @@ def reserve_ports():
 
 def await_primaries(ports):
     """Waits until the daemons with these cluster ports announce each other and no others."""
-    until(lambda: all(f"cluster_size:{len(ports)}" in run("redis-cli", "-p", p, "cluster", "info") for p in ports))
+    until(lambda: all(f"known_nodes:{len(ports)}" in run("redis-cli", "-p", p, "cluster", "info") for p in ports))
 
 
 def write_config(path, **settings):
@@ -97,7 +98,9 @@ class Cluster:
         self.founders = self.addresses[: nodes - spares]
         key = ["--key-file", directory / settings["key_file"]] if "key_file" in settings else []
         self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
-        self.ports, self.cluster_ports, self.metrics_ports = (reserve_ports()[:nodes] for _ in range(3))
+        self.ports, self.cluster_ports, self.metrics_ports, self.sentinel_ports = (
+            reserve_ports()[:nodes] for _ in range(4)
+        )
         self.logs = [directory / f"n{node}.log" for node in range(nodes)]
 
     @classmethod
@@ -134,6 +137,7 @@ class Cluster:
             "partitions": 8,
             "resp": f"{HOST}:{self.ports[node]}",
             "resp_cluster": f"{HOST}:{self.cluster_ports[node]}",
+            "resp_sentinel": f"{HOST}:{self.sentinel_ports[node]}",
             "metrics": f"{HOST}:{self.metrics_ports[node]}",
             # Debug builds on a busy host may need more than the default.
             "resp_timeout": "4s",
@@ -155,7 +159,7 @@ class Cluster:
 
     @contextmanager
     def paused(self, *nodes):
-        """Stalls daemons, and afterwards waits until all partitions have leaders."""
+        """Stalls daemons, and afterwards waits until all partitions have leaders and all daemons serve."""
         try:
             for node in nodes:
                 self.processes[node].send_signal(signal.SIGSTOP)
@@ -165,6 +169,16 @@ class Cluster:
             for node in nodes:
                 self.processes[node].send_signal(signal.SIGCONT)
         run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
+        until(lambda: all(self.probe("/servingz", node) == 200 for node in range(len(self.ports))))
+
+    def probe(self, path, node):
+        """The status that HAProxy's default check gets."""
+        with closing(http.client.HTTPConnection(HOST, self.metrics_ports[node], PATIENCE)) as connection:
+            connection.request("OPTIONS", path)
+            return connection.getresponse().status
+
+    def leader(self, key):
+        return self.addresses.index(json.loads(run(*self.ctl, "--json", "where", key))["leader"]["address"])
 
     def lead(self, key, node):
         """Makes a daemon the leader of a key's partition."""

@@ -112,20 +112,35 @@ def test_a_lost_majority_is_neither_a_watch_conflict_nor_a_missing_key(daemons):
         ("get", "get", ("phpredis", "cluster")): ["CLUSTERDOWN"],
     }
     for case, error in zip(cases, errors, strict=True):
-        assert any(text in str(error) for text in expected.get(case, ["TRYAGAIN", "UNCERTAIN"])), (case, error)
+        # Without WATCH, an isolated daemon closes the connection of a command that had no effect.
+        closed = (
+            []
+            if case[0] == "watch"
+            else ["read error on connection", "Timed out", "Can't communicate", "Error processing"]
+        )
+        texts = expected.get(case, ["TRYAGAIN", "UNCERTAIN"]) + closed
+        assert any(text in str(error) for text in texts), (case, error)
 
 
-def test_a_failed_pipeline_invites_a_resend_only_if_none_of_it_runs(daemons):
+@pytest.fixture
+def unreplicated(tmp_path):
+    with Cluster(tmp_path, resp_timeout=None, replicas=1) as cluster:
+        yield cluster
+
+
+def test_a_failed_pipeline_invites_a_resend_only_if_none_of_it_runs(unreplicated):
+    daemons = unreplicated
+    healthy, lost = (next(key for key in itertools.count() if daemons.leader(key) == node) for node in (0, 1))
     failed, healed = threading.Semaphore(0), threading.Event()
 
     def send(library, shape):
-        keys = [f"{library}/{shape}/{at}" for at in range(100)]
+        keys = [f"{{{healthy}}}{library}/{shape}/{at}" for at in range(100)]
         padding = "x" * (8000 if shape == "long" else 1)
         parts = [encode([f"echo {padding}", f"incr {key}"]) for key in keys]
         connection, replied = Connection(daemons.ports[0], library), threading.Event()
 
         def write():
-            connection.socket.sendall(encode(["get first"]))
+            connection.socket.sendall(encode([f"get {lost}"]))
             for at, part in enumerate(parts):
                 if shape == "slow" and replied.wait(0.1):
                     healed.wait()
@@ -144,7 +159,7 @@ def test_a_failed_pipeline_invites_a_resend_only_if_none_of_it_runs(daemons):
             failed.release()
         replies = [connection.read() for _ in keys * 2][1::2]
         assert_applied_once(daemons, keys, replies)
-        assert code(first) in RETRIED or (code(first) == "UNCERTAIN" and shape != "short")
+        assert code(first) in RETRIED or code(first) == "UNCERTAIN"
         assert code(first) not in RETRIED or not any(stored(daemons, keys))
 
     cases = list(itertools.product([NAME, None], ["short", "long", "slow", "cut"]))

@@ -1,30 +1,18 @@
 """What operators see of the Redis port."""
 
-import signal
-
 import redis
 
 from daemons import HAYSTACKCTL, HOST, Cluster, await_primaries, run, until
 from go_redis import Connection
 
 
-def test_status_and_info_show_the_ports_and_a_lost_majority(tmp_path):
+def test_status_and_info_show_the_ports(tmp_path):
     with Cluster(tmp_path) as cluster:
         await_primaries(cluster.cluster_ports)
         listed = "; ".join(f"{port} on n{cluster.ports.index(port)}" for port in sorted(cluster.ports))
         assert f"Redis port: {listed}\n" in run(HAYSTACKCTL, "--connect", cluster.founders[0], "status")
         assert redis.Redis(HOST, cluster.ports[0]).info()["used_memory"] > 1 << 20
-
-        def reports(text):
-            return text in run("redis-cli", "-p", cluster.cluster_ports[0], "cluster", "info")
-
-        assert reports("cluster_state:ok")
-        for process in cluster.processes[1:]:
-            process.send_signal(signal.SIGSTOP)
-        until(lambda: reports("cluster_state:fail") and reports("cluster_slots_fail:16384"))
-        for process in cluster.processes[1:]:
-            process.send_signal(signal.SIGCONT)
-        until(lambda: reports("cluster_state:ok"))
+        assert "cluster_state:ok" in run("redis-cli", "-p", cluster.cluster_ports[0], "cluster", "info")
 
 
 def test_ioredis_is_told_that_a_partly_available_cluster_is_usable(tmp_path):

@@ -321,6 +321,12 @@ mutations! {
         RetryLosesPlace,
         /// A job keeps its turn while its read of a discovered key waits for a lock.
         TurnKeptWhileStalled,
+        /// A gateway that withdraws closes a connection without replies, although its pipeline may have written.
+        WithdrawalHidesWrite,
+        /// A gateway withdraws as soon as its requests are late.
+        WithdrawalImpatient,
+        /// A command on a lost partition fails the rest of its pipeline.
+        LossFailsPipeline,
         /// An executor commits forwarded units without their receipts.
         ReceiptOmitted,
         /// An executor returns a unit to its origin although its commit may still apply.

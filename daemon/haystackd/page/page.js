@@ -277,9 +277,17 @@ async function load() {
   return null;
 }
 
+async function drawService() {
+  const response = await fetch("refusal.txt", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const reason = response.ok && (await response.text());
+  byId("withdrawn").hidden = !reason;
+  show("withdrawn", reason && `This node refuses Redis clients, because ${reason}`);
+}
+
 async function refresh() {
   const began = performance.now();
   const isVisible = !document.hidden || cluster === null;
+  if (isVisible) drawService().catch(() => (byId("withdrawn").hidden = true));
   if (isVisible) failure = await load().catch(() => `${cluster?.served_by ?? "the node"} does not answer`);
   setTimeout(refresh, isVisible ? Math.max(REFRESH_MS / 4, began + REFRESH_MS - performance.now()) : REFRESH_MS / 4);
   drawFreshness();

@@ -10,6 +10,7 @@ pub(crate) mod memory;
 mod names;
 pub(crate) mod resolve;
 pub(crate) mod resp;
+mod sentinel;
 mod settings;
 #[cfg(test)]
 mod tests;

@@ -63,6 +63,8 @@ const LATE: Duration = Duration::from_millis(50);
 const TIMER_PRECISION: Duration = Duration::from_millis(1);
 /// How long a clean stop waits for the node, whose own limit is 2 s.
 const STOP_LIMIT: Duration = Duration::from_millis(2500);
+/// How often a stopping daemon checks whether its Redis connections have closed.
+const DRAIN_CHECK_PERIOD: Duration = Duration::from_millis(10);
 /// The iterations that may flush output at exit: 8,192 datagrams.
 const FLUSH_ITERATIONS: usize = 16;
 /// Shortest time between two warnings about send errors.
@@ -93,6 +95,8 @@ enum Phase {
     Running,
     /// Moving replicas to other nodes, with the deadline and the signal that requested the stop.
     Leaving(Instant, i32),
+    /// The Redis port answers its last commands, before the node stops.
+    Draining,
     /// Transferring leadership, with the deadline.
     Stopping(Instant),
     Over,
@@ -297,6 +301,7 @@ impl EventLoop {
     fn timeout(&self, due: Option<Instant>) -> Option<Duration> {
         let stop = match self.phase {
             Phase::Leaving(limit, _) | Phase::Stopping(limit) => Some(limit),
+            Phase::Draining => Some(self.now + DRAIN_CHECK_PERIOD),
             Phase::Running | Phase::Over => None,
         };
         let feed = self.watchdog.as_ref().map(Watchdog::next);
@@ -400,6 +405,8 @@ impl EventLoop {
     fn snapshot(&self, now: Instant) -> Snapshot {
         Snapshot {
             ready: self.ready && self.phase == Phase::Running,
+            is_stopping: matches!(self.phase, Phase::Draining | Phase::Stopping(_) | Phase::Over),
+            is_restoring: self.parts.node.mode().restore.is_some(),
             measures: self.parts.node.metrics(now),
             counters: self.counters.iter().chain(self.inflow.arrivals.iter()).collect(),
             turns: self.took,

@@ -1,4 +1,4 @@
-//! The HTTP port: `/metrics` for Prometheus, `/healthz` and `/readyz` for probes, and the status page.
+//! The HTTP port: `/metrics` for Prometheus, `/healthz`, `/readyz` and `/servingz` for probes, and the status page.
 //!
 //! A separate thread serves HTTP and requests the metrics from the event loop, which answers between iterations without
 //! blocking. `/healthz` checks only that the loop answers.
@@ -18,6 +18,7 @@ use std::time::Duration;
 use haystack_core::node::Metrics;
 use haystack_core::stats::{Counter, Durations};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::directory::Standing;
 use mio::Waker;
 use slog::{Logger, error};
 
@@ -43,6 +44,8 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 pub(crate) struct Snapshot {
     /// Whether every partition has a leader, and the daemon is not about to end.
     pub(crate) ready: bool,
+    pub(crate) is_stopping: bool,
+    pub(crate) is_restoring: bool,
     pub(crate) measures: Metrics,
     /// The event loop's counters.
     pub(crate) counters: Vec<Counter>,
@@ -52,6 +55,22 @@ pub(crate) struct Snapshot {
     pub(crate) reload_failed: bool,
     /// The metrics of the Redis port, if it is enabled.
     pub(crate) redis: Option<crate::resp::Report>,
+}
+
+impl Snapshot {
+    /// Why the daemon accepts no Redis clients, unless it does.
+    fn refusal(&self) -> Option<String> {
+        Some(match &self.redis {
+            None => "no Redis port is configured; set `resp`".to_owned(),
+            Some(redis) if redis.is_serving => return None,
+            Some(_) if self.is_stopping => "the daemon is stopping".to_owned(),
+            Some(_) if self.is_restoring => "a restore is in progress".to_owned(),
+            Some(_) if self.measures.standing != Standing::Member => {
+                format!("the daemon is starting: {}", self.measures.waits_for)
+            }
+            Some(_) => "the daemon is isolated: it cannot reach a majority of any partition".to_owned(),
+        })
+    }
 }
 
 /// The event loop's queue of snapshot requests, each with a reply channel.
@@ -107,12 +126,12 @@ impl Server {
             return Some(Answer { status: 200, kind, body: body.to_owned() });
         }
         Some(match request.path.as_str() {
-            "/metrics" | "/healthz" | "/readyz" => self.measure(request),
+            "/metrics" | "/healthz" | "/readyz" | "/servingz" | "/refusal.txt" => self.measure(request),
             "/page.json" => match self.surveyor.poll()? {
                 Ok(body) => Answer { status: 200, kind: "application/json", body },
                 Err(why) => Answer::text(503, &format!("{why}\n")),
             },
-            _ => Answer::text(404, "not found; use /, /metrics, /healthz or /readyz\n"),
+            _ => Answer::text(404, "not found; use /, /metrics, /healthz, /readyz or /servingz\n"),
         })
     }
 
@@ -131,6 +150,11 @@ impl Server {
                     waits_for => waits_for,
                 };
                 Answer::text(503, &format!("not ready: {waits_for}\n"))
+            }
+            // For the status page, to which a daemon without a Redis port is no failure.
+            "/refusal.txt" => Answer::text(200, &snapshot.redis.and(snapshot.refusal()).unwrap_or_default()),
+            "/servingz" if let Some(reason) = snapshot.refusal() => {
+                Answer::text(503, &format!("not serving: {reason}\n"))
             }
             _ => Answer::text(200, "ok\n"),
         }

@@ -3,8 +3,10 @@
 //! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
 //! node's heartbeats, and the node handles its peers first.
 
+mod listener;
 mod liveness;
 mod node_stats;
+mod peers;
 mod receipts;
 mod refusals;
 mod server;
@@ -12,29 +14,25 @@ mod stream;
 mod threads;
 mod workers;
 
-use std::collections::BTreeSet;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::{Arc, mpsc};
 use std::thread;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use haystack_core::config::Config;
 use haystack_core::node::{Event, Node};
-use haystack_resp::limits::{Bulk, CONNECTIONS_MAX};
-use haystack_resp::{Gateway, Limit, Peer, Pool, Port, Stats, Users};
-use haystack_socket::{Socket, bind_with_fallback};
+use haystack_resp::limits::{Bulk, CONNECTIONS_MAX, TIMEOUT};
+use haystack_resp::{Gateway, Limit, Pool, Stats, Users};
+use haystack_socket::Socket;
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
-use haystack_wire::message::admin::ClusterEvent;
 use haystack_wire::message::forward::Forwarded;
 use haystack_wire::message::maintenance::LEVEL_MIN;
-use haystack_wire::message::membership::{Member, MemberState, RESP_CLUSTER_TAG};
 use haystack_wire::rng::Rng;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use slog::{Logger, crit, info, warn};
-use socket2::{Domain, Type};
 
 use crate::clock::{Clock, unix_millis};
 use crate::config::Redelivery;
@@ -42,7 +40,9 @@ use crate::config::memory::own_share;
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
+use listener::Listener;
 use node_stats::Sampler;
+use peers::Observer;
 use server::Server;
 use threads::{Mailbox, Order, Reports, Threads};
 
@@ -50,13 +50,13 @@ use threads::{Mailbox, Order, Reports, Threads};
 const RESERVED_FILES: u64 = 512;
 /// File descriptors for each further thread: its sockets, script workers and lingering connections.
 const THREAD_FILES: u64 = 80;
-/// The TCP listen backlog. The kernel caps it at `net.core.somaxconn`.
-const BACKLOG: i32 = 4096;
+/// A gateway that withdraws answers its running writes within this time.
+const ANSWER_TIME: Duration = Duration::from_millis(250);
 
 /// The bound ports, before the threads run.
 pub(crate) struct Listeners {
     config: Resp,
-    sockets: Vec<(Port, TcpListener)>,
+    sockets: Vec<Listener>,
 }
 
 /// The event loop's handle on the threads.
@@ -66,9 +66,11 @@ pub(crate) struct RedisPort {
     /// Disconnected when all threads have ended.
     ended: mpsc::Receiver<()>,
     config: Resp,
-    suspects: BTreeSet<NodeId>,
-    /// The peers and live nodes that were last sent to the Redis threads.
-    peers: (Vec<Peer>, BTreeSet<NodeId>),
+    observer: Observer,
+    logged_primary: Option<NodeId>,
+    /// What the node was last told of the port: whether it serves, and whether it may have unanswered writes.
+    offer: (bool, bool),
+    drain_until: Instant,
     /// The epoch of the partition map and the feature level that were last sent to the Redis threads.
     epoch: Epoch,
     level: u32,
@@ -84,24 +86,11 @@ pub(crate) struct RedisPort {
 /// The metrics of the Redis port.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Report {
+    pub(crate) is_serving: bool,
     pub(crate) stats: Stats,
     pub(crate) refusals: [(Limit, u64); Limit::ALL.len()],
     /// When the certificate expires.
     pub(crate) expiry: Option<SystemTime>,
-}
-
-fn listen(addr: SocketAddr) -> io::Result<TcpListener> {
-    let socket = socket2::Socket::new(Domain::for_address(addr), Type::STREAM.nonblocking(), None)?;
-    socket.set_reuse_address(true)?;
-    if addr.is_ipv6() {
-        socket.set_only_v6(false)?;
-    }
-    // Accepted sockets inherit these options (tcp(7)). Keepalives end the connections of hosts that have vanished.
-    socket.set_tcp_nodelay(true)?;
-    socket.set_tcp_keepalive(&liveness::ordinary_keepalive())?;
-    socket.bind(&addr.into())?;
-    socket.listen(BACKLOG)?;
-    Ok(socket.into())
 }
 
 /// Raises the limit on open files, and returns the maximum number of Redis connections that leaves descriptors for the
@@ -127,17 +116,11 @@ fn connection_limit(threads: usize, log: &Logger) -> usize {
 
 impl Listeners {
     pub(crate) fn bind(config: Resp) -> Result<Self, Failure> {
-        let ports =
-            [(Port::Standalone, "resp", config.addr), (Port::Cluster, "resp_cluster", config.cluster)];
-        let bind = |(port, key, addr): (Port, &'static str, Option<SocketAddr>)| {
-            let addr = addr?;
-            Some(
-                bind_with_fallback(addr, listen)
-                    .map(|socket| (port, socket))
-                    .map_err(|source| Failure::Resp { key, addr, source }),
-            )
+        let bind = |(port, key, addr)| {
+            Listener::bind(port, addr).map_err(|source| Failure::Resp { key, addr, source })
         };
-        Ok(Self { sockets: ports.into_iter().filter_map(bind).collect::<Result<_, _>>()?, config })
+        let sockets = config.ports().map(bind).collect::<Result<_, _>>()?;
+        Ok(Self { sockets, config })
     }
 
     /// Starts serving. `udp` is the address that the node is bound to, and `own` is where this host reaches it.
@@ -162,6 +145,9 @@ impl Listeners {
             memory_limit: node.memory_limit,
             is_durable,
             batches: true,
+            withdraws: true,
+            sentinel_names: config.sentinel.names.clone(),
+            sentinel_auth: config.sentinel.needs_auth,
             redelivers: config.redelivery != Redelivery::Off,
             users: config.users.clone(),
             bulk: Some(Bulk::new(own_share(node.memory_limit) as usize, config.script_timeout)),
@@ -175,11 +161,9 @@ impl Listeners {
             let mut gateway = gateway.map_err(io::Error::other).map_err(failure())?;
             gateway.set_level(LEVEL_MIN);
             let socket = Socket::bind(SocketAddr::new(udp.ip(), 0)).map_err(failure())?;
-            let tls = config.tls.as_ref().map(|tls| Arc::clone(&tls.config));
             let listeners = std::mem::take(&mut sockets);
             let (server, waker) =
-                Server::new(gateway, clock, socket, listeners, tls, config.redelivery, log.clone())
-                    .map_err(failure())?;
+                Server::new(gateway, clock, socket, listeners, &config, log.clone()).map_err(failure())?;
             servers.push((server, threads.add(waker)));
         }
         let (threads, (alive, ended)) = (Arc::new(threads), mpsc::channel::<()>());
@@ -197,23 +181,25 @@ impl Listeners {
         }
         let shown = |addr: Option<SocketAddr>| addr.map(|addr| addr.to_string());
         info!(log, "serving the Redis protocol"; "addr" => shown(config.addr), "cluster_addr" => shown(config.cluster),
+            "sentinel_addr" => shown(config.sentinel.addr),
             "users" => config.users.as_ref().map(Users::count), "tls" => config.tls.is_some(), "threads" => config.threads);
         config.warnings(&node.keys, unix_millis()).for_each(|warning| warn!(log, "{}", warning));
-        let (suspects, peers, sampler) = Default::default();
         Ok(RedisPort {
             threads,
             pool,
             ended,
             config,
-            suspects,
-            peers,
+            observer: Observer::default(),
+            logged_primary: None,
+            offer: (false, false),
+            drain_until: Instant::ZERO,
             epoch: Epoch(0),
             level: LEVEL_MIN,
             node: None,
             reports: None,
             generation: 0,
             is_stopping: false,
-            sampler,
+            sampler: Sampler::default(),
             log: log.clone(),
         })
     }
@@ -223,6 +209,7 @@ impl RedisPort {
     pub(crate) fn report(&self) -> Report {
         let stats = self.pool.stats();
         Report {
+            is_serving: self.threads.is_serving() && !self.is_stopping,
             stats,
             refusals: self.pool.refusals(),
             expiry: self.config.tls.as_ref().and_then(|tls| tls.expiry),
@@ -259,7 +246,9 @@ impl RedisPort {
         if self.node.replace(node.id()) != self.node {
             node.set_executor(!self.is_stopping);
             self.threads.broadcast(&Order::Node(node.id()));
+            self.offer = (false, false);
         }
+        self.offer(now, node);
         if let Some(first) = node.poll_forwarded() {
             let units = std::iter::successors(Some(first), |_| node.poll_forwarded());
             self.threads.execute(
@@ -274,11 +263,20 @@ impl RedisPort {
         }
     }
 
-    /// Tells the Redis threads if the node has a new partition map, feature level or statistics.
+    /// Tells the Redis threads if the node has a new partition map, feature level, peers or statistics.
     pub(crate) fn update(&mut self, now: Instant, node: &Node) {
         if node.mode().level != self.level {
             self.level = node.mode().level;
             self.threads.broadcast(&Order::Level(self.level));
+        }
+        if let Some(peers) = self.observer.poll(node) {
+            if let Some(new) = peers.primary.as_ref().filter(|_| self.config.sentinel.addr.is_some())
+                && self.logged_primary.replace(new.node) != Some(new.node)
+            {
+                info!(self.log, "Sentinel primary chosen"; "primary" => node.name_of(new.node), "host" => &new.host,
+                    "port" => new.port, "master_names" => self.config.sentinel.names.join(","));
+            }
+            self.threads.broadcast(&Order::Peers(peers));
         }
         if let Some(stats) = self.sampler.sample(now, node) {
             self.pool.set_node_stats(stats);
@@ -289,42 +287,44 @@ impl RedisPort {
         }
     }
 
-    /// Updates the list of daemons to which cluster clients are directed.
-    pub(crate) fn handle_event(&mut self, node: &Node, event: &Event) {
-        match event {
-            _ if self.config.cluster.is_none() => return,
-            Event::Leader { .. } | Event::View(_) | Event::Cluster(ClusterEvent::View { .. }) => return,
-            Event::Cluster(ClusterEvent::Suspect { node }) => self.suspects.extend([*node]),
-            Event::Cluster(
-                ClusterEvent::Restore { node } | ClusterEvent::Dead { node } | ClusterEvent::Left { node },
-            ) => {
-                self.suspects.remove(node);
-            }
-            _ => {}
-        }
-        let is_up = |it: &&Member| it.state <= MemberState::Suspect && !self.suspects.contains(&it.node);
-        let peer = |member: &Member| {
-            let mut addr = member.meta.address(RESP_CLUSTER_TAG)?;
-            if addr.ip().is_unspecified() {
-                addr.set_ip(member.addr.ip());
-            }
-            // Another host's loopback address would direct a client to the wrong host.
-            let is_reachable =
-                !addr.ip().is_loopback() || member.addr.ip().is_loopback() || member.node == node.id();
-            is_reachable.then_some(Peer { node: member.node, boot: member.boot, addr })
-        };
-        let live = || node.members().filter(is_up);
-        let peers = (live().filter_map(peer).collect(), live().map(|member| member.node).collect());
-        if peers != self.peers {
-            self.peers.clone_from(&peers);
-            self.threads.broadcast(&Order::Peers(peers.0, peers.1));
+    pub(crate) fn handle_event(&mut self, event: &Event) {
+        self.observer.handle_event(event);
+        if matches!(event, Event::Ready | Event::Leader { leader: Some(_), .. }) && !self.threads.is_serving()
+        {
+            self.threads.broadcast(&Order::ExpectService);
         }
     }
 
+    /// Tells the node whether Sentinel clients may be sent to this daemon.
+    fn offer(&mut self, now: Instant, node: &mut Node) {
+        let is_open = self.threads.is_serving() && self.observer.is_reachable;
+        let may_write = is_open && !self.is_drained();
+        let offer = (is_open && !self.is_stopping, may_write);
+        if std::mem::replace(&mut self.offer, offer) != offer {
+            let grace =
+                if may_write { self.config.timeout.max(TIMEOUT) + 2 * ANSWER_TIME } else { ANSWER_TIME };
+            node.set_serving(now, offer.0, grace.as_millis() as u32);
+        }
+    }
+
+    fn is_drained(&self) -> bool {
+        self.is_stopping && self.pool.stats().connections == 0
+    }
+
+    /// Whether the node must keep running, to tell its peers when Sentinel clients can safely move to another daemon.
+    pub(crate) fn delays_stop(&mut self, now: Instant, node: &mut Node) -> bool {
+        self.offer(now, node);
+        self.offer.1 && now < self.drain_until
+    }
+
     /// Refuses new connections, and closes the others once their commands are answered.
-    pub(crate) fn stop(&mut self, node: &mut Node) {
+    pub(crate) fn stop(&mut self, now: Instant, node: &mut Node) {
+        if node.sentinel_primary() == Some(node.id()) && self.observer.has_other_sentinels() {
+            self.drain_until = now + TIMEOUT;
+        }
         self.is_stopping = true;
         node.set_executor(false);
+        self.offer(now, node);
         self.threads.broadcast(&Order::Stop);
     }
 

@@ -11,7 +11,9 @@ use haystack_core::mutation::{Mutation, Mutations};
 
 use crate::check::{Check, Violation};
 use crate::lab::operations::{self, backups, large_commits};
-use crate::lab::redis::{batching, blocking, executors, progress, pubsub, scripts, watches, zones};
+use crate::lab::redis::{
+    batching, blocking, executors, progress, pubsub, scripts, watches, withdrawal, zones,
+};
 use crate::lab::{copies, durable, forwarding, large, placement, splits};
 
 /// A schedule with a name.
@@ -123,6 +125,9 @@ impl Schedule {
         PublishBeforeCommit => over_seeds(pubsub::messages_through_failovers_and_splits),
         WatchUnguarded => with_seed_0(watches::a_key_that_comes_and_goes_during_exec),
         PartitionsNotProbed => over_seeds(progress::pipelines_into_a_dead_partition),
+        WithdrawalHidesWrite => over_seeds(withdrawal::a_gateway_that_is_cut_off),
+        WithdrawalImpatient => over_seeds(withdrawal::gateways_under_loss_and_an_election),
+        LossFailsPipeline => in_both_modes(withdrawal::a_shared_connection_into_a_dead_partition),
         ReceiptOmitted => in_both_modes(executors::an_executor_that_never_reports),
         UncertainUnitDeclined => in_both_modes(executors::an_executor_that_misses_its_verdict),
         FencedCommitReported => in_both_modes(executors::a_fenced_unit_in_a_shared_commit),

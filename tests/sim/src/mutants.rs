@@ -24,6 +24,9 @@ const TARGETED: &str = "100";
 /// Explains why no random seed can catch `mutation`, or returns `None` if a seed can.
 const fn out_of_reach(mutation: Mutation) -> Option<&'static str> {
     match mutation {
+        Mutation::WithdrawalHidesWrite | Mutation::WithdrawalImpatient | Mutation::LossFailsPipeline => {
+            Some("the workloads accept any close or error under faults")
+        }
         Mutation::BallotReused => Some("an election always picks a ballot above all known ones"),
         Mutation::WatchUnguarded => Some("no workload orders `EXEC` against a key that comes and goes"),
         Mutation::SupplyOmitsWrites | Mutation::SupplyMixesVersions | Mutation::SupplyUnvalidated => {
@@ -85,8 +88,9 @@ struct Row {
     by_schedule: Option<Report>,
 }
 
-/// Searches for every mutation, prints the results, and returns whether all were caught.
-pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool {
+/// Searches for every mutation, prints the results, and returns whether all were caught. Seeds are tried where no
+/// schedule catches the mutation, or everywhere if the search `is_exhaustive`.
+pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize, is_exhaustive: bool) -> bool {
     let seeds = seeds.unwrap_or(SEEDS);
     let todo: Mutex<VecDeque<Mutation>> = Mutex::new(Mutation::all().collect());
     let rows = Mutex::new(Vec::new());
@@ -96,7 +100,7 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool 
                 loop {
                     let next = todo.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
                     let Some(mutation) = next else { return };
-                    let row = look_for(mutation, from, seeds);
+                    let row = look_for(mutation, from, seeds, is_exhaustive);
                     rows.lock().unwrap_or_else(PoisonError::into_inner).push(row);
                 }
             });
@@ -108,13 +112,14 @@ pub(crate) fn all_are_found(from: u64, seeds: Option<u64>, jobs: usize) -> bool 
     rows.iter().all(|row| row.by_seed.is_some() || row.by_schedule.is_some())
 }
 
-fn look_for(mutation: Mutation, from: u64, seeds: u64) -> Row {
+fn look_for(mutation: Mutation, from: u64, seeds: u64, is_exhaustive: bool) -> Row {
     let name = format!("{mutation:?}");
     let schedule = Schedule::ALL.iter().find(|schedule| schedule.shows == mutation);
     let by_schedule = schedule.and_then(|schedule| run(&name, &["--scenario", schedule.name]));
     let (from, count, storms) = (from.to_string(), seeds.to_string(), (seeds / 2).to_string());
     let by_seed = match out_of_reach(mutation) {
         Some(_) => None,
+        None if by_schedule.is_some() && !is_exhaustive => None,
         None if of_views(mutation) => {
             run(&name, &["--views", "--from", &from, "--seeds", VIEWS, "--jobs", "1"])
         }

@@ -12,7 +12,7 @@ use super::{KEYS, Settings};
 use crate::error::{Problem, Problems};
 
 /// Keys that have a list of addresses.
-const LISTS: [&str; 2] = ["founders", "seeds"];
+const LISTS: [&str; 3] = ["founders", "seeds", "resp_sentinel_names"];
 
 /// The file line or flag that set each key.
 #[derive(Debug, Default)]
@@ -134,9 +134,10 @@ fn quoting_hint(line: &str) -> Option<String> {
 /// The error message for a value of the wrong type.
 fn wrong_type(key: &str, value: &DeValue<'_>, said: &str) -> String {
     if LISTS.contains(&key) && value.is_str() {
-        return format!("expected a list, found a string. Use {key} = [\"HOST:PORT\", ...]");
+        let item = if key.ends_with("names") { "NAME" } else { "HOST:PORT" };
+        return format!("expected a list, found a string. Use {key} = [\"{item}\", ...]");
     }
-    if let ("resp" | "resp_cluster" | "metrics", DeValue::Integer(port)) = (key, value) {
+    if let ("resp" | "resp_cluster" | "resp_sentinel" | "metrics", DeValue::Integer(port)) = (key, value) {
         return format!("expected an address, found a number. Use {key} = \"127.0.0.1:{port}\"");
     }
     said.to_owned()
@@ -149,6 +150,9 @@ fn meant(name: &str) -> Option<&'static str> {
         "appendonly" | "appendfsync" | "fsync" | "persistence" | "persistent" => Some("durable"),
         "redis" | "redis_port" | "resp_port" => Some("resp"),
         "cluster_enabled" => Some("resp_cluster"),
+        "sentinel" | "sentinel_port" => Some("resp_sentinel"),
+        "master_name" => Some("resp_sentinel_names"),
+        "announce_ip" | "replica_announce_ip" => Some("resp_announce"),
         "aclfile" | "requirepass" => Some("resp_users"),
         "tls_cert_file" => Some("resp_tls_cert"),
         "tls_key_file" => Some("resp_tls_key"),

@@ -16,7 +16,6 @@ use haystack_wire::message::directory::{
 };
 use haystack_wire::message::election::LEASE_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
-use haystack_wire::message::membership::{RESP_CLUSTER_TAG, RESP_TAG};
 
 use super::dns::{self, Answers, is_name};
 use super::file::Places;
@@ -191,10 +190,7 @@ pub(crate) fn resolve_on(host: &Host, settings: Settings, mut places: Places) ->
     let levels = check.parsed("log_level", settings.log_level.as_deref());
     let format = check.parsed("log_format", settings.log_format.as_deref());
     let metrics = check.tcp_address("metrics", settings.metrics.as_deref(), METRICS_PORT);
-    for (tag, addr) in resp.iter().flat_map(|resp| [(RESP_TAG, resp.addr), (RESP_CLUSTER_TAG, resp.cluster)])
-    {
-        node.tags.extend(addr.map(|addr| (tag.to_owned(), addr.to_string())));
-    }
+    resp.iter().for_each(|resp| node.tags.extend(resp.tags()));
     check.end(&node)?;
     Ok(Resolved {
         node,

@@ -8,10 +8,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use haystack_input::units::format_millis;
-use haystack_resp::{Users, limits};
+use haystack_resp::{Port, Users, limits};
 use haystack_wire::keys::KeyRing;
+use haystack_wire::message::membership::{RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
 
 use super::resolve::Check;
+use super::sentinel::Sentinel;
 use super::tls::{self, Invalid, Tls};
 use super::{INSECURE_WORDS, Redelivery, Settings, quoted};
 
@@ -32,6 +34,7 @@ const RENEWAL: Duration = Duration::from_secs(14 * 86_400);
 pub(crate) struct Resp {
     pub(crate) addr: Option<SocketAddr>,
     pub(crate) cluster: Option<SocketAddr>,
+    pub(crate) sentinel: Sentinel,
     pub(crate) timeout: Duration,
     pub(crate) script_timeout: Duration,
     pub(crate) threads: usize,
@@ -43,6 +46,22 @@ pub(crate) struct Resp {
 }
 
 impl Resp {
+    /// The enabled ports. Each has a config key, which is also its tag in gossip.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = (Port, &'static str, SocketAddr)> + use<> {
+        let ports = [
+            (Port::Standalone, RESP_TAG, self.addr),
+            (Port::Cluster, RESP_CLUSTER_TAG, self.cluster),
+            (Port::Sentinel, RESP_SENTINEL_TAG, self.sentinel.addr),
+        ];
+        ports.into_iter().filter_map(|(port, key, addr)| Some((port, key, addr?)))
+    }
+
+    /// What the daemon gossips about its ports.
+    pub(super) fn tags(&self) -> impl Iterator<Item = (String, String)> {
+        let announce = self.sentinel.announce.iter().map(|it| (RESP_ANNOUNCE_TAG.to_owned(), it.to_string()));
+        self.ports().map(|(_, tag, addr)| (tag.to_owned(), addr.to_string())).chain(announce)
+    }
+
     /// Warnings about valid but probably unintended settings. An expired certificate is only a warning, so that the
     /// node can still start.
     pub(crate) fn warnings(&self, keys: &KeyRing, unix_ms: u64) -> impl Iterator<Item = String> + use<> {
@@ -56,7 +75,7 @@ impl Resp {
         let bypass = (self.users.is_some() && keys.is_empty()).then(|| {
             "`resp_users` protects only the Redis port; set `key_file`, or native clients can access all keys".to_owned()
         });
-        expiry.into_iter().chain(bypass)
+        expiry.into_iter().chain(bypass).chain(self.sentinel.warning())
     }
 
     /// A listen address that other hosts can reach, with its config key.
@@ -69,9 +88,8 @@ impl Resp {
 impl fmt::Display for Resp {
     /// Formats the settings as config file lines.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (key, addr) in [("resp", self.addr), ("resp_cluster", self.cluster)] {
-            addr.map_or(Ok(()), |addr| writeln!(f, "{key} = \"{addr}\""))?;
-        }
+        self.ports().try_for_each(|(_, key, addr)| writeln!(f, "{key} = \"{addr}\""))?;
+        self.sentinel.fmt(f)?;
         for (key, path) in &self.files {
             writeln!(f, "{key} = {}", quoted(&path.display().to_string()))?;
         }
@@ -150,9 +168,6 @@ impl Check<'_> {
         let addr = self.tcp_address("resp", settings.resp.as_deref(), DEFAULT_PORT);
         let cluster =
             self.tcp_address("resp_cluster", settings.resp_cluster.as_deref(), DEFAULT_CLUSTER_PORT);
-        if addr.zip(cluster).is_some_and(|(addr, cluster)| overlap(addr, cluster)) {
-            self.wrong("resp_cluster", "it needs another port than `resp`");
-        }
         let millis = settings.resp_timeout.map_or(limits::TIMEOUT.as_millis() as u64, u64::from);
         self.range("resp_timeout", millis, TIMEOUT_MIN_MS, TIMEOUT_MAX_MS, format_millis);
         let script_millis =
@@ -176,6 +191,7 @@ impl Check<'_> {
         let resp = Resp {
             addr,
             cluster,
+            sentinel: self.sentinel(settings, addr),
             timeout: Duration::from_millis(millis),
             script_timeout: Duration::from_millis(script_millis),
             threads: threads as usize,
@@ -184,6 +200,11 @@ impl Check<'_> {
             tls: self.tls(cert, key),
             files: paths.iter().flatten().cloned().collect(),
         };
+        for (at, (_, key, addr)) in resp.ports().enumerate() {
+            if let Some((_, other, _)) = resp.ports().take(at).find(|(.., other)| overlap(addr, *other)) {
+                self.wrong(key, format!("it needs another port than `{other}`"));
+            }
+        }
         self.resp_exposure(&resp, settings);
         addr.or(cluster).map(|_| resp)
     }

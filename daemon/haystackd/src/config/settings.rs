@@ -115,7 +115,8 @@ settings! {
     #[structopt(long, value_name = "DURATION", parse(try_from_str = values::micros))]
     #[serde(deserialize_with = "values::de_micros")]
     busy_poll: Option<u32>,
-    /// HTTP address for the status page, /metrics (Prometheus), /healthz and /readyz [default: none]
+    /// HTTP address for the status page, /metrics (Prometheus), /healthz, /readyz (for restarts) and /servingz (for load
+    /// balancers) [default: none]
     #[structopt(long, value_name = "IP[:PORT]")]
     metrics: Option<String>,
     /// TCP address for Redis clients. Beyond loopback it needs --resp-users and TLS [default: none]
@@ -124,6 +125,24 @@ settings! {
     /// TCP address for Redis Cluster clients, which send each command to the daemon that leads its key [default: none]
     #[structopt(long, value_name = "IP[:PORT]")]
     resp_cluster: Option<String>,
+    /// TCP address for Redis Sentinel clients, which it sends to the --resp port of a working daemon [default: none]
+    #[structopt(long, value_name = "IP[:PORT]")]
+    resp_sentinel: Option<String>,
+    /// Master names that the Sentinel port lists. Only redis-py, Celery and RQ need theirs here [default: mymaster]
+    #[structopt(long, value_name = "NAME,...", use_delimiter = true, require_delimiter = true)]
+    resp_sentinel_names: Vec<String>,
+    /// Require a user of --resp-users on the Sentinel port, which shows only addresses: true or false [default: false]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    resp_sentinel_auth: Option<bool>,
+    /// Require TLS on the Sentinel port, which otherwise only offers it: true or false [default: false]
+    #[structopt(long, value_name = "BOOL", parse(try_from_str = units::boolean))]
+    #[serde(deserialize_with = "values::de_boolean")]
+    resp_sentinel_tls: Option<bool>,
+    /// Address that Sentinel clients get for this daemon, such as the name in its certificate [default: the IP address
+    /// and port of --resp]
+    #[structopt(long, value_name = "HOST[:PORT]")]
+    resp_announce: Option<String>,
     /// Users file, created by `haystackd user add`; Redis clients must then authenticate
     #[structopt(long, value_name = "FILE", parse(from_os_str))]
     resp_users: Option<PathBuf>,

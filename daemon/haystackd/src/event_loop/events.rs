@@ -13,12 +13,9 @@ use crate::stopped;
 impl EventLoop {
     /// Drains and reports the node's events.
     pub(super) fn report_events(&mut self) {
-        if let Some(redis) = &mut self.parts.redis {
-            redis.update(self.now, &self.parts.node);
-        }
         while let Some(event) = self.parts.node.poll_event() {
             if let Some(redis) = &mut self.parts.redis {
-                redis.handle_event(&self.parts.node, &event);
+                redis.handle_event(&event);
             }
             let Parts { reporter, log, .. } = &self.parts;
             match event {
@@ -73,6 +70,9 @@ impl EventLoop {
                     }
                 }
             }
+        }
+        if let Some(redis) = &mut self.parts.redis {
+            redis.update(self.now, &self.parts.node);
         }
     }
 

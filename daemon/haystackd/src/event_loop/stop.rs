@@ -9,7 +9,7 @@ use haystack_wire::Instant;
 use signal_hook::consts::SIGHUP;
 use slog::{info, warn};
 
-use super::{End, EventLoop, Phase, STOP_LIMIT};
+use super::{End, EventLoop, Parts, Phase, STOP_LIMIT};
 use crate::report::signal_name;
 
 impl EventLoop {
@@ -33,6 +33,7 @@ impl EventLoop {
                     warn!(self.parts.log, "second stop signal; no longer waiting for the drain");
                     self.begin_stop(now, signal);
                 }
+                _ if self.phase == Phase::Draining => self.stop_node(now),
                 _ if self.parts.node.handle_command(now, Command::Stop).is_ok() => {
                     warn!(self.parts.log, "second stop signal; no longer waiting for a repair");
                 }
@@ -76,7 +77,12 @@ impl EventLoop {
         let signal = signal_name(signal);
         info!(self.parts.log, "stopping"; "signal" => &signal);
         self.parts.reporter.stopping("stopping: transferring leadership", &signal);
-        self.parts.redis.iter_mut().for_each(|redis| redis.stop(&mut self.parts.node));
+        self.parts.redis.iter_mut().for_each(|redis| redis.stop(now, &mut self.parts.node));
+        self.phase = Phase::Draining;
+        self.check_stop(now);
+    }
+
+    fn stop_node(&mut self, now: Instant) {
         self.phase = Phase::Stopping(now + REPAIR_WAIT_MAX + STOP_LIMIT);
         if self.parts.node.handle_command(now, Command::Stop).is_err() {
             self.phase = Phase::Over;
@@ -96,6 +102,12 @@ impl EventLoop {
                 warn!(self.parts.log, "drain timed out; stopping anyway, and the cluster will replace the remaining replicas. Raise \
                      `leave_within` to allow more time"; "replicas" => left);
                 self.begin_stop(now, signal);
+            }
+            Phase::Draining => {
+                let Parts { redis, node, .. } = &mut self.parts;
+                if !redis.as_mut().is_some_and(|redis| redis.delays_stop(now, node)) {
+                    self.stop_node(now);
+                }
             }
             Phase::Stopping(limit) if now >= limit => {
                 warn!(self.parts.log, "graceful shutdown timed out; exiting");

@@ -71,7 +71,7 @@ struct Page(Snapshot);
 impl Collector for Page {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let mut page = Families(encoder);
-        let Snapshot { ready, measures, counters, turns, reload_failed, redis } = &self.0;
+        let Snapshot { ready, measures, counters, turns, reload_failed, redis, .. } = &self.0;
         page.gauge(
             "build_info",
             "The version of the daemon.",
@@ -142,6 +142,11 @@ impl Collector for Page {
                 let about = "When the certificate of the Redis port expires, in Unix time.";
                 page.gauge("resp_certificate_expiry_seconds", about, [(&PLAIN, expiry.as_secs_f64())])?;
             }
+            page.gauge(
+                "resp_serving",
+                "Whether /servingz returns 200.",
+                [(&PLAIN, f64::from(redis.is_serving))],
+            )?;
             redis.stats.counters().try_for_each(|counter| page.counted("resp", &counter))?;
             let refusals = redis.refusals.map(|(limit, count)| ([("limit", limit.name())], count));
             page.counter("resp_refused", "Redis requests refused without effect, by limit.", refusals)?;

@@ -45,7 +45,7 @@ impl Answer {
             503 => "Service Unavailable",
             _ => "Internal Server Error",
         };
-        let allow = if self.status == 405 { "Allow: GET, HEAD\r\n" } else { "" };
+        let allow = if self.status == 405 { "Allow: GET, HEAD, OPTIONS\r\n" } else { "" };
         let (status, kind, len) = (self.status, self.kind, self.body.len());
         let body = if head { "" } else { &self.body };
         format!(
@@ -81,8 +81,9 @@ fn parse(bytes: &[u8]) -> Option<Result<Request, Answer>> {
         Err(error) => return Some(Err(Answer::text(400, &format!("{error}\n")))),
     }
     let head = request.method == Some("HEAD");
-    if !head && request.method != Some("GET") {
-        return Some(Err(Answer::text(405, "method not allowed; use GET or HEAD\n")));
+    // OPTIONS is the default method of HAProxy's checks.
+    if !head && !matches!(request.method, Some("GET" | "OPTIONS")) {
+        return Some(Err(Answer::text(405, "method not allowed; use GET, HEAD or OPTIONS\n")));
     }
     let target = request.path.unwrap_or_default();
     let path = target.split('?').next().unwrap_or_default().to_owned();

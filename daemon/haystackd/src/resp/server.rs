@@ -5,15 +5,16 @@ use std::io::{self, ErrorKind, Write as _};
 use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_resp::{ConnectionId, Gateway, IdMap, Port};
+use haystack_resp::{ConnectionId, Gateway, IdMap, Port, Service};
 use haystack_socket::{Intake, Outflow, Socket};
 use haystack_wire::Instant;
 use haystack_wire::time::earliest;
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token, Waker};
 use rustls::ServerConfig;
-use slog::{Logger, warn};
+use slog::{Logger, info, warn};
 
+use super::listener::Listener;
 use super::liveness::Liveness;
 use super::receipts::Receipts;
 use super::refusals::Refusals;
@@ -22,6 +23,7 @@ use super::threads::{Accepted, Mailbox, Message, Order};
 use super::workers::{WORKERS_MAX, Workers};
 use crate::clock::{self, Clock, ThreadClock};
 use crate::config::Redelivery;
+use crate::config::resp::Resp;
 use crate::footprint::process_bytes;
 
 /// The first reserved poll token. Connections use their IDs as tokens, which stay far below it.
@@ -40,9 +42,6 @@ const READ_BYTES: usize = 64 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long to pause while the other threads have not taken the connections that were dealt to them.
 const DEAL_PAUSE: Duration = Duration::from_millis(1);
-/// How long a starting daemon lets connections wait for the cluster's feature level. Clients resend as soon as the port is
-/// open, and without the level they would get the limits of an earlier release.
-const LEVEL_PATIENCE: Duration = Duration::from_secs(1);
 /// How old the memory figure of `INFO` may be.
 const MEASURE_PERIOD: Duration = Duration::from_secs(1);
 /// The most time for which one step of the bulk lane counts.
@@ -58,12 +57,14 @@ pub(super) struct Server {
     has_unsent: bool,
     is_stopping: bool,
     /// Only the first thread has listeners, until the daemon stops.
-    listeners: Vec<(Port, TcpListener)>,
+    listeners: Vec<Listener>,
     /// When to accept next, if connections may be waiting.
     accept_at: Option<Instant>,
-    /// No connection is accepted before this.
-    accepts_from: Instant,
+    /// The state of the listeners, and the state that was last logged.
+    service: Service,
+    logged: Service,
     tls: Option<Arc<ServerConfig>>,
+    sentinel_needs_tls: bool,
     streams: IdMap<ConnectionId, Box<Stream>>,
     /// The streams that may have input, without duplicates. Streams in a TLS handshake are queued in `handshaking`,
     /// which has a smaller budget.
@@ -85,17 +86,14 @@ impl Server {
         gateway: Gateway,
         clock: Clock,
         mut socket: Socket,
-        listeners: Vec<(Port, std::net::TcpListener)>,
-        tls: Option<Arc<ServerConfig>>,
-        redelivery: Redelivery,
+        mut listeners: Vec<Listener>,
+        config: &Resp,
         log: Logger,
     ) -> io::Result<(Self, Waker)> {
         let poll = Poll::new()?;
         poll.registry().register(&mut socket, SOCKET, Interest::READABLE)?;
-        let mut listeners: Vec<_> =
-            listeners.into_iter().map(|(port, it)| (port, TcpListener::from_std(it))).collect();
-        for (_, listener) in &mut listeners {
-            poll.registry().register(listener, LISTENERS, Interest::READABLE)?;
+        for listener in &mut listeners {
+            poll.registry().register(&mut listener.socket, LISTENERS, Interest::READABLE)?;
         }
         let (waker, workers) = (
             Waker::new(poll.registry(), WAKER)?,
@@ -105,7 +103,8 @@ impl Server {
         let server = Self {
             gateway,
             measure_at: clock.now(),
-            accepts_from: clock.now() + LEVEL_PATIENCE,
+            service: Service::Isolated,
+            logged: Service::Pending,
             refusals: Refusals::default(),
             clock,
             poll,
@@ -116,12 +115,13 @@ impl Server {
             is_stopping: false,
             listeners,
             accept_at: None,
-            tls,
+            tls: config.tls.as_ref().map(|tls| Arc::clone(&tls.config)),
+            sentinel_needs_tls: config.sentinel.needs_tls,
             streams: IdMap::default(),
             readable: VecDeque::new(),
             handshaking: VecDeque::new(),
             lingering: Lingering::default(),
-            redelivery,
+            redelivery: config.redelivery,
             receipts: Receipts::default(),
             liveness: Liveness::default(),
             workers,
@@ -179,7 +179,33 @@ impl Server {
     }
 
     fn next_accept(&self) -> Option<Instant> {
-        self.accept_at.map(|at| at.max(self.accepts_from))
+        self.accept_at.filter(|_| self.service == Service::Serving)
+    }
+
+    /// Makes the listeners follow the gateway. After an error, the next iteration tries again.
+    #[cold]
+    fn update_service(&mut self, mailbox: &Mailbox) {
+        let (service, is_plain) = (self.gateway.service(), self.tls.is_none());
+        let result =
+            self.listeners.iter_mut().try_for_each(|it| it.set_open(service != Service::Isolated, is_plain));
+        if result.is_ok() {
+            self.service = service;
+            mailbox.set_serving(service == Service::Serving);
+        }
+        if service == Service::Pending || service == self.logged {
+            return;
+        }
+        match (result, std::mem::replace(&mut self.logged, service), service) {
+            (Err(error), ..) => warn!(self.log, "cannot open or close the Redis port"; "error" => %error),
+            (_, _, Service::Serving) => info!(self.log, "accepting Redis clients"),
+            (_, Service::Pending, _) => {
+                info!(self.log, "refusing Redis and Sentinel clients until a partition answers")
+            }
+            _ => warn!(
+                self.log,
+                "isolated: cannot reach a majority of any partition, or a restore is in progress; closing and refusing Redis and Sentinel connections"
+            ),
+        }
     }
 
     fn timeout(&self) -> Option<Duration> {
@@ -222,12 +248,13 @@ impl Server {
                 users.into_iter().for_each(|users| self.gateway.set_users(users));
                 self.tls = tls;
             }
-            Order::Peers(peers, live) => self.gateway.set_peers(peers, live),
-            Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
-            Order::Level(level) => {
-                self.gateway.set_level(level);
-                self.accepts_from = now;
+            Order::Peers(peers) => {
+                self.gateway.set_peers(peers.cluster, peers.live);
+                self.gateway.set_sentinels(peers.primary, peers.sentinels);
             }
+            Order::ExpectService => self.gateway.expect_service(now),
+            Order::Epoch(epoch) => self.gateway.set_epoch(epoch),
+            Order::Level(level) => self.gateway.set_level(level),
             Order::Node(node) => self.gateway.set_node(node),
             Order::Stop => {
                 self.is_stopping = true;
@@ -274,6 +301,10 @@ impl Server {
             self.gateway.set_resident_bytes(bytes, peak);
         }
         self.gateway.run(now, clock::unix_millis());
+        // This precedes the closes, since clients reconnect at once.
+        if self.gateway.service() != self.service && !self.listeners.is_empty() {
+            self.update_service(mailbox);
+        }
         if let Some(client) = self.gateway.poll_refused() {
             self.refusals.auth(&self.log, now, client);
         }
@@ -328,7 +359,7 @@ impl Server {
                     self.listeners.rotate_left(1);
                     return self.accept_at = Some(now + DEAL_PAUSE);
                 }
-                let (port, listener) = &self.listeners[at];
+                let Listener { port, socket: listener, .. } = &self.listeners[at];
                 match listener.accept() {
                     Ok((socket, _)) => {
                         if let Some(accepted) = mailbox.deal(Accepted { port: *port, socket, refusals: 0 }) {
@@ -367,7 +398,9 @@ impl Server {
         };
         let interest = Interest::READABLE | Interest::WRITABLE;
         let registered = self.poll.registry().register(&mut socket, Token(id.0 as usize), interest);
-        let stream = registered.and_then(|()| Stream::new(socket, self.tls.as_ref()));
+        let stream = registered.and_then(|()| {
+            Stream::new(socket, self.tls.as_ref(), port != Port::Sentinel || self.sentinel_needs_tls)
+        });
         self.streams.insert(id, Box::new(stream.inspect_err(|_| self.gateway.handle_disconnect(id))?));
         Ok(())
     }

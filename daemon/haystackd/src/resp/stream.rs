@@ -27,6 +27,8 @@ const HANDSHAKE: u8 = 22;
 pub(super) struct Stream {
     pub(super) socket: TcpStream,
     tls: Option<Box<ServerConnection>>,
+    /// Whether a client that does not begin with a TLS handshake is refused.
+    needs_tls: bool,
     has_spoken: bool,
     /// Whether the socket may have input. Events are edge-triggered, so readiness must be remembered.
     is_readable: bool,
@@ -48,13 +50,18 @@ fn would_block(error: &io::Error) -> bool {
 }
 
 impl Stream {
-    pub(super) fn new(socket: TcpStream, tls: Option<&Arc<ServerConfig>>) -> io::Result<Self> {
+    pub(super) fn new(
+        socket: TcpStream,
+        tls: Option<&Arc<ServerConfig>>,
+        needs_tls: bool,
+    ) -> io::Result<Self> {
         let tls = tls.map(|config| ServerConnection::new(Arc::clone(config)).map(Box::new));
         let mut tls = tls.transpose().map_err(io::Error::other)?;
         tls.iter_mut().for_each(|tls| tls.set_buffer_limit(Some(TLS_BUFFER_BYTES)));
         Ok(Self {
             socket,
             tls,
+            needs_tls,
             has_spoken: false,
             is_readable: false,
             is_writable: true,
@@ -103,11 +110,14 @@ impl Stream {
     fn read_tls(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(tls) = &mut self.tls else { return Ok(0) };
         if !self.has_spoken
-            && let Ok(1) = self.socket.peek(&mut buffer[..1])
+            && self.socket.peek(&mut buffer[..1]).inspect_err(|_| self.is_readable = false)? == 1
         {
             self.has_spoken = true;
             if buffer[0] != HANDSHAKE {
                 self.tls = None;
+                if !self.needs_tls {
+                    return self.read(buffer);
+                }
                 self.write(b"-ERR this port requires TLS: use `redis-cli --tls` or a rediss:// URL\r\n")?;
                 return Err(io::Error::new(ErrorKind::InvalidData, "the client does not use TLS"));
             }

@@ -1,17 +1,18 @@
 //! Messages to the Redis threads, including the connections that the first thread deals out.
 
-use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use bytes::Bytes;
-use haystack_resp::{Handover, Interrupt, Peer, Port, Users};
+use haystack_resp::{Handover, Interrupt, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
 use mio::Waker;
 use mio::net::TcpStream;
 use rustls::ServerConfig;
+
+use super::peers::Peers;
 
 /// Accepting pauses while this many connections wait for their threads, since each holds a file descriptor.
 const IN_TRANSIT_MAX: usize = 64;
@@ -20,7 +21,8 @@ const IN_TRANSIT_MAX: usize = 64;
 #[derive(Clone)]
 pub(super) enum Order {
     Reload { keys: KeyRing, users: Option<Users>, tls: Option<Arc<ServerConfig>> },
-    Peers(Vec<Peer>, BTreeSet<NodeId>),
+    Peers(Peers),
+    ExpectService,
     Epoch(Epoch),
     Level(u32),
     Node(NodeId),
@@ -52,6 +54,8 @@ pub(super) type Reports = Vec<(u64, Option<Bytes>)>;
 pub(super) struct Threads {
     queues: Vec<(mpsc::Sender<Message>, Waker)>,
     in_transit: AtomicUsize,
+    /// Whether the first thread accepts connections.
+    is_serving: AtomicBool,
     /// The number of threads that have ended.
     ended: AtomicUsize,
     /// The way back to the node, once its event loop exists.
@@ -73,6 +77,10 @@ impl Threads {
         let (sender, inbox) = mpsc::channel();
         self.queues.push((sender, waker));
         inbox
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        self.is_serving.load(Relaxed)
     }
 
     /// The number of threads that serve connections.
@@ -142,6 +150,11 @@ impl Mailbox {
             // These fail only if the event loop has ended. The origins then fence their units.
             let _ = (sender.send(reports), waker.wake());
         }
+    }
+
+    pub(super) fn set_serving(&self, is_serving: bool) {
+        self.threads.is_serving.store(is_serving, Relaxed);
+        self.report(Reports::new());
     }
 
     pub(super) fn is_congested(&self) -> bool {

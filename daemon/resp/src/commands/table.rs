@@ -189,7 +189,8 @@ const UNSUPPORTED: &[(&str, &str)] = &[
 ];
 
 /// Redis's administrative commands, by what replaces them.
-const REPLACED: [(&str, &str); 6] = [
+const REPLACED: [(&str, &str); 7] = [
+    ("this is the Redis port; use the one that `resp_sentinel` sets, normally 26379", "sentinel"),
     (
         "a database is part of its keys' stored names; use MOVE, or point the clients to the other database",
         "swapdb",

@@ -7,6 +7,10 @@ use haystack_wire::Instant;
 /// A client that closes its connection after waiting this long has timed out. One that closes it sooner may only have
 /// finished sending, as `nc` does, and expects its commands to run.
 const CLIENT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
+/// Libraries send a long pipeline in pieces of at least this size, which may end with a command. The next piece follows
+/// within this time.
+const PIECE_BYTES_MIN: usize = 4096;
+const PIECE_GAP_MAX: Duration = Duration::from_millis(500);
 
 /// The arrival of a pipeline, which begins with the first input after all earlier commands were answered.
 #[derive(Debug, Default)]
@@ -18,6 +22,14 @@ pub(super) struct Arrival {
     /// Whether any command of the pipeline has been answered.
     pub(super) has_replies: bool,
     pub(super) has_timed_out: bool,
+    /// Whether the pipeline's latest work may have written, and whether any work before that may have.
+    pub(super) is_writing: bool,
+    has_written: bool,
+    /// How many commands have used up their time, and have not failed the rest of the pipeline.
+    pub(super) stalls: u8,
+    /// When a command last ended.
+    pub(super) active_at: Instant,
+    bytes: usize,
     /// Whether the gateway has paused reading. Later input may have waited in the kernel for any length of time.
     was_paused: bool,
     /// The events since the last [`Self::stamp`].
@@ -26,7 +38,26 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
-    pub(super) const fn handle_input(&mut self, pauses: bool) {
+    /// Starts over, because input has arrived after all commands were answered.
+    pub(super) fn restart(&mut self, now: Instant) {
+        *self = Self { has_written: self.may_continue_writes(now), active_at: now, ..Self::default() };
+    }
+
+    pub(super) const fn begin_work(&mut self, writes: bool) {
+        (self.has_written, self.is_writing) = (self.may_have_written(), writes);
+    }
+
+    pub(super) const fn may_have_written(&self) -> bool {
+        self.has_written || self.is_writing
+    }
+
+    /// Whether further input could belong to a pipeline that has written.
+    pub(super) fn may_continue_writes(&self, now: Instant) -> bool {
+        self.bytes >= PIECE_BYTES_MIN && self.may_have_written() && now < self.active_at + PIECE_GAP_MAX
+    }
+
+    pub(super) const fn handle_input(&mut self, bytes: usize, pauses: bool) {
+        self.bytes = self.bytes.saturating_add(bytes);
         self.has_input |= !self.was_paused;
         self.was_paused |= pauses;
     }

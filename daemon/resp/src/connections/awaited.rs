@@ -65,6 +65,15 @@ pub(super) enum Awaited {
 }
 
 impl Work {
+    pub(super) fn may_write(&self) -> bool {
+        match self {
+            // The commands of a large request are not parsed yet.
+            Self::Unit(unit, _) => unit.cargo.is_some() || unit.writes(),
+            Self::Walk(walk) => walk.writes(),
+            Self::Reply(_) | Self::Resolve(_) | Self::Map(_) => false,
+        }
+    }
+
     pub(super) fn into_form(self) -> Form {
         if let Self::Unit(_, form) = self { form } else { Form::Single }
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use haystack_wire::Instant;
+use haystack_wire::message::rows::Type;
 use haystack_wire::rng::Rng;
 
 use super::users::User;
@@ -54,6 +55,13 @@ pub(super) struct Blocked {
     pub(super) doubt: Option<Doubt>,
     /// The ID of the connection's earlier uncertain write that is being resolved.
     pub(super) fence: Option<u64>,
+}
+
+impl Blocked {
+    /// Whether the client may repeat the command even if an attempt applies. A claimed element returns to its queue.
+    pub(super) fn is_repeatable(&self) -> bool {
+        self.first_claim.is_some() || self.command.kind == Type::Stream
+    }
 }
 
 /// What a gateway keeps for all its blocking commands.

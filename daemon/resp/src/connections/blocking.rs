@@ -50,6 +50,19 @@ fn take_popped(shared: &mut Shared, blocked: &Blocked, (at, elements): (usize, V
     Popped::Claimed(key, first..first + elements.len() as u64)
 }
 
+/// Puts back whatever an attempt of unknown outcome has claimed.
+fn requeue_claims(shared: &mut Shared, blocked: &Blocked, findings: &Findings) {
+    let Some(first) = blocked.first_claim else { return };
+    // A forwarded attempt leaves no findings here, and may have claimed one element of any key.
+    for (at, queue) in blocked.command.keys().iter().enumerate() {
+        let popped = findings.popped.as_ref().filter(|popped| popped.0 == at);
+        let count = popped.map_or(1, |(_, elements)| elements.len() as u64);
+        let key = claim_key(shared.blocked.claimant, queue);
+        shared.blocked.returns.hold(shared.now, &key);
+        shared.blocked.returns.put_back(shared.now, Popped::Claimed(key, first..first + count));
+    }
+}
+
 fn check_rights(user: &User, Blocking { request, .. }: &Blocking) -> Result<(), Reply> {
     let definition = request.definition;
     user.check_right(
@@ -216,15 +229,8 @@ impl Connection {
             }
             None => self.sleep(shared, blocked, &findings),
             // The cluster has forgotten the outcome, but the claims exist exactly if the pop was applied.
-            Some(Failure::Uncertain(_)) if let Some(first) = blocked.first_claim => {
-                // A forwarded attempt leaves no findings here, and may have claimed one element of any key.
-                for (at, queue) in blocked.command.keys().iter().enumerate() {
-                    let popped = findings.popped.as_ref().filter(|popped| popped.0 == at);
-                    let count = popped.map_or(1, |(_, elements)| elements.len() as u64);
-                    let key = claim_key(shared.blocked.claimant, queue);
-                    shared.blocked.returns.hold(shared.now, &key);
-                    shared.blocked.returns.put_back(shared.now, Popped::Claimed(key, first..first + count));
-                }
+            Some(Failure::Uncertain(_)) if blocked.first_claim.is_some() => {
+                requeue_claims(shared, &blocked, &findings);
                 self.pause(shared, blocked, &Failure::timeout("its partition did not answer in time"));
             }
             Some(failure @ (Failure::Uncertain(_) | Failure::Refused(_))) => {
@@ -254,6 +260,7 @@ impl Connection {
                 self.close(None);
             }
             popped => {
+                self.arrival.begin_work(true);
                 reply.into_iter().for_each(|reply| self.reply_of_any_size(shared, reply));
                 let unsent =
                     if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output.len() };
@@ -362,6 +369,16 @@ impl Connection {
                 .err()
                 .or(blocked.interruption.take());
         }
+        let is_withdrawn = shared.contact.withdrawn_at.is_some();
+        if is_withdrawn && blocked.doubt.is_some() && self.is_serving() {
+            // The command outlives its connection, so that it can put a popped element back.
+            shared.stats.uncertain += 1;
+            self.reply(&Failure::Uncertain(None).reply());
+            while self.input.next(shared, false).is_some_and(|request| request.parsed.is_ok()) {
+                self.reply(&Failure::Skipped.reply());
+            }
+            self.detach();
+        }
         let has_left = self.has_left(&blocked);
         let is_interrupted = has_left || blocked.interruption.is_some();
         if is_interrupted && !std::mem::replace(&mut blocked.progress.write().is_cancelled, true) {
@@ -369,7 +386,7 @@ impl Connection {
         }
         let is_undecided =
             blocked.phase == Phase::Running || blocked.doubt.is_some() && !shared.has_stopped();
-        if is_undecided || !is_interrupted && shared.stop_at.is_none() {
+        if is_undecided || !is_interrupted && shared.stop_at.is_none() && !is_withdrawn {
             return self.awaited = Some(Awaited::Blocked(blocked));
         }
         let (doubt, interruption) = (blocked.doubt.take(), blocked.interruption.take());
@@ -379,9 +396,10 @@ impl Connection {
             // As in Redis, there is no reply. Workers on ioredis stop by closing their sending side, and would report an error.
             _ if has_left => self.close(None),
             Some(reply) => self.reply(&reply),
-            // Workers reconnect after a close, whereas an error may end them. A pipeline must not be sent again, though.
-            _ if self.is_lone_command() => self.close(None),
-            _ => self.fail(shared, &Form::Single, &Failure::timeout("the daemon is stopping")),
+            None if is_withdrawn => self.fail(shared, &Form::Single, &Failure::isolated()),
+            // No command has failed: the worker only has to wait elsewhere.
+            None if self.is_lone_command() => self.close(None),
+            None => self.fail(shared, &Form::Single, &Failure::timeout("the daemon is stopping")),
         }
     }
 

@@ -45,6 +45,8 @@ enum Life {
     Ended,
     /// No further command starts. The error, if any, is sent after the reply to the running command.
     Closing(Option<Reply>),
+    /// The connection closes once its output is sent. The running command ends unanswered.
+    Detached,
     /// No further output is sent to the client.
     Dropped,
     Disconnected,
@@ -143,7 +145,7 @@ impl Connection {
         self.output.len() >= OUTPUT_PAUSE_BYTES.min(self.buffer_limit())
     }
 
-    pub(super) fn handle_input(&mut self, bytes: &[u8]) {
+    pub(super) fn handle_input(&mut self, now: Instant, bytes: &[u8]) {
         match (&self.life, bytes) {
             (Life::Open, []) => {
                 self.life = Life::Ended;
@@ -151,11 +153,11 @@ impl Connection {
             }
             (Life::Open, _) => {
                 if self.awaited.is_none() && self.run.is_empty() && self.input.is_empty() {
-                    self.arrival = Arrival::default();
+                    self.arrival.restart(now);
                 }
                 self.input.parser.push(bytes);
                 self.deliveries.confirm();
-                self.arrival.handle_input(self.input.parser.buffered() >= READ_AHEAD_BYTES);
+                self.arrival.handle_input(bytes.len(), self.input.parser.buffered() >= READ_AHEAD_BYTES);
             }
             _ => return,
         }
@@ -205,7 +207,7 @@ impl Connection {
             self.session.muted_replies -= 1;
             return false;
         }
-        !self.is_abandoned()
+        !self.is_abandoned() && !matches!(self.life, Life::Detached)
     }
 
     /// Starts no further command, and closes the connection once the running command is answered.
@@ -216,6 +218,14 @@ impl Connection {
         (self.input.parser, self.intake, self.input.held) = (Parser::default(), None, None);
         self.run.clear();
         self.session.end_transaction();
+    }
+
+    /// Closes the connection without waiting for the running command.
+    pub(super) fn detach(&mut self) {
+        self.close(None);
+        if !self.is_abandoned() {
+            self.life = Life::Detached;
+        }
     }
 
     fn drop_output(&mut self, life: Life) {
@@ -264,6 +274,7 @@ impl Connection {
         match self.life {
             Life::Open | Life::Ended | Life::Closing(Some(_)) => false,
             Life::Closing(None) => self.awaited.is_none() && self.output.is_empty(),
+            Life::Detached => self.output.is_empty(),
             Life::Dropped | Life::Disconnected => true,
         }
     }
@@ -304,7 +315,8 @@ impl Connection {
         let has_work = !self.input.is_starved
             || self.input.held.is_some()
             || !self.run.is_empty()
-            || shared.stop_at.is_some();
+            || shared.stop_at.is_some()
+            || shared.contact.withdrawn_at.is_some();
         let is_large = self.intake.is_some() || self.input.parser.needs_memory();
         has_work
             || !self.output.is_empty()
@@ -355,6 +367,20 @@ impl Connection {
             if self.run.is_empty() {
                 self.running.finish(&self.command_stats, shared.now);
             }
+            if let Some(since) = shared.contact.withdrawn_at
+                && self.may_withdraw(shared, since)
+            {
+                self.close(None);
+            }
+            if self.input.held.is_some()
+                && self.session.port == Port::Sentinel
+                && shared.sentinel.is_choosing()
+            {
+                if !self.has_closed() && shared.stop_at.is_none() {
+                    return false;
+                }
+                self.close(None);
+            }
             if let Life::Closing(error) = &mut self.life {
                 error.take().inspect(|error| self.reply(error));
             }
@@ -382,6 +408,18 @@ impl Connection {
 
     fn handle_request(&mut self, shared: &mut Shared, Request { parsed, position, is_resumed }: Request) {
         match parsed {
+            Ok(Parsed::Request(words)) if self.session.port == Port::Sentinel => {
+                match self.session.sentinel(shared, &words) {
+                    Some(reply) => self.reply(&reply),
+                    None => {
+                        return self.input.held =
+                            Some(Request { parsed: Ok(Parsed::Request(words)), position, is_resumed: true });
+                    }
+                }
+                if words[0].eq_ignore_ascii_case(b"quit") {
+                    self.close(None);
+                }
+            }
             Ok(Parsed::Request(words)) => {
                 if !is_resumed {
                     if self.intake.is_some() {

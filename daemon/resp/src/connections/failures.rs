@@ -12,10 +12,59 @@ use crate::protocol::reply::{Protocol, Reply};
 
 /// A pipeline counts as complete once the client has been silent for the timeout divided by this.
 const SILENCE_SHARE: u32 = 2;
+/// Each command that uses up its time delays the rest of its pipeline, so only this many may.
+const STALLS_MAX: u8 = 4;
 
 impl Connection {
-    /// Answers the running commands with an error. If the store did not answer, those queued behind them are skipped.
+    /// Answers the running commands with an error, or closes the connection if the client had better try another daemon.
     pub(super) fn fail(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
+        self.arrival.active_at = shared.now;
+        match failure {
+            Failure::Uncertain(_) => self.arrival.begin_work(true),
+            Failure::Refused(_) | Failure::Skipped => {}
+            _ if self.has_closed() => {}
+            // Libraries reconnect after a close, whereas an error ends some workers.
+            _ if shared.is_leaving() && self.may_close_unanswered(shared) => {
+                shared.stats.unavailable += 1;
+                return self.close(None);
+            }
+            _ if shared.contact.withdrawn_at.is_some() => {
+                return self.answer_failure(shared, form, &Failure::isolated());
+            }
+            _ => {}
+        }
+        self.answer_failure(shared, form, failure);
+    }
+
+    /// Whether the commands behind a failed one may still run, because only some partitions are down.
+    fn may_go_on(&mut self, shared: &Shared) -> bool {
+        let timeout = shared.config.timeout;
+        self.arrival.stalls += u8::from(self.started < shared.now);
+        let may_go_on = shared.contact.is_partial(shared.now, &shared.backend)
+            && !shared.is_leaving()
+            && self.arrival.stalls <= STALLS_MAX
+            && !self.session.library.may_be_out_of_time(timeout, self.arrival.sent_at, shared.now)
+            && !shared.backend.mutation.is("LossFailsPipeline");
+        if !may_go_on {
+            self.arrival.stalls = 0;
+        }
+        may_go_on
+    }
+
+    /// Whether to report an outage as `LOADING`. The library may then resend its pipeline, so that must be one command or
+    /// transaction.
+    fn reports_loading(&self, shared: &Shared) -> bool {
+        let health = &shared.backend.health;
+        self.session.library.recovers_from_loading
+            && self.session.port == Port::Standalone
+            && (health.is_out_of_touch || health.has_recent_failure(shared.now))
+            && (self.is_lone_command() || self.session.exec.is_some() && self.input.is_empty())
+            && !self.arrival.may_have_written()
+            && !self.has_closed()
+    }
+
+    fn answer_failure(&mut self, shared: &mut Shared, form: &Form, failure: &Failure) {
+        let goes_on = !matches!(failure, Failure::Refused(_) | Failure::Skipped) && self.may_go_on(shared);
         let count = if let Form::Run(count) = form { *count } else { 1 };
         // A commit may have ended before any step that can miss data, so its ticket says nothing from there on.
         let covered = (0..count).take_while(|at| !self.run.get(*at).is_some_and(Step::may_miss)).count();
@@ -30,9 +79,22 @@ impl Connection {
                     // A shared ticket cannot tell a conditional command whether its own condition held.
                     let has_ticket =
                         count == 1 || at < covered && self.run.get(at).is_some_and(Step::is_unconditional);
-                    if has_ticket { failure.reply() } else { Failure::Uncertain(None).reply() }
+                    match failure {
+                        Failure::Uncertain(Some(doubt)) if has_ticket && shared.contact.is_silent() => {
+                            // The client is about to move to another daemon.
+                            doubt
+                                .reply(&format!("{}, once it serves again,", self.session.client.addresses.0))
+                        }
+                        _ if has_ticket => failure.reply(),
+                        _ => Failure::Uncertain(None).reply(),
+                    }
                 }
-                _ if self.is_resend_unsafe(shared) => {
+                _ if self.reports_loading(shared) => {
+                    shared.stats.unavailable += 1;
+                    // The close keeps a late part of the pipeline from running twice.
+                    return self.close(Some(failure.reply_as("LOADING TRYAGAIN")));
+                }
+                _ if self.is_resend_unsafe(shared, goes_on) => {
                     shared.stats.uncertain += 1;
                     failure.reply_as(
                         "UNCERTAIN do not resend the whole pipeline, but check each command's reply;",
@@ -67,8 +129,10 @@ impl Connection {
             Failure::Uncertain(doubt) => self.doubts.add(doubt.clone()),
             _ => {}
         }
-        self.input.refuse_pipeline();
-        self.fail(shared, &Form::Run(self.run.len()), &Failure::Skipped);
+        if !goes_on {
+            self.input.refuse_pipeline();
+            self.answer_failure(shared, &Form::Run(self.run.len()), &Failure::Skipped);
+        }
     }
 
     #[cold]
@@ -83,12 +147,15 @@ impl Connection {
 
     /// go-redis resends a whole pipeline whose first reply is `TRYAGAIN`. That is safe only if all of the pipeline has
     /// arrived and is refused, because the gateway cannot tell a late part of it from new commands.
-    fn is_resend_unsafe(&self, shared: &Shared) -> bool {
+    fn is_resend_unsafe(&self, shared: &Shared, goes_on: bool) -> bool {
         let library = self.session.library;
         let may_be_pipeline = library.retries_pipelines && !(library.is_unnamed && self.is_lone_command());
         let is_first = !self.arrival.has_replies && self.session.exec.is_none();
         let is_complete = self.arrival.is_silent_for(shared.config.timeout / SILENCE_SHARE, shared.now);
-        may_be_pipeline && is_first && !is_complete && !shared.has_stopped()
+        may_be_pipeline
+            && is_first
+            && (!is_complete || goes_on && !self.is_lone_command())
+            && !shared.has_stopped()
     }
 
     fn may_be_phpredis(&self) -> bool {

@@ -1,5 +1,6 @@
 //! The gateway's interface to its I/O driver.
 
+mod failover;
 mod fan_out;
 mod lanes;
 mod wakeups;
@@ -31,6 +32,7 @@ use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::commands::script::{Batch, BatchId, Demand, Outcomes, Supply};
 use crate::execution::backend::{Backend, ConnectionId, Owner, Reader};
+use crate::execution::contact::Contact;
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
 use crate::execution::returns::Returns;
@@ -105,6 +107,8 @@ impl Gateway {
         let mut shared = Shared {
             requests: RequestLimits::ONE_ENTRY,
             holders: Default::default(),
+            contact: Contact::new(now, config.withdraws && lane.is_none()),
+            sentinel: Default::default(),
             pubsub: PubSub::new(now, config.timeout, index == 0),
             blocked: BlockedClients::new(config.redelivers, index, &mut rng),
             config,
@@ -260,11 +264,13 @@ impl Gateway {
             self.map_request_at = now + MAP_REQUEST_PAUSE;
             self.client().refresh_map(now);
         }
-        let Shared { backend, peers, live, pool, generation, .. } = &mut self.shared;
+        let Shared { backend, peers, live, pool, generation, contact, .. } = &mut self.shared;
         if let Some(map) = backend.client.map()
             && self.primaries_epoch.replace(map.epoch) != Some(map.epoch)
         {
-            let updated = pool.primaries.write().update(Topology { map, peers, live }, self.peers_version);
+            let topology = Topology { map, peers, live };
+            contact.suspects = topology.without_majority().map(|partition| partition.group).collect();
+            let updated = pool.primaries.write().update(topology, self.peers_version);
             *generation = updated.unwrap_or(*generation);
         }
     }
@@ -353,7 +359,9 @@ impl Gateway {
         };
         let connection = Box::new(Connection::new(id, port, (local, remote), &self.shared));
         connection.session.publish_profile();
-        self.shared.pool.clients.write().insert(id, Arc::clone(&connection.session.client));
+        if port != Port::Sentinel {
+            self.shared.pool.clients.write().insert(id, Arc::clone(&connection.session.client));
+        }
         self.connections.insert(id, connection);
         self.shared.stats.accepted += 1;
         self.shared.stats.connections = self.connections.len() as u64;
@@ -368,7 +376,7 @@ impl Gateway {
     /// Handles received bytes. An empty slice means that the client has half-closed the connection.
     pub fn handle_input(&mut self, id: ConnectionId, bytes: &[u8]) {
         self.shared.stats.input_bytes += bytes.len() as u64;
-        self.update(id, |connection, _| connection.handle_input(bytes));
+        self.update(id, |connection, shared| connection.handle_input(shared.now, bytes));
         self.enforce_memory_limit();
     }
 
@@ -442,6 +450,7 @@ impl Gateway {
             self.next_wakeup(now),
             self.delayed.front().map(|(at, _)| *at),
             self.next_map_request(),
+            self.shared.contact.poll_timeout(),
             self.shared.holders.poll_timeout(),
             self.exceeds_share().then(|| now + SHARE_CHECK_PERIOD),
         ])
@@ -461,6 +470,9 @@ impl Gateway {
         shared.backend.start_large_edits(now);
         shared.executor.handle_timeout(now, &mut shared.backend);
         self.deliver(now);
+        if self.shared.contact.poll_timeout().is_some_and(|at| at <= now) {
+            self.check_contact(now);
+        }
         self.run_wakeups(now);
         if self.shared.holders.poll_timeout().is_some_and(|at| at <= now) {
             self.check_holders(now);
@@ -530,6 +542,7 @@ impl Gateway {
                     Some((Owner::Inquiry(group), outcome)) => {
                         executor.activity.handle_answer(now, group, &outcome)
                     }
+                    Some((Owner::Probe(group), _)) => self.handle_probe(now, group),
                     Some((Owner::Wait(id), outcome)) => executor.waiters.handle_answer(now, id, &outcome),
                     Some((Owner::Sweep(slots), outcome)) => {
                         if let Some(orphans) = &mut blocked.orphans {
@@ -643,7 +656,8 @@ mod tests {
         pool.primaries.write().generation = 1;
         let id = gateway.handle_connect(Port::Cluster, address, address).unwrap();
         let (command, words) = (Command::named(b"cluster").unwrap(), ["CLUSTER".into(), "SLOTS".into()]);
-        gateway.update(id, |connection, shared| connection.check_topology(shared, command, &words).unwrap());
+        gateway
+            .update(id, |it, shared| it.knowledge.check(shared, &it.session, true, command, &words).unwrap());
         assert_eq!(gateway.connections[&id].knowledge.generation, 0);
         assert_eq!(pool.primaries.read().first_fetch(address.ip()), 0);
     }

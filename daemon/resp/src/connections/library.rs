@@ -41,6 +41,12 @@ pub(super) struct Library {
     pub(super) awaits_replies: bool,
     /// It resends a whole pipeline whose first reply is `TRYAGAIN`.
     pub(super) retries_pipelines: bool,
+    /// It sends independent commands on one connection, so one that waits delays the others.
+    pub(super) multiplexes: bool,
+    /// After a lost connection, it resends the unanswered commands, and not their whole pipeline.
+    pub(super) resends_only_unanswered: bool,
+    /// It takes `LOADING` for a lost connection, which its workers survive. They exit on `TRYAGAIN`.
+    pub(super) recovers_from_loading: bool,
     pub(super) refresh: Refresh,
     /// It does not connect to a cluster that reports `fail`, not even to the healthy partitions.
     pub(super) needs_cluster_ok: bool,
@@ -51,6 +57,9 @@ const OTHER: Library = Library {
     timeout: Timeout::Long,
     awaits_replies: false,
     retries_pipelines: false,
+    multiplexes: false,
+    resends_only_unanswered: false,
+    recovers_from_loading: false,
     refresh: Refresh::AfterRedirect,
     needs_cluster_ok: false,
 };
@@ -71,9 +80,13 @@ static LIBRARIES: &[(&[&str], Library)] = &[
             ..BLOCKING
         },
     ),
-    (&["ioredis"], Library { needs_cluster_ok: true, ..OTHER }),
+    (&["node-redis", "Lettuce", "SE.Redis"], Library { multiplexes: true, ..OTHER }),
+    (
+        &["ioredis"],
+        Library { multiplexes: true, resends_only_unanswered: true, needs_cluster_ok: true, ..OTHER },
+    ),
     (&["jedis"], Library { timeout: Timeout::PerCommand(Duration::from_millis(1700)), ..BLOCKING }),
-    (&["redis-py"], Library { refresh: Refresh::AfterClusterDown, ..BLOCKING }),
+    (&["redis-py"], Library { recovers_from_loading: true, refresh: Refresh::AfterClusterDown, ..BLOCKING }),
     (
         &["redis-rb", "redis-client"],
         Library { timeout: Timeout::PerCommand(Duration::from_millis(850)), ..BLOCKING },
@@ -104,7 +117,14 @@ impl Library {
 
     /// Whether the rest of a pipeline must be refused, because the client is about to time out and resend all of it.
     pub(super) fn is_out_of_time(&self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
-        self.timeout == Timeout::PerPipeline && timeout <= TIMEOUT && sent_at + TIMEOUT < now + START_TIME_MIN
+        self.timeout == Timeout::PerPipeline && self.may_be_out_of_time(timeout, sent_at, now)
+    }
+
+    /// Like [`Self::is_out_of_time`], but also if the library's timeout is unknown.
+    pub(super) fn may_be_out_of_time(&self, timeout: Duration, sent_at: Instant, now: Instant) -> bool {
+        matches!(self.timeout, Timeout::PerPipeline | Timeout::Unknown)
+            && timeout <= TIMEOUT
+            && sent_at + TIMEOUT < now + START_TIME_MIN
     }
 }
 

@@ -111,6 +111,7 @@ impl Session {
         match self.port {
             Port::Standalone => "standalone",
             Port::Cluster => "cluster",
+            Port::Sentinel => "sentinel",
         }
     }
 
@@ -121,7 +122,16 @@ impl Session {
         }
     }
 
+    /// Whether this is a connection to a Sentinel port that needs no user.
+    pub(super) fn is_public(&self, shared: &Shared) -> bool {
+        self.port == Port::Sentinel && !shared.config.sentinel_auth
+    }
+
     fn authenticate(&mut self, shared: &mut Shared, name: &[u8], token: &[u8]) -> Result<Reply, Reply> {
+        // Applications keep sending the password of their former Sentinels.
+        if self.is_public(shared) {
+            return Ok(OK);
+        }
         let user = match &shared.config.users {
             Some(users) => users.authenticate(name, token),
             None => (name == b"default").then(|| Arc::clone(&shared.anyone)),
@@ -140,7 +150,7 @@ impl Session {
 
     pub(super) fn auth(&mut self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         match &words[1..] {
-            [_] if shared.config.users.is_none() => Err(Reply::error(
+            [_] if shared.config.users.is_none() && !self.is_public(shared) => Err(Reply::error(
                 "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
                  configuration is correct?",
             )),
@@ -174,7 +184,7 @@ impl Session {
             }
         }
         credentials.map(|(user, token)| self.authenticate(shared, user, token)).transpose()?;
-        if self.user.is_none() {
+        if self.user.is_none() && !self.is_public(shared) {
             return Err(Reply::error(
                 "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> \
                  <pass> option can be used to authenticate the client and select the RESP protocol version at the same time",

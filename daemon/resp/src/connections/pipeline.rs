@@ -127,7 +127,10 @@ impl Run {
     /// Whether the first `count` commands should form one unit, whatever their partitions.
     fn is_worth_merging(&self, map: &PartitionMap, count: usize, budget: Budget<'_>) -> bool {
         let are_reads = || self.steps.range(..count).all(|step| step.as_read().is_some());
-        if map.partitions.len() == 1 || budget.shares_reads && count > READ_SWITCHES_MIN && are_reads() {
+        let has_lost = budget.health.has_lost();
+        if map.partitions.len() == 1
+            || !has_lost && budget.shares_reads && count > READ_SWITCHES_MIN && are_reads()
+        {
             return true;
         }
         let (mut span, mut partitions, mut writes) = (Span::default(), BTreeSet::new(), false);
@@ -139,7 +142,10 @@ impl Run {
             });
         }
         // The commands before the first one on a lost partition must not wait for it.
-        if writes && partitions.len() > 1 && partitions.iter().any(|group| budget.health.is_down(*group)) {
+        if (writes || has_lost)
+            && partitions.len() > 1
+            && partitions.iter().any(|group| budget.health.is_down(*group))
+        {
             return false;
         }
         // A merged unit costs two requests per partition, and separate ones cost a request per switch.

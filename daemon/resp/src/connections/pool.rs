@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::clients::Client;
 use super::command_stats::CommandStats;
 use super::discovery::Primaries;
+use super::sentinel::Names;
 use super::stats::Stats;
 use crate::cache::Cache;
 use crate::commands::script::Hash;
@@ -30,6 +31,7 @@ pub struct Pool {
     pub(super) doubts: Locked<Doubts>,
     pub(super) audience: SharedAudience,
     pub(super) primaries: Locked<Primaries>,
+    pub(super) sentinel_names: Locked<Names>,
     pub(super) clients: Locked<BTreeMap<ConnectionId, Arc<Client>>>,
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
@@ -93,6 +95,7 @@ impl Pool {
         Self {
             gateways,
             budget: Budget::default(),
+            sentinel_names: Locked::default(),
             audience: SharedAudience::default(),
             scripts,
             cursors,

@@ -8,6 +8,7 @@ use haystack_wire::database::Database;
 
 use super::clients::Client;
 use super::library::Library;
+use super::sentinel::Listener;
 use super::shared::{Port, Shared};
 use super::subscriber::Subscriber;
 use super::users::User;
@@ -33,6 +34,8 @@ pub(super) struct Session {
     pub(super) library_info: [String; 2],
     pub(super) library: &'static Library,
     pub(super) subscriber: Subscriber,
+    /// On the Sentinel port, the subscriptions to its events.
+    pub(super) listener: Option<Box<Listener>>,
     /// Set while the current command is an `EXEC`.
     pub(super) exec: Option<Exec>,
     /// How many of the next replies `CLIENT REPLY` has silenced.
@@ -73,13 +76,14 @@ impl Session {
         Self {
             port,
             client,
-            user: shared.default_user(),
+            user: shared.default_user().filter(|_| port != Port::Sentinel),
             protocol: Protocol::default(),
             database: Database::default(),
             name: String::new(),
             library_info: Default::default(),
             library: Library::named(""),
             subscriber: Subscriber::default(),
+            listener: None,
             exec: None,
             muted_replies: 0,
             multi: None,

@@ -14,12 +14,14 @@ use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::holders::Holders;
 use super::pool::Pool;
+use super::sentinel::Sentinel;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
 use super::users::{User, Users};
 use crate::commands::context::Context;
 use crate::execution::backend::Backend;
 use crate::execution::census::KeyCounter;
+use crate::execution::contact::Contact;
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
 use crate::limits::{self, Bulk, CONNECTIONS_MAX, RequestLimits};
@@ -45,6 +47,13 @@ pub struct Config {
     pub users: Option<Users>,
     /// If set, the driver must run a [bulk lane](Pool::bulk_lane). Without one, each unit must fit one log entry.
     pub bulk: Option<Bulk>,
+    /// Whether the gateway probes the partitions, and closes its connections while none answers. The driver must then
+    /// follow its [service](crate::Gateway::service).
+    pub withdraws: bool,
+    /// The names under which the Sentinel port lists the primary.
+    pub sentinel_names: Vec<String>,
+    /// Whether clients of the Sentinel port must authenticate.
+    pub sentinel_auth: bool,
 }
 
 impl Default for Config {
@@ -59,6 +68,9 @@ impl Default for Config {
             redelivers: false,
             users: None,
             bulk: None,
+            withdraws: false,
+            sentinel_names: Vec::new(),
+            sentinel_auth: false,
         }
     }
 }
@@ -70,6 +82,8 @@ pub enum Port {
     Standalone,
     /// Clients see one primary of a Redis Cluster.
     Cluster,
+    /// Clients see a Redis Sentinel, and no data.
+    Sentinel,
 }
 
 /// State shared by all connections of one gateway.
@@ -79,6 +93,8 @@ pub(super) struct Shared {
     pub(super) holders: Holders,
     pub(super) backend: Backend,
     pub(super) executor: Executor,
+    pub(super) contact: Contact,
+    pub(super) sentinel: Sentinel,
     pub(super) pubsub: PubSub,
     pub(super) key_counter: KeyCounter,
     /// The feature level as far as the node knows it.
@@ -139,6 +155,11 @@ impl Shared {
     /// Whether the gateway refuses all further commands.
     pub(super) fn has_stopped(&self) -> bool {
         self.stop_at.is_some_and(|at| at <= self.now)
+    }
+
+    /// Whether a command that has failed here would fare better on another daemon.
+    pub(super) fn is_leaving(&self) -> bool {
+        self.stop_at.is_some() || self.contact.is_silent()
     }
 
     /// The user of a connection that has not authenticated.

@@ -7,7 +7,8 @@ use crate::execution::lookups::Lookups;
 /// A gateway's counters and gauges.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Stats {
-    pub(super) connections: u64,
+    /// The number of open connections.
+    pub connections: u64,
     pub(super) buffered_bytes: u64,
     /// The memory of running commands, which closing a connection does not free.
     pub(super) running_bytes: u64,

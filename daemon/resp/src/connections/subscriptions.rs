@@ -17,6 +17,12 @@ pub(super) fn put_push(out: &mut Vec<u8>, protocol: Protocol, array: &[u8]) {
     out.extend_from_slice(&array[1..]);
 }
 
+pub(super) fn push(out: &mut Vec<u8>, protocol: Protocol, array: &Reply) {
+    let mut encoded = Vec::new();
+    array.encode(protocol, &mut encoded);
+    put_push(out, protocol, &encoded);
+}
+
 impl Session {
     /// Whether the client could not tell an ordinary reply from a message.
     pub(super) fn is_in_subscriber_mode(&self) -> bool {
@@ -70,10 +76,7 @@ impl Session {
     pub(super) fn confirm(&self, out: &mut Vec<u8>, command: &Command, kind: TopicKind, name: Reply) {
         let shards = self.subscriber.count(TopicKind::Shard);
         let count = if kind == TopicKind::Shard { shards } else { self.subscriber.topics().len() - shards };
-        let mut array = Vec::new();
-        Reply::Array(vec![Reply::bulk(command.name), name, Reply::count(count)])
-            .encode(self.protocol, &mut array);
-        put_push(out, self.protocol, &array);
+        push(out, self.protocol, &Reply::Array(vec![Reply::bulk(command.name), name, Reply::count(count)]));
     }
 
     pub(super) fn set_subscription(&mut self, shared: &mut Shared, topic: &Topic, is_wanted: bool) {

@@ -1,6 +1,7 @@
-//! The cluster as Redis Cluster clients see it: every daemon with a cluster port is a primary without replicas.
+//! The cluster as Redis Cluster clients see it. Daemons without slots appear as replicas, because some clients
+//! forget every daemon that `CLUSTER SLOTS` does not name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use bytes::Bytes;
@@ -33,10 +34,57 @@ pub(crate) struct Topology<'a> {
     pub(crate) live: &'a BTreeSet<NodeId>,
 }
 
-impl Peer {
-    /// The node ID as the 40 hexadecimal digits that Redis clients expect.
-    fn id(&self) -> String {
-        format!("{:0<40}", hex(&self.node.0))
+/// A node ID as the 40 hexadecimal digits that Redis clients expect.
+pub(super) fn run_id(node: NodeId) -> String {
+    format!("{:0<40}", hex(&node.0))
+}
+
+/// A daemon that owns slots, and the spare daemons that appear as its replicas.
+struct Shard<'a> {
+    primary: &'a Peer,
+    slots: Vec<SlotRange>,
+    replicas: Vec<&'a Peer>,
+}
+
+impl Shard<'_> {
+    fn members(&self) -> impl Iterator<Item = &Peer> {
+        [self.primary].into_iter().chain(self.replicas.iter().copied())
+    }
+
+    /// The entry of `CLUSTER SLOTS` for one of the shard's ranges.
+    fn slots_entry(&self, slots: SlotRange) -> Reply {
+        let node = |peer: &Peer| {
+            let (ip, port) = (Reply::bulk(peer.addr.ip().to_string()), Reply::count(peer.addr.port()));
+            Reply::Array(vec![ip, port, Reply::bulk(run_id(peer.node)), Reply::Map(Vec::new())])
+        };
+        Reply::Array(
+            [slots.first.0, slots.last.0]
+                .map(Reply::count)
+                .into_iter()
+                .chain(self.members().map(node))
+                .collect(),
+        )
+    }
+
+    /// The entry of `CLUSTER SHARDS`.
+    fn entry(&self) -> Reply {
+        let node = |peer: &Peer| {
+            let ip = Reply::bulk(peer.addr.ip().to_string());
+            Reply::fields([
+                ("id", Reply::bulk(run_id(peer.node))),
+                ("port", Reply::count(peer.addr.port())),
+                ("ip", ip.clone()),
+                ("endpoint", ip),
+                ("role", Reply::bulk(if peer == self.primary { "master" } else { "replica" })),
+                ("replication-offset", Reply::Integer(0)),
+                ("health", Reply::bulk("online")),
+            ])
+        };
+        let slots = self.slots.iter().flat_map(|slots| [slots.first.0, slots.last.0]).map(Reply::count);
+        Reply::fields([
+            ("slots", Reply::Array(slots.collect())),
+            ("nodes", Reply::Array(self.members().map(node).collect())),
+        ])
     }
 }
 
@@ -53,25 +101,44 @@ impl Topology<'_> {
         self.owner(partition) == self.peers.first()
     }
 
-    fn slots_of(&self, peer: &Peer) -> impl Iterator<Item = SlotRange> {
-        self.map
-            .partitions
-            .iter()
-            .filter(move |partition| self.owner(partition) == Some(peer))
-            .map(Partition::slots)
+    pub(super) fn without_majority(&self) -> impl Iterator<Item = &Partition> {
+        self.map.partitions.iter().filter(|partition| {
+            let up = partition.replicas.iter().filter(|node| self.live.contains(node)).count();
+            !self.live.is_empty() && 2 * up <= partition.replicas.len()
+        })
+    }
+
+    /// Deals out the spare daemons in the order of node IDs, so that all daemons report the same shards.
+    fn shards(&self) -> Vec<Shard<'_>> {
+        let empty = |primary| Shard { primary, slots: Vec::new(), replicas: Vec::new() };
+        let mut all: BTreeMap<_, _> = self.peers.iter().map(|peer| (peer.node, empty(peer))).collect();
+        for partition in &self.map.partitions {
+            if let Some(shard) = self.owner(partition).and_then(|owner| all.get_mut(&owner.node)) {
+                shard.slots.push(partition.slots());
+            }
+        }
+        let (spares, mut shards): (Vec<_>, Vec<_>) =
+            all.into_values().partition(|shard| shard.slots.is_empty());
+        for (spare, at) in spares.into_iter().zip((0..shards.len()).cycle()) {
+            shards[at].replicas.push(spare.primary);
+        }
+        shards
     }
 
     /// Answers a `CLUSTER` command.
     pub(super) fn answer(&self, words: &[Bytes], library: &Library) -> Reply {
         match (&*lowercase(&words[1]), &words[2..]) {
             (b"keyslot", [key]) => Reply::Integer(slot_of(key).0.into()),
-            (b"myid", []) => self.peers.first().map_or(Reply::Nil, |me| Reply::bulk(me.id())),
+            (b"myid", []) => self.peers.first().map_or(Reply::Nil, |me| Reply::bulk(run_id(me.node))),
             (b"info", []) => self.info(library),
-            (b"slots", []) => {
-                Reply::Array(self.map.partitions.iter().filter_map(|it| self.slots_entry(it)).collect())
-            }
-            (b"shards", []) => Reply::Array(self.peers.iter().map(|peer| self.shard(peer)).collect()),
-            (b"nodes", []) => Reply::Text(self.peers.iter().map(|peer| self.node_line(peer)).collect()),
+            (b"slots", []) => self.slots(),
+            (b"shards", []) => Reply::Array(self.shards().iter().map(Shard::entry).collect()),
+            (b"nodes", []) => Reply::Text(
+                self.shards()
+                    .iter()
+                    .flat_map(|shard| shard.members().map(|peer| self.node_line(shard, peer)))
+                    .collect(),
+            ),
             (name @ (b"keyslot" | b"myid" | b"info" | b"slots" | b"shards" | b"nodes"), _) => {
                 wrong_arity(&format!("cluster|{}", echoed(name)))
             }
@@ -80,56 +147,43 @@ impl Topology<'_> {
     }
 
     fn info(&self, library: &Library) -> Reply {
-        let lacks_majority = |partition: &&Partition| {
-            let up = partition.replicas.iter().filter(|node| self.live.contains(node)).count();
-            !self.live.is_empty() && 2 * up <= partition.replicas.len()
-        };
-        let failing = self.map.partitions.iter().filter(lacks_majority);
+        let failing = self.without_majority();
         let failed: u64 = failing.map(|partition| u64::from(partition.last.0 - partition.first.0) + 1).sum();
         let is_ok = failed == 0 || library.needs_cluster_ok && failed < SLOTS.into();
         Reply::Text(format!(
             "cluster_state:{0}\r\ncluster_slots_assigned:{SLOTS}\r\ncluster_slots_ok:{1}\r\ncluster_slots_pfail:0\r\n\
-             cluster_slots_fail:{failed}\r\ncluster_known_nodes:{2}\r\ncluster_size:{2}\r\ncluster_current_epoch:{3}\r\n\
+             cluster_slots_fail:{failed}\r\ncluster_known_nodes:{2}\r\ncluster_size:{4}\r\ncluster_current_epoch:{3}\r\n\
              cluster_my_epoch:{3}\r\n",
             if is_ok { "ok" } else { "fail" },
             SLOTS as u64 - failed,
             self.peers.len(),
-            self.map.epoch
+            self.map.epoch,
+            self.shards().len()
         ))
     }
 
-    fn slots_entry(&self, partition: &Partition) -> Option<Reply> {
-        let owner = self.owner(partition)?;
-        let (ip, port) = (Reply::bulk(owner.addr.ip().to_string()), Reply::Integer(owner.addr.port().into()));
-        let node = Reply::Array(vec![ip, port, Reply::bulk(owner.id()), Reply::Map(Vec::new())]);
-        Some(Reply::Array(vec![
-            Reply::Integer(partition.first.0.into()),
-            Reply::Integer(partition.last.0.into()),
-            node,
-        ]))
+    fn slots(&self) -> Reply {
+        let shards = self.shards();
+        let entries =
+            shards.iter().flat_map(|shard| shard.slots.iter().map(|it| (it.first, shard.slots_entry(*it))));
+        Reply::Array(entries.collect::<BTreeMap<_, _>>().into_values().collect())
     }
 
-    fn shard(&self, peer: &Peer) -> Reply {
-        let slots = self.slots_of(peer).flat_map(|slots| [slots.first, slots.last]);
-        let ip = Reply::bulk(peer.addr.ip().to_string());
-        let node = Reply::fields([
-            ("id", Reply::bulk(peer.id())),
-            ("port", Reply::Integer(peer.addr.port().into())),
-            ("ip", ip.clone()),
-            ("endpoint", ip),
-            ("role", Reply::bulk("master")),
-            ("replication-offset", Reply::Integer(0)),
-            ("health", Reply::bulk("online")),
-        ]);
-        let slots = Reply::Array(slots.map(|slot| Reply::Integer(slot.0.into())).collect());
-        Reply::fields([("slots", slots), ("nodes", Reply::Array(vec![node]))])
-    }
-
-    fn node_line(&self, peer: &Peer) -> String {
-        let flags = if self.peers.first() == Some(peer) { "myself,master" } else { "master" };
-        let slots: String =
-            self.slots_of(peer).map(|slots| format!(" {}-{}", slots.first, slots.last)).collect();
+    fn node_line(&self, shard: &Shard<'_>, peer: &Peer) -> String {
+        let myself = if self.peers.first() == Some(peer) { "myself," } else { "" };
+        let (role, slots) = if peer == shard.primary {
+            (
+                "master -".to_owned(),
+                shard.slots.iter().map(|slots| format!(" {}-{}", slots.first, slots.last)).collect(),
+            )
+        } else {
+            (format!("slave {}", run_id(shard.primary.node)), String::new())
+        };
         let (ip, port) = (peer.addr.ip(), peer.addr.port());
-        format!("{} {ip}:{port}@0 {flags} - 0 0 {} connected{slots}\n", peer.id(), self.map.epoch)
+        format!(
+            "{} {ip}:{port}@0 {myself}{role} 0 0 {} connected{slots}\n",
+            run_id(peer.node),
+            self.map.epoch
+        )
     }
 }

@@ -35,13 +35,20 @@ impl Connection {
         if self.is_too_costly(shared) {
             return Some(Failure::busy());
         }
-        if self.arrival.has_timed_out || self.has_hung_up && self.session.library.awaits_replies {
+        // A command that has waited for a fence may have lost its connection since, and its client may have resent it.
+        if !self.is_serving()
+            || self.arrival.has_timed_out
+            || self.has_hung_up && self.session.library.awaits_replies
+        {
             return Some(Failure::cancelled());
         }
         if self.session.library.is_out_of_time(shared.config.timeout, self.arrival.sent_at, shared.now) {
             return Some(Failure::timeout(
                 "its pipeline would outlast the default read timeout of go-redis; send shorter pipelines",
             ));
+        }
+        if shared.contact.withdrawn_at.is_some() {
+            return Some(Failure::isolated());
         }
         shared.has_stopped().then(|| Failure::timeout("the daemon is stopping"))
     }
@@ -83,12 +90,28 @@ impl Connection {
         self.begin(shared, Work::Unit(unit, Form::Run(count)), u64::MAX);
     }
 
+    /// Whether work would wait for a lost partition, and so delay other commands of its connection.
+    #[cold]
+    fn would_obstruct(&self, shared: &Shared, work: &Work) -> bool {
+        (self.session.library.multiplexes || !self.is_lone_command())
+            && (matches!(work, Work::Unit(unit, _) if unit.lost_key(&shared.backend).is_some())
+                || self
+                    .doubts
+                    .obstacle(shared, work)
+                    .is_some_and(|doubt| shared.backend.is_lost(&doubt.ticket.key)))
+    }
+
     fn start(&mut self, shared: &mut Shared, work: Work) {
+        if shared.backend.health.has_lost() && self.would_obstruct(shared, &work) {
+            self.fail(shared, &work.into_form(), &Failure::lost());
+            return self.doubts.blocks_scripts = false;
+        }
         let (now, owner) = (shared.now, Owner::Connection(self.id));
         if let Some(doubt) = self.doubts.obstacle(shared, &work).cloned() {
             self.awaited = Some(Awaited::Fence(doubt.id, Box::new(work)));
             return shared.backend.resolve(now, owner, doubt, self.deadline);
         }
+        self.arrival.begin_work(work.may_write());
         self.awaited = Some(match work {
             Work::Reply(reply) => return self.reply(&reply),
             Work::Walk(walk) => return self.walk(shared, walk),
@@ -233,6 +256,8 @@ impl Connection {
             Some(Awaited::Blocked(blocked)) => return self.handle_attempt(shared, blocked, done.err()),
             _ => return,
         };
+        self.arrival.active_at = shared.now;
+        self.arrival.is_writing &= matches!(done, Ok(_) | Err(Failure::Uncertain(_)));
         match (form, done) {
             (Form::Run(count @ 2..), Err(failure))
                 if !matches!(failure, Failure::Uncertain(_)) && !self.run.is_empty() =>

@@ -88,6 +88,8 @@ pub(crate) enum Owner {
     Wait(u64),
     /// The question whether bulk work is making progress in this partition.
     Inquiry(GroupId),
+    /// The question whether this partition answers at all.
+    Probe(GroupId),
     /// A search of these slots for expired claims.
     Sweep(SlotRange),
 }
@@ -158,6 +160,13 @@ pub(crate) struct Reach {
 }
 
 impl Doubt {
+    pub(crate) fn reply(&self, daemon: &str) -> Reply {
+        Reply::error(format!(
+            "UNCERTAIN the command may have been applied, or may still be; to find out, send {daemon} HAYSTACK.RESOLVE {}",
+            self.id
+        ))
+    }
+
     /// A key of each partition in which the write is known to have a part that no lock protects.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
         self.reach.iter().flat_map(|reach| &reach.keys).chain([&self.ticket.key])
@@ -196,7 +205,7 @@ pub(crate) struct Backend {
     pub(super) rng: Rng,
     pub(crate) mutation: Mutation,
     pub(crate) audience: Audience,
-    /// How many of the flights belong to pub/sub's background work.
+    /// How many of the flights are probes, or belong to pub/sub's background work.
     background: usize,
     pub(crate) health: Health,
     /// Whether the feature level allows forwarding.
@@ -251,6 +260,14 @@ impl Failure {
 
     pub(crate) fn no_map() -> Self {
         Self::timeout("this daemon has not joined a cluster yet; see `haystackctl status`")
+    }
+
+    pub(crate) fn isolated() -> Self {
+        Self::timeout("this daemon cannot reach a majority of any partition; use another one")
+    }
+
+    pub(crate) fn lost() -> Self {
+        Self::timeout("its partition has no majority; see `haystackctl status`")
     }
 
     pub(crate) fn unexpected() -> Self {
@@ -311,10 +328,7 @@ impl Failure {
             Self::Uncertain(None) => {
                 Reply::error("UNCERTAIN the command may have been applied; read the keys to find out")
             }
-            Self::Uncertain(Some(Doubt { id, .. })) => Reply::error(format!(
-                "UNCERTAIN the command may have been applied, or may still be; to find out, send this daemon \
-                 HAYSTACK.RESOLVE {id}"
-            )),
+            Self::Uncertain(Some(doubt)) => doubt.reply("this daemon"),
         }
     }
 }
@@ -386,6 +400,10 @@ impl Backend {
     pub(super) fn silent_partition(&self, now: Instant, key: &[u8]) -> Option<GroupId> {
         let group = self.partition(key)?;
         self.health.is_silent(now, group).then_some(group)
+    }
+
+    pub(crate) fn is_lost(&self, key: &[u8]) -> bool {
+        self.partition(key).is_some_and(|group| self.health.lost.contains(&group))
     }
 
     /// The time limits of a request that starts now. A unit of the bulk lane has a timeout for each stall.
@@ -510,7 +528,7 @@ impl Backend {
     }
 
     fn track(&mut self, op: OpId, flight: Flight) {
-        self.background += usize::from(matches!(flight.owner, Owner::PubSub(_)));
+        self.background += usize::from(matches!(flight.owner, Owner::PubSub(_) | Owner::Probe(_)));
         self.flights.insert(op, flight);
     }
 
@@ -523,6 +541,15 @@ impl Backend {
             |flight: &Flight| flight.owner == owner && matches!(flight.purpose, Purpose::Write { .. });
         if let Some((op, _)) = self.flights.iter().find(|(_, flight)| is_its_write(flight)) {
             self.client.give_up(now, *op);
+        }
+    }
+
+    /// Stops waiting for all writes. Each is fenced first, so a second call ends it as uncertain.
+    pub(crate) fn give_up_writes(&mut self, now: Instant) {
+        for (op, flight) in &self.flights {
+            if matches!(flight.purpose, Purpose::Write { .. } | Purpose::Settle(_)) {
+                self.client.give_up(now, *op);
+            }
         }
     }
 
@@ -592,7 +619,7 @@ impl Backend {
                 },
             };
             if let Some(flight) = self.flights.swap_remove(&op) {
-                self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_)));
+                self.background -= usize::from(matches!(flight.owner, Owner::PubSub(_) | Owner::Probe(_)));
                 match &outcome {
                     // An executor can answer without a majority.
                     Ok(Answer::Forwarded(_)) => {}

@@ -62,6 +62,8 @@ const LIGHT_JOB_BYTES_MAX: usize = 16 << 10;
 #[derive(Debug)]
 enum Probed {
     Anchor,
+    /// A partition that is probably unreachable.
+    Doubtful,
     Partitions,
 }
 
@@ -233,6 +235,16 @@ impl Executor {
         unit.must_read |= backend.audience.classes().covers_commands() && unit.writes();
         if !unit.writes() && !unit.must_queue && !self.is_contended_read(now, backend, &unit) {
             return self.start(now, backend, unit);
+        }
+        // A write that is never sent has a known outcome, so its client can repeat it on another daemon.
+        if (backend.health.is_out_of_touch || backend.health.has_lost())
+            && backend.has_collections
+            && let Some(key) =
+                if backend.health.is_out_of_touch { unit.home_key() } else { unit.lost_key(backend) }
+        {
+            let keys = vec![Wanted { key: key.clone(), needs_value: false }];
+            let deadline = Deadline::new(now, unit.deadline, unit.is_pipeline);
+            return self.probe(now, backend, (unit, Probed::Doubtful), keys, deadline);
         }
         let spans_partitions = backend.client.map().is_some_and(|map| unit.spans_partitions(map));
         if !spans_partitions && unit.is_direct() && backend.has_collections && unit.shared_mailbox().is_none()
@@ -477,7 +489,11 @@ impl Executor {
             }
             Some((unit, probed, mut round)) => match round.handle_answer(now, backend, part, outcome) {
                 Err(failure) => self.fail(now, backend, unit, failure),
-                Ok(()) if round.is_complete() && self.belongs_elsewhere(now, backend, &unit) => {
+                Ok(())
+                    if round.is_complete()
+                        && (matches!(probed, Probed::Doubtful)
+                            || self.belongs_elsewhere(now, backend, &unit)) =>
+                {
                     self.admit(now, backend, unit)
                 }
                 Ok(()) if round.is_complete() => self.enqueue(now, backend, unit),

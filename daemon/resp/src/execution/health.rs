@@ -1,5 +1,6 @@
 //! Which partitions answer this gateway. A write across partitions must lock no key while one of them is down.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -18,12 +19,21 @@ pub(crate) struct Health {
     answered: IdMap<GroupId, Instant>,
     /// When a request timed out, for each partition that has not answered since.
     failed: IdMap<GroupId, Instant>,
+    /// The partitions that have ignored a [probe](super::contact) for longer than an election takes.
+    pub(super) lost: BTreeSet<GroupId>,
+    /// The partition that answered last, until the prober takes it.
+    pub(super) news: Option<GroupId>,
+    /// Whether no partition at all has answered lately.
+    pub(crate) is_out_of_touch: bool,
 }
 
 impl Health {
     pub(super) fn handle_answer(&mut self, now: Instant, group: GroupId) {
         self.answered.insert(group, now);
-        self.failed.swap_remove(&group);
+        (self.news, self.is_out_of_touch) = (Some(group), false);
+        if self.failed.swap_remove(&group).is_some() {
+            self.lost.remove(&group);
+        }
     }
 
     pub(super) fn handle_timeout(&mut self, now: Instant, group: GroupId) {
@@ -40,11 +50,19 @@ impl Health {
         self.failed.contains_key(&group)
     }
 
+    pub(super) fn down(&self) -> impl Iterator<Item = GroupId> {
+        self.failed.keys().copied()
+    }
+
+    pub(crate) fn has_lost(&self) -> bool {
+        !self.lost.is_empty()
+    }
+
     pub(super) fn has_just_failed(&self, now: Instant, group: GroupId) -> bool {
         self.failed.get(&group).is_some_and(|at| now < *at + FAILED_TIME)
     }
 
-    pub(super) fn has_recent_failure(&self, now: Instant) -> bool {
+    pub(crate) fn has_recent_failure(&self, now: Instant) -> bool {
         self.failed.values().any(|at| now < *at + FAILED_TIME)
     }
 }

@@ -293,6 +293,13 @@ impl Unit {
         home.map(|(_, key)| key)
     }
 
+    /// One of the unit's keys that lies in a lost partition.
+    pub(crate) fn lost_key(&self, backend: &Backend) -> Option<&Bytes> {
+        let mut lost = None;
+        self.for_each_place(|key| lost = lost.or_else(|| backend.is_lost(key).then_some(key)));
+        lost
+    }
+
     pub(super) fn key_uses(&self) -> usize {
         let mut uses = 0;
         self.for_each_place(|_| uses += 1);
@@ -324,7 +331,7 @@ impl Unit {
         span.switches
     }
 
-    pub(super) fn writes(&self) -> bool {
+    pub(crate) fn writes(&self) -> bool {
         self.steps.iter().any(Step::writes)
     }
 

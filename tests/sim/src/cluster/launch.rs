@@ -226,6 +226,7 @@ fn new_gateway(world: &mut World, host: usize, settings: Gateways, mut rng: Rng)
     let config = haystack_resp::Config {
         timeout: settings.timeout,
         batches: settings.batches,
+        withdraws: settings.withdraws,
         redelivers: settings.redelivers,
         bulk: Some(settings.bulk.unwrap_or_else(default_bulk)),
         ..Default::default()

@@ -9,6 +9,7 @@ pub(crate) mod scripts;
 #[cfg(test)]
 mod tests;
 pub(crate) mod watches;
+pub(crate) mod withdrawal;
 pub(crate) mod zones;
 
 use std::time::Duration;

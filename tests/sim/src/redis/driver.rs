@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use haystack_kit::{Dice, Ppm};
-use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply};
+use haystack_resp::{ConnectionId, Gateway, Pool, Port, Reply, Service};
 use haystack_wire::Instant;
 use haystack_wire::message::forward::Forwarded;
 
@@ -67,6 +67,10 @@ pub(crate) struct Driver {
     dice: Dice,
     ledger: Rc<RefCell<Ledger>>,
     links: BTreeMap<ConnectionId, Link>,
+    /// The clients that connect again once the gateway serves.
+    refused: Vec<Role>,
+    /// The number of connections that the gateway has closed.
+    pub(crate) withdrawn: usize,
     interpreters: Interpreters,
     /// The wake-up time that the gateway last requested.
     alarm: Option<Instant>,
@@ -101,6 +105,8 @@ impl Driver {
             ledger,
             links,
             interpreters,
+            refused: Vec::new(),
+            withdrawn: 0,
             alarm: None,
             life: Rc::default(),
         }
@@ -153,7 +159,9 @@ impl Driver {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.links.values().all(|link| link.task.is_none())
+        self.gateway.service() == Service::Serving
+            && self.refused.is_empty()
+            && self.links.values().all(|link| link.task.is_none())
     }
 
     /// Runs one iteration of the gateway's event loop. Returns whether a client has started a new pipeline.
@@ -163,6 +171,9 @@ impl Driver {
             self.links.values_mut().for_each(|link| link.turn = None);
         }
         self.interpreters.report((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
+        if self.gateway.service() == Service::Serving {
+            std::mem::take(&mut self.refused).into_iter().for_each(|role| self.start(role));
+        }
         let has_begun = self.poll_tasks(now, is_active)?;
         self.send(now, is_active && self.settings.has_faults);
         self.bulk.turn((now, local), &mut self.gateway, &mut self.dice, self.settings.has_faults);
@@ -220,13 +231,21 @@ impl Driver {
     fn receive(&mut self, id: ConnectionId) -> Check {
         let Some(link) = self.links.get_mut(&id) else { return Ok(()) };
         // A gateway closes a subscriber for which it may have missed messages.
-        if self.gateway.is_finished(id) && self.settings.has_faults && link.socket.borrow().messages.is_some()
+        if self.gateway.is_finished(id)
+            && self.settings.has_faults
+            && !self.settings.withdraws
+            && link.socket.borrow().messages.is_some()
         {
             self.ledger.borrow_mut().count("subscribers_closed");
             self.reconnect(id);
             return Ok(());
         }
-        ensure!(!self.gateway.is_finished(id), Integrity, "a gateway closed {:?}", link.socket);
+        ensure!(
+            self.settings.withdraws || !self.gateway.is_finished(id),
+            Integrity,
+            "a gateway closed {:?}",
+            link.socket
+        );
         while let output @ [_, ..] = self.gateway.output(id) {
             let len = 1 + self.dice.index(output.len());
             link.received.extend_from_slice(&output[..len]);
@@ -265,7 +284,25 @@ impl Driver {
             }
         }
         link.received.clear();
-        Ok(())
+        drop(socket);
+        if self.gateway.is_finished(id) { self.handle_withdrawal(id) } else { Ok(()) }
+    }
+
+    /// Ends a connection that the gateway has closed. Its task still gets the replies that preceded the close.
+    fn handle_withdrawal(&mut self, id: ConnectionId) -> Check {
+        self.gateway.handle_disconnect(id);
+        let Some(mut link) = self.links.remove(&id) else { return Ok(()) };
+        self.ledger.borrow_mut().count("connections_withdrawn");
+        self.refused.extend(link.role);
+        let is_answered = link.socket.borrow().wakes == 0;
+        let (mut socket, mut context) = (link.socket.borrow_mut(), Context::from_waker(Waker::noop()));
+        (socket.now, socket.is_active) = (crate::clock::time(), false);
+        self.withdrawn += 1;
+        drop(socket);
+        match link.task.as_mut().filter(|_| is_answered).map(|task| task.as_mut().poll(&mut context)) {
+            Some(Poll::Ready(result)) => result,
+            _ => Ok(()),
+        }
     }
 
     /// Returns the time of the next loop iteration, and checks that the gateway does not sleep past a reply's deadline.

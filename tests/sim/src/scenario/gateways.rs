@@ -62,6 +62,8 @@ pub(crate) struct Gateways {
     pub(crate) batches: bool,
     /// How many of the first daemons have a gateway as their executor.
     pub(crate) executors: usize,
+    /// Whether an isolated gateway closes its connections. If not, its clients keep meeting errors.
+    pub(crate) withdraws: bool,
     /// Whether blocking pops store claims.
     pub(crate) redelivers: bool,
     /// Whether sessions expire so soon that the outcome of a write can become unknowable.
@@ -109,6 +111,7 @@ pub(crate) fn add_gateways(seed: u64, scenario: &mut Scenario, enabled: &impl Fn
         // A pipeline must end within seconds even if its commands run one by one.
         pipeline_max: 10 * SECONDS / (20 * MILLIS + 8 * scenario.network.link_delay.1.as_nanos() as u64),
         batches: true,
+        withdraws: Dice::new(seed, "withdrawal").coin(),
         executors: Dice::new(seed, "executors").pick(&[1, 3, 3, 3]).unwrap_or(0),
         bulk: tiny_bulk(seed).filter(|_| enabled("large")),
         ..Gateways::default()

@@ -166,7 +166,7 @@ fn config(asked: &Init, index: u16) -> Result<String, Failure> {
          {partitions}{storage}\n\
          # On the Redis port, requeue a popped job that may not have reached its worker. Jobs may then run twice.\n\
          resp_redeliver = \"unread\"\n\n\
-         # Status page, metrics and /readyz. Use a non-loopback address to expose them to other hosts.\n\
+         # Status page, metrics, /readyz for restarts, /servingz for load balancers. Loopback hides them from other hosts.\n\
          metrics = \"127.0.0.1:{metrics}\"\n{instance}",
         list.join(", ")
     ))

@@ -87,29 +87,26 @@ fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
 }
 
 #[test]
-fn an_uncertain_write_keeps_its_connection_and_can_be_resolved() {
+fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolved() {
     let store = Store::start(&["--repair-after", "10min", "--resp-threads", "2"]);
-    let (mut redis, mut applied) = (store.raw(0), 0);
     let signal = |signal| NAMES[1..].iter().for_each(|name| store.cluster.signal(name, signal));
-    let mut increment = || {
-        let reply = redis.ask(&["INCR", "count"]);
-        applied += u32::from(reply.starts_with(':'));
-        assert_eq!(redis.ask(&["PING"]), "+PONG");
-        reply
-    };
-    // Retry until a write is uncertain. If the daemon has already noticed that its peers are paused, it refuses the
-    // write outright.
+    let mut applied = 0;
+    // Retry until a write is uncertain. If the daemon has already noticed that its peers are paused, it never sends the
+    // write, and closes the connection without a reply.
     let error = poll("an uncertain write", || {
         store.lead("count", "n1");
-        let first = increment();
-        if first.starts_with("-UNCERTAIN") {
-            return Some(first);
-        }
+        let [mut redis, mut idle] = [store.raw(0), store.raw(0)];
+        applied += 1;
+        assert_eq!(redis.ask(&["INCR", "count"]), format!(":{applied}"));
         signal("STOP");
-        let reply = increment();
+        redis.send(&encode(&["INCR", "count"]));
+        let reply = redis.next().map(|reply| reply.line);
+        assert!(redis.next().is_none() && idle.next().is_none());
         signal("CONT");
-        reply.starts_with("-UNCERTAIN").then_some(reply)
+        applied += u32::from(reply.as_ref().is_some_and(|reply| reply.starts_with(':')));
+        reply.filter(|reply| reply.starts_with("-UNCERTAIN"))
     });
+    let mut redis = store.raw(0);
     let (_, ticket) = error.split_once("HAYSTACK.RESOLVE ").expect(&error);
     let resolve = ["HAYSTACK.RESOLVE", ticket];
     let mut other_thread = store.raw(0);

@@ -82,10 +82,13 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
     // A commit that starts just as its partition fails may hold its keys.
     assert!(Raw::connect(port).ask(&["GET", lost]).starts_with("-TRYAGAIN"));
 
+    redis.ask(&["CLIENT", "SETINFO", "LIB-NAME", "ioredis"]);
     let replies = pipeline(&mut redis, format!("INCR {healthy}\nINCR {lost}\n").repeat(10).trim());
-    assert!(replies[0] == ":1" && replies[1..].iter().all(|reply| reply.starts_with('-')), "{replies:?}");
+    for (pair, count) in replies.chunks(2).zip(1..) {
+        assert!(pair[0] == format!(":{count}") && pair[1].starts_with("-TRYAGAIN"), "{replies:?}");
+    }
     assert!(Raw::connect(port).ask(&["MSET", healthy, "7", lost, "7"]).starts_with("-TRYAGAIN"));
-    assert_eq!(Raw::connect(port).ask(&["INCR", healthy]), ":2");
+    assert_eq!(Raw::connect(port).ask(&["INCR", healthy]), ":11");
 }
 
 #[test]

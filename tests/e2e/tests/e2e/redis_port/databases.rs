@@ -116,7 +116,7 @@ fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collect
     ["n2", "n3"].iter().for_each(|name| store.cluster.signal(name, "STOP"));
     store.cluster.start("n1");
     let mut selecting = store.raw(0);
-    assert_eq!(selecting.pipeline("SELECT 1"), "+OK");
+    selecting.send(b"SELECT 1\r\n");
     let cases =
         [("GET list", "-WRONGTYPE"), ("GETDEL list", "-WRONGTYPE"), ("LLEN list", ":1"), ("DBSIZE", ":1")];
     let clients = cases.map(|(command, _)| {
@@ -133,5 +133,6 @@ fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collect
         });
         assert!(reply.starts_with(expected), "{command}: {reply}");
     }
+    assert_eq!(selecting.next().unwrap().line, "+OK");
     assert_eq!(selecting.pipeline("LLEN list"), ":2");
 }

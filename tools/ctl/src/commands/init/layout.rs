@@ -10,6 +10,7 @@ use crate::failure::Failure;
 pub(super) const METRICS_PORT: u16 = 9742;
 const RESP_PORT: u16 = 6379;
 const RESP_CLUSTER_PORT: u16 = 7379;
+const RESP_SENTINEL_PORT: u16 = 26379;
 
 /// The hosts' common port, or `None` if their ports differ.
 pub(super) fn shared_port(hosts: &[String]) -> Option<u16> {
@@ -61,13 +62,17 @@ pub(super) fn founders(hosts: &[String], count: u16) -> Result<Vec<String>, Fail
 pub(super) fn single_settings() -> String {
     format!(
         "\n# Port for Redis clients. Without `resp_users`, it gives every user of this host access to all data.\n\
-         # resp = \"127.0.0.1:{RESP_PORT}\"\n"
+         # resp = \"127.0.0.1:{RESP_PORT}\"\n\
+         # Port for Sentinel clients, which it sends to a working daemon, and the master names that they use.\n\
+         # resp_sentinel = \"127.0.0.1:{RESP_SENTINEL_PORT}\"\n\
+         # resp_sentinel_names = [\"mymaster\"]\n"
     )
 }
 
 /// The config lines that only instances have. `index` counts from 0.
 pub(super) fn instance_settings(index: u16, count: u16) -> String {
     let (number, resp, resp_cluster) = (index + 1, RESP_PORT + index, RESP_CLUSTER_PORT + index);
+    let resp_sentinel = RESP_SENTINEL_PORT + index;
     format!(
         "\n# This is daemon {number} of {count} on its host. Unless they are set here, `host` is the hostname, `name` is\n\
          # HOST-{number}, and `memory_limit` follows from 1/{count} of the memory.\n\
@@ -75,6 +80,8 @@ pub(super) fn instance_settings(index: u16, count: u16) -> String {
          state_dir = \"/var/lib/haystack@instance-{number}\"\n\n\
          # Ports for Redis clients. Without `resp_users`, they give every user of this host access to all data.\n\
          # resp = \"127.0.0.1:{resp}\"\n\
-         # resp_cluster = \"127.0.0.1:{resp_cluster}\"\n"
+         # resp_cluster = \"127.0.0.1:{resp_cluster}\"\n\
+         # resp_sentinel = \"127.0.0.1:{resp_sentinel}\"\n\
+         # resp_sentinel_names = [\"mymaster\"]\n"
     )
 }

@@ -1,0 +1,169 @@
+//! The commands of the Sentinel port. None of them reaches the store, or shows anything but addresses.
+
+use bytes::Bytes;
+
+use super::info::REDIS_VERSION;
+use super::sentinel::{Listener, NAME_BYTES_MAX, NAMES_MAX, Switch, is_primary_name};
+use super::session::Session;
+use super::shared::Shared;
+use super::subscriptions::push;
+use super::topology::run_id;
+use crate::commands::pubsub::{Topic, TopicKind};
+use crate::commands::table::{Alone, Command, Kind, Local, PubSub};
+use crate::protocol::reply::{OK, Protocol, Reply, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+const SUBCOMMANDS: &str =
+    "MASTERS and MYID, and with a name CKQUORUM, GET-MASTER-ADDR-BY-NAME, MASTER, REPLICAS and SENTINELS";
+
+/// Answers `SENTINEL`, unless that must wait for a primary.
+fn inquire(shared: &Shared, listener: &mut Listener, words: &[Bytes]) -> Option<Reply> {
+    let [_, subcommand, arguments @ ..] = words else { return Some(wrong_arity("sentinel")) };
+    let (sentinel, name) = (&shared.sentinel, arguments.first().map(|name| String::from_utf8_lossy(name)));
+    let name = name.as_deref().unwrap_or_default();
+    let mut asked = || shared.pool.sentinel_names.write().note(listener.name.insert(name.to_owned()));
+    Some(match (&*lowercase(subcommand), arguments) {
+        (b"masters" | b"primaries", []) => Reply::Array(
+            shared
+                .config
+                .sentinel_names
+                .iter()
+                .map(|name| sentinel.primary_record(name))
+                .collect::<Option<_>>()?,
+        ),
+        (b"myid", []) => shared.backend.node.map_or(Reply::Nil, |node| Reply::bulk(run_id(node))),
+        (_, [_]) if !is_primary_name(name) => Reply::error(format!(
+            "ERR No such master with that name: use 1 to {NAME_BYTES_MAX} bytes without spaces"
+        )),
+        (b"get-master-addr-by-name" | b"get-primary-addr-by-name", [_]) => {
+            asked();
+            sentinel
+                .primary()
+                .map(|it| Reply::strings([it.host.clone().into(), it.port.to_string().into()]))?
+        }
+        (b"master" | b"primary", [_]) => {
+            asked();
+            sentinel.primary_record(name)?
+        }
+        (b"sentinels", [_]) => sentinel.other_records(),
+        (b"replicas" | b"slaves", [_]) => Reply::Array(Vec::new()),
+        (b"ckquorum", [_]) => {
+            let usable = 1 + sentinel.others.iter().filter(|(_, is_up)| *is_up).count();
+            Reply::Status(format!("OK {usable} usable Sentinels").into())
+        }
+        (b"failover", _) => {
+            Reply::error("ERR the cluster chooses the primary; to move its clients, restart that daemon")
+        }
+        (b"help", []) => Reply::strings([Bytes::from(SUBCOMMANDS)]),
+        (
+            name @ (b"ckquorum"
+            | b"get-master-addr-by-name"
+            | b"master"
+            | b"replicas"
+            | b"sentinels"
+            | b"slaves"),
+            _,
+        ) => wrong_arity(&format!("sentinel|{}", echoed(name))),
+        _ => unknown_subcommand(words, SUBCOMMANDS),
+    })
+}
+
+fn info(shared: &Shared) -> Reply {
+    let (names, sentinels) = (&shared.config.sentinel_names, shared.sentinel.others.len() + 1);
+    let mut text = format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\n\r\n# Sentinel\r\nsentinel_masters:{}\r\n",
+        names.len()
+    );
+    let state = shared
+        .sentinel
+        .primary()
+        .map_or("sdown".to_owned(), |it| format!("ok,address={}:{}", it.host, it.port));
+    for (at, name) in names.iter().enumerate() {
+        text += &format!("master{at}:name={name},status={state},slaves=0,sentinels={sentinels}\r\n");
+    }
+    Reply::Text(text)
+}
+
+impl Session {
+    /// Answers a request, unless it must wait until a primary is chosen.
+    pub(super) fn sentinel(&mut self, shared: &mut Shared, words: &[Bytes]) -> Option<Reply> {
+        let command = Command::of(words);
+        let is_listening = self.listener.as_ref().is_some_and(|it| !it.topics.is_empty());
+        let reply = match command.as_ref().map(|command| (command.kind, command.name)) {
+            Ok((Kind::Alone(Alone::Auth), _)) => self.auth(shared, words),
+            Ok((Kind::Alone(Alone::Hello), _)) => self.hello(shared, words),
+            Ok((Kind::Quit, _)) => Ok(OK),
+            _ if !self.is_public(shared)
+                && let Err(error) = self.user() =>
+            {
+                Err(error)
+            }
+            _ if words[0].eq_ignore_ascii_case(b"sentinel") => {
+                return inquire(shared, self.listener.get_or_insert_default(), words);
+            }
+            Ok((Kind::Local(Local::Ping), _)) if is_listening && self.protocol == Protocol::V2 => {
+                Ok(Reply::strings(["pong".into(), words.get(1).cloned().unwrap_or_default()]))
+            }
+            Ok((Kind::Local(Local::Ping), _)) => self.local(shared, Local::Ping, words),
+            Ok((Kind::Local(Local::Client), _)) => match &*lowercase(&words[1]) {
+                b"getname" | b"id" | b"setinfo" | b"setname" => self.client(shared, words),
+                _ => Err(unknown_subcommand(words, "GETNAME, ID, SETINFO or SETNAME")),
+            },
+            Ok((Kind::Local(Local::Info), _)) => Ok(info(shared)),
+            Ok((Kind::Local(Local::Role), _)) => Ok(Reply::Array(vec![
+                Reply::bulk("sentinel"),
+                Reply::strings(shared.config.sentinel_names.iter().cloned().map(Bytes::from)),
+            ])),
+            Ok((Kind::PubSub(PubSub::Subscribe(kind)), name)) => self.listen(name, kind, true, &words[1..]),
+            Ok((Kind::PubSub(PubSub::Unsubscribe(kind)), name)) => {
+                self.listen(name, kind, false, &words[1..])
+            }
+            Err(error) if Command::named(&words[0]).is_some() => Err(error.clone()),
+            _ => Err(Reply::error(format!(
+                "ERR unknown command '{}': this is the Sentinel port; SENTINEL GET-MASTER-ADDR-BY-NAME gives the Redis port",
+                echoed(&words[0])
+            ))),
+        };
+        Some(reply.unwrap_or_else(|error| error))
+    }
+
+    fn listen(
+        &mut self,
+        verb: &'static str,
+        kind: TopicKind,
+        is_wanted: bool,
+        names: &[Bytes],
+    ) -> Result<Reply, Reply> {
+        let topics = &mut self.listener.get_or_insert_default().topics;
+        if is_wanted
+            && (topics.len() + names.len() > NAMES_MAX || names.iter().any(|it| it.len() > NAME_BYTES_MAX))
+        {
+            return Err(Reply::error(format!(
+                "ERR the Sentinel port allows {NAMES_MAX} subscriptions of {NAME_BYTES_MAX} bytes each"
+            )));
+        }
+        let mut changed: Vec<Topic> = names.iter().map(|name| Topic::new(kind, name)).collect();
+        changed.extend(topics.iter().filter(|topic| names.is_empty() && topic.kind == kind).cloned());
+        let mut out = Vec::new();
+        let mut confirm = |name, count: usize| {
+            push(&mut out, self.protocol, &Reply::Array(vec![Reply::bulk(verb), name, Reply::count(count)]))
+        };
+        if changed.is_empty() {
+            confirm(Reply::Nil, topics.len());
+        }
+        for topic in changed {
+            topics.remove(&topic);
+            topics.extend(is_wanted.then(|| topic.clone()));
+            confirm(Reply::Bulk(topic.name), topics.len());
+        }
+        Ok(Reply::Encoded(out.into()))
+    }
+
+    /// Appends the messages for the events to which this session has subscribed.
+    pub(super) fn announce(&self, switch: &Switch, names: &[String], out: &mut Vec<u8>) {
+        self.listener
+            .iter()
+            .flat_map(|it| it.messages(switch, names))
+            .for_each(|it| push(out, self.protocol, &it));
+    }
+}

@@ -1,0 +1,174 @@
+//! Probes the partitions, to tell whether this gateway is isolated, and which partitions are lost
+//! (docs/internals/failover.md#withdrawal). Safety depends on none of these timers.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_client::core::data::Request;
+use haystack_wire::Instant;
+use haystack_wire::claims::claims_tag;
+use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::message::data::{Action, Transaction, Wanted};
+use haystack_wire::message::turn::TurnRequest;
+
+use super::backend::{Backend, Owner};
+use crate::limits::TIMEOUT;
+
+const TICK: Duration = Duration::from_millis(100);
+/// One tick counts for no more than this, so that a stall of this daemon is not taken for silence of the others.
+const TICK_MAX: Duration = Duration::from_millis(300);
+/// After this much silence, the gateway probes the partition that answered last. One tick later it adds random ones.
+const IDLE_TIME: Duration = Duration::from_millis(200);
+const RANDOM_PROBES: usize = 8;
+/// After this much silence and a few round trips, new writes wait for an answer instead of becoming uncertain.
+const TOUCH_TIME: Duration = Duration::from_millis(500);
+/// Neither an election nor packet loss keeps a partition silent for this long.
+const LOSS_TIME: Duration = Duration::from_secs(2);
+/// A gateway that has withdrawn returns after it has had answers for this long.
+const RETURN_TIME: Duration = Duration::from_secs(1);
+
+/// What a gateway's driver must do with new connections.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Service {
+    /// The gateway may serve shortly, so they should wait.
+    #[default]
+    Pending,
+    /// It accepts them.
+    Serving,
+    /// No partition answers, so it refuses them.
+    Isolated,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Contact {
+    pub(crate) service: Service,
+    /// `None` if the gateway sends no probes.
+    next_tick: Option<Instant>,
+    /// For how long no partition has answered.
+    silence: Duration,
+    /// Since when answers have arrived without a long gap, and the partition that sent the latest.
+    answered_since: Option<Instant>,
+    latest: Option<GroupId>,
+    /// When each probe in flight was sent.
+    probes: BTreeMap<GroupId, Instant>,
+    /// The partitions that lack a majority according to the node.
+    pub(crate) suspects: Vec<GroupId>,
+    expects_answer_until: Instant,
+    has_served: bool,
+    /// Since when the gateway has been closing its connections.
+    pub(crate) withdrawn_at: Option<Instant>,
+}
+
+impl Contact {
+    pub(crate) fn new(now: Instant, probes: bool) -> Self {
+        let service = if probes { Service::Pending } else { Service::Serving };
+        Self { service, next_tick: probes.then_some(now), ..Self::default() }
+    }
+
+    pub(crate) const fn poll_timeout(&self) -> Option<Instant> {
+        self.next_tick
+    }
+
+    /// Whether isolation is the likely cause of a command's failure.
+    pub(crate) fn is_silent(&self) -> bool {
+        self.has_served && self.silence >= LOSS_TIME
+    }
+
+    /// Whether some partitions answer, and others do not.
+    pub(crate) fn is_partial(&self, now: Instant, Backend { health, .. }: &Backend) -> bool {
+        self.has_served && !health.is_out_of_touch && health.has_recent_failure(now)
+    }
+
+    pub(crate) fn expect_answer(&mut self, now: Instant) {
+        self.expects_answer_until = now + RETURN_TIME;
+        if self.service == Service::Isolated {
+            self.service = Service::Pending;
+        }
+    }
+
+    pub(crate) fn handle_tick(&mut self, now: Instant, backend: &mut Backend, knows_level: bool) {
+        let lateness = now.saturating_since(self.next_tick.replace(now + TICK).unwrap_or(now));
+        self.silence += TICK_MAX.min(TICK + lateness);
+        self.review(now, backend, knows_level);
+        self.probe(now, backend);
+    }
+
+    /// Notes the end of a probe. The backend has recorded its outcome.
+    pub(crate) fn handle_probe(
+        &mut self,
+        now: Instant,
+        backend: &mut Backend,
+        group: GroupId,
+        knows_level: bool,
+    ) {
+        let Some(sent) = self.probes.remove(&group) else { return };
+        // The loss is this partition's own only if others have answered throughout, and this daemon has not stalled.
+        if backend.health.is_down(group)
+            && self.answered_since.is_some_and(|since| since <= sent)
+            && (LOSS_TIME..LOSS_TIME + TICK_MAX).contains(&now.saturating_since(sent))
+        {
+            backend.health.lost.insert(group);
+        }
+        self.review(now, backend, knows_level);
+    }
+
+    fn review(&mut self, now: Instant, backend: &mut Backend, knows_level: bool) {
+        let slack = (backend.client.answer_time().smoothed() * 4).min(TOUCH_TIME);
+        if let Some(group) = backend.health.news.take() {
+            (self.latest, self.silence, self.withdrawn_at) = (Some(group), Duration::ZERO, None);
+            let is_steady = *self.answered_since.get_or_insert(now) + RETURN_TIME <= now;
+            // Without the feature level, the first clients would get the limits of an earlier release.
+            if is_steady || !self.has_served && knows_level {
+                (self.service, self.has_served) = (Service::Serving, true);
+            } else if self.service == Service::Isolated {
+                self.service = Service::Pending;
+            }
+        }
+        backend.health.is_out_of_touch = self.silence >= TOUCH_TIME + slack;
+        self.answered_since.take_if(|_| self.silence >= RETURN_TIME + slack);
+        // A stall that commands can wait out must close no connection.
+        let patience =
+            if backend.mutation.is("WithdrawalImpatient") { TICK_MAX } else { backend.timeout.max(TIMEOUT) };
+        if self.silence >= patience {
+            self.service = if now < self.expects_answer_until { Service::Pending } else { Service::Isolated };
+            self.withdrawn_at = self.withdrawn_at.or(self.has_served.then_some(now));
+            backend.health.lost.clear();
+        }
+    }
+
+    fn probe(&mut self, now: Instant, backend: &mut Backend) {
+        let Some(map) = backend.client.map() else {
+            // Any request makes the client fetch the map.
+            return self.send(now, backend, GroupId::DIRECTORY, Slot(0));
+        };
+        let mut groups: Vec<_> = backend.health.down().chain(self.suspects.iter().copied()).collect();
+        groups.extend(self.latest.filter(|_| self.silence >= IDLE_TIME || self.service != Service::Serving));
+        if self.silence >= IDLE_TIME + TICK || self.latest.is_none() {
+            let count = map.partitions.len() as u64;
+            groups
+                .extend((0..RANDOM_PROBES).map(|_| map.partitions[backend.rng.below(count) as usize].group));
+        }
+        groups.retain(|group| !self.probes.contains_key(group));
+        let chosen = map.partitions.iter().filter(|partition| groups.contains(&partition.group));
+        for (group, slot) in chosen.map(|partition| (partition.group, partition.first)).collect::<Vec<_>>() {
+            self.send(now, backend, group, slot);
+        }
+    }
+
+    /// Reads a reserved key that no transaction locks. The leader needs its majority to answer.
+    fn send(&mut self, now: Instant, backend: &mut Backend, group: GroupId, slot: Slot) {
+        if self.probes.contains_key(&group) {
+            return;
+        }
+        self.probes.insert(group, now);
+        let key = Bytes::copy_from_slice(&claims_tag(slot));
+        let request = if backend.has_collections {
+            let keys = vec![Wanted { key, needs_value: false }];
+            Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: Vec::new() })
+        } else {
+            Request::Transaction(Transaction::single(key, Action::Get))
+        };
+        backend.submit(now, Owner::Probe(group), request, now + LOSS_TIME);
+    }
+}
