@@ -1,6 +1,8 @@
 """Runs a job queue while leaders are killed and cut off and all servers are killed once, and counts the lost jobs.
 
-The exit status is 1 if stormy-haystack loses an acknowledged job. See docs/operations/queues.md.
+With --failover, the applications' own server fails and stays so, and the table gives their longest pauses in seconds.
+The exit status is 1 if an application on stormy-haystack loses an acknowledged job, exits or is stuck.
+See docs/operations/queues.md and docs/operations/high-availability.md.
 """
 
 import argparse
@@ -12,9 +14,10 @@ import time
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from daemons import run, until
-from queue_faults.load import LIBRARIES, Load
-from queue_faults.systems import NODES, SYSTEMS
+from daemons import until
+from queue_faults import failover
+from queue_faults.load import LIBRARIES, Load, drain
+from queue_faults.systems import NODES, SYSTEMS, Haystack, client, dropping
 
 # A fault outlasts `resp_timeout`, so that clients see errors.
 FAULT_SECONDS = 4
@@ -32,10 +35,8 @@ def kill_the_leader(system, leader):
 
 
 def cut_off_the_leader(system, leader):
-    rules = "; ".join(f"{packets} drop" for packets in system.peer_packets(leader))
-    run("nft", f"table inet cut {{ chain input {{ type filter hook input priority 0; {rules}; }}; }}")
-    await_failover(system, leader)
-    run("nft", "delete table inet cut")
+    with dropping(system.peer_packets(leader)):
+        await_failover(system, leader)
 
 
 def kill_all_servers(system, _leader):
@@ -55,8 +56,8 @@ def trial(system, library, options):
     faults = [kill_the_leader, cut_off_the_leader] * options.rounds
     faults.insert(2, kill_all_servers)
     start = time.monotonic()
-    print(system.title, file=sys.stderr)
     with system, Load(library, system.addresses) as load:
+        load.await_ready()
         for stage, fault in enumerate(faults):
             leader = current_leader(system)
             load.limit = options.jobs * (stage + 1) // len(faults)
@@ -66,11 +67,11 @@ def trial(system, library, options):
             fault(system, leader)
             system.await_recovery()
         load.await_acknowledged(options.jobs)
-        load.drain()
+        drain([load])
+        load.check_processes()
         counts = load.counts()
         if counts["Lost"]:
-            client = system.client(current_leader(system))
-            queued = sum(map(client.llen, library.lists))
+            queued = sum(map(client(current_leader(system)).llen, library.lists))
             assert not queued, f"the workers have stopped, although {queued} jobs are still queued"
     return {**counts, "Seconds": round(time.monotonic() - start)}
 
@@ -79,13 +80,24 @@ def parse_options():
     parser = argparse.ArgumentParser(
         "tests/queue-faults", description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter
     )
-    parser.add_argument("--library", choices=LIBRARIES, default="bullmq", help="the job queue")
+    parser.add_argument("--library", choices=LIBRARIES, nargs="+", help="the job queue: bullmq, or with --failover all")
     parser.add_argument("--systems", choices=SYSTEMS, nargs="+", default=["haystack", "sentinel"], help="what to test")
     parser.add_argument("--jobs", type=int, default=20_000, help="number of acknowledged jobs")
     parser.add_argument("--rounds", type=int, default=2, help="how often the leader is killed and cut off")
     parser.add_argument("--partitions", type=int, help="a number of partitions instead of `auto`")
     parser.add_argument("--dir", default="/var/tmp", help="absolute path of a directory for the data and logs")
+    group = parser.add_argument_group("failover")
+    group.add_argument("--failover", action="store_true", help="test how applications move to another server")
+    for flag, choices, text in (
+        ("--entries", Haystack.entries, "how they connect"),
+        ("--faults", [*failover.FAULTS], "in order"),
+    ):
+        group.add_argument(flag, choices=choices, nargs="+", default=choices, help=text)
+    group.add_argument("--default-options", action="store_true", help="omit the client options that the manual gives")
     options = parser.parse_args()
+    options.library = options.library or (list(LIBRARIES) if options.failover else ["bullmq"])
+    if not options.failover and options.library not in (["bullmq"], ["sidekiq"]):
+        parser.error("without --failover, --library takes either bullmq or sidekiq")
     if not 0 < options.rounds <= options.jobs // 500:
         parser.error("--rounds must be at least 1, and --jobs at least 500 per round")
     if not (os.path.isabs(options.dir) and os.path.isdir(options.dir)):
@@ -97,14 +109,22 @@ def parse_options():
 
 def main():
     options, rows, failed = parse_options(), [], False
-    library = LIBRARIES[options.library]
+    library = LIBRARIES[options.library[0]]
+    if options.default_options:
+        os.environ["QUEUE_DEFAULTS"] = "1"
     for name in options.systems:
         directory, passed = Path(tempfile.mkdtemp(prefix="haystack-queue-", dir=options.dir)), False
         try:
             with (directory / "log").open("w") as log, redirect_stdout(log):
                 system = SYSTEMS[name](directory, library, options)
-                rows.append({options.library: system.title, **trial(system, library, options)})
-            passed = name != "haystack" or not rows[-1]["Lost"]
+                print(system.title, file=sys.stderr)
+                new = (
+                    failover.trial(system, directory, options)
+                    if options.failover
+                    else [trial(system, library, options)]
+                )
+            rows += [{"System": system.title, **row} for row in new]
+            passed = name != "haystack" or not any(map(failover.has_failed, new))
         finally:
             if passed:
                 shutil.rmtree(directory)

@@ -3,8 +3,10 @@ const { createInterface } = require("node:readline");
 const { setTimeout } = require("node:timers/promises");
 const { Queue, Worker } = require("bullmq");
 
-// With Sentinel, `failoverDetector` makes ioredis leave a deposed primary at once. Otherwise it has no effect.
-const connection = { ...JSON.parse(process.env.QUEUE_ADDRESS), failoverDetector: true };
+// The options of docs/operations/high-availability.md.
+const options = (values) => (process.env.QUEUE_DEFAULTS ? {} : values);
+const timeouts = { failoverDetector: true, connectTimeout: 1000, socketTimeout: 8000 };
+const connection = { ...JSON.parse(process.env.QUEUE_ADDRESS), ...options(timeouts) };
 const report = (...words) => process.stdout.write(`${words.join(" ")}\n`);
 const log = (error) => process.stderr.write(`${new Date().toISOString()} ${error.message}\n`);
 
@@ -24,9 +26,9 @@ function produce() {
 
 function work() {
   // The shorter timers only shorten the run. By default, a job that two faults interrupt moves to the failed jobs.
-  const recovery = { lockDuration: 5000, stalledInterval: 2500, runRetryDelay: 1000, maxStalledCount: 100 };
+  const recovery = { lockDuration: 5000, stalledInterval: 2500, maxStalledCount: 100 };
   const perform = async (job) => report("completed", await setTimeout(100, job.data.number));
-  return new Worker("jobs", perform, { connection, concurrency: 8, ...recovery });
+  return new Worker("jobs", perform, { connection, concurrency: 8, ...recovery, ...options({ runRetryDelay: 1000 }) });
 }
 
 const client = { produce, work }[process.argv[2]]();

@@ -27,8 +27,12 @@ QUIET_SECONDS = 30
 class Library(NamedTuple):
     producer: str
     worker: str
-    # The keys that hold unfinished jobs. Faults hit the leader of the first key.
+    # The keys that hold unfinished jobs. Faults hit the leader of the first key. Messages are stored in none.
     lists: list[str]
+
+
+def python(name, lists):
+    return Library(*(f"python -m queue_faults.{name}_app {role}" for role in ("produce", "work")), lists)
 
 
 LIBRARIES = {
@@ -42,14 +46,19 @@ LIBRARIES = {
         "sidekiq --concurrency 8 --require ./queue_faults/sidekiq.rb",
         ["queue:default"],
     ),
+    "celery": python("celery", ["celery"]),
+    "rq": python("rq", ["rq:queue:default"]),
+    "subscriber": python("subscriber", []),
 }
 
 
 class Load:
     """A context manager for a producer and a worker per address. They add jobs until `limit` are acknowledged."""
 
-    def __init__(self, library, addresses):
-        self.library, self.addresses, self.limit = library, addresses, 0
+    def __init__(self, library, addresses, rate=RATE):
+        self.library, self.addresses, self.rate, self.limit = library, addresses, rate, 0
+        # The number of the latest job offered, and the time and number of each completion.
+        self.offered, self.completions = -1, []
         self.acknowledged, self.runs, self.errors = set(), Counter(), 0
         self.processes, self.ready, self.unanswered = [], set(), {}
         self.lock, self.stopped = threading.Lock(), threading.Event()
@@ -59,7 +68,6 @@ class Load:
             for address in self.addresses:
                 self.start(stack, self.library.worker, address)
                 self.unanswered[self.start(stack, self.library.producer, address)] = 0
-            self.await_condition(lambda: len(self.ready) == len(self.processes))
             feeder = threading.Thread(target=self.feed)
             feeder.start()
             stack.callback(feeder.join)
@@ -71,7 +79,7 @@ class Load:
         self.stack.close()
 
     def start(self, stack, command, address):
-        env, (reader, writer) = {**os.environ, "QUEUE_ADDRESS": json.dumps(address)}, os.pipe()
+        env, (reader, writer) = {**os.environ, "QUEUE_ADDRESS": json.dumps({"db": 0, **address})}, os.pipe()
         child = background(*command.split(), env=env, stdin=subprocess.PIPE, stdout=writer, bufsize=0)
         process = stack.enter_context(child)
         os.close(writer)
@@ -82,12 +90,13 @@ class Load:
     def feed(self):
         """A failed job is not repeated: a job with a new number takes its place."""
         for number, producer in enumerate(itertools.cycle(self.unanswered)):
-            if self.stopped.wait(1 / RATE):
+            if self.stopped.wait(1 / self.rate):
                 return
             with self.lock:
                 offered = len(self.acknowledged) + sum(self.unanswered.values())
                 if offered < self.limit and self.unanswered[producer] < WINDOW:
                     self.unanswered[producer] += 1
+                    self.offered = number
                     producer.stdin.write(b"%d\n" % number)
 
     def record(self, process, pipe):
@@ -105,6 +114,7 @@ class Load:
                             self.errors += 1
                         case ["completed", number]:
                             self.runs[number] += 1
+                            self.completions.append((time.monotonic(), int(number)))
                         case _:
                             print(line, end="")
 
@@ -115,21 +125,15 @@ class Load:
     def await_condition(self, condition):
         until(lambda: self.check_processes() or condition())
 
+    def await_ready(self):
+        self.await_condition(lambda: len(self.ready) == len(self.processes))
+
+    def has_exited(self):
+        return any(process.poll() is not None for process in self.processes)
+
     def await_acknowledged(self, count):
         while (before := len(self.acknowledged)) < count:
             self.await_condition(lambda: len(self.acknowledged) > before)
-
-    def drain(self):
-        """Waits until all acknowledged jobs have completed, or the workers have become idle."""
-        previous, deadline = None, None
-        while (counts := self.counts())["Lost"]:
-            self.check_processes()
-            if counts != previous:
-                previous, deadline = counts, time.monotonic() + QUIET_SECONDS
-            elif time.monotonic() > deadline:
-                print("lost jobs:", *sorted(self.acknowledged.difference(self.runs), key=int))
-                return
-            time.sleep(0.2)
 
     def counts(self):
         with self.lock:
@@ -141,3 +145,16 @@ class Load:
                 "Duplicated": sum(runs > 1 for runs in self.runs.values()),
                 "Enqueue errors": self.errors,
             }
+
+
+def drain(loads):
+    """Waits until all acknowledged jobs have completed, or the workers have become idle."""
+    previous, deadline = None, None
+    while any(lost := [load.counts()["Lost"] for load in loads]):
+        if (progress := (lost, [len(load.runs) for load in loads])) != previous:
+            previous, deadline = progress, time.monotonic() + QUIET_SECONDS
+        elif time.monotonic() > deadline:
+            for load in loads:
+                print(load.library.worker, "lost:", *sorted(load.acknowledged.difference(load.runs), key=int))
+            return
+        time.sleep(0.2)

@@ -29,6 +29,7 @@ rescue Redis::BaseError => e
 end
 
 address = JSON.parse(ENV.fetch('QUEUE_ADDRESS'), symbolize_names: true)
+address[:connect_timeout] = 1 unless ENV.key?('QUEUE_DEFAULTS')
 # With Sentinel, redis-rb takes the primary's name as the host.
 Sidekiq.redis = { host: address.delete(:name), size: 13, **address }
 Sidekiq.logger = Sidekiq::Logger.new($stderr, level: :warn)

@@ -3,33 +3,65 @@
 import json
 import re
 import shutil
+import signal
 import subprocess
+from contextlib import contextmanager
 from functools import partial
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from daemons import HAYSTACKCTL, HOST, PATIENCE, Cluster, run, until
+from daemons import HAYSTACKCTL, PATIENCE, Cluster, run, until
 
 NODES = range(3)
+HOSTS = [f"127.0.1.{node + 1}" for node in NODES]
+SERVER, SENTINEL, METRICS = 6379, 26379, 9742
+NAME = "mymaster"
 
 
-def kill_together(processes):
+def client(node, port=SERVER):
+    return redis.Redis(HOSTS[node], port, retry=Retry(NoBackoff(), 0), protocol=2)
+
+
+def primary(asking=0):
+    return HOSTS.index(client(asking, SENTINEL).sentinel_master(NAME)["ip"])
+
+
+def through_sentinels(first):
+    return {"name": NAME, "sentinels": [{"host": host, "port": SENTINEL} for host in HOSTS[first:] + HOSTS[:first]]}
+
+
+@contextmanager
+def dropping(packets):
+    """Drops the packets that match any of these nftables expressions."""
+    rules = "; ".join(f"{expression} drop" for expression in packets)
+    run("nft", f"table inet cut {{ chain input {{ type filter hook input priority 0; {rules}; }}; }}")
+    try:
+        yield
+    finally:
+        run("nft", "delete table inet cut")
+
+
+def kill_together(processes, number):
     for process in processes:
-        process.kill()
+        process.send_signal(number)
     for process in processes:
         process.wait()
 
 
 class Haystack:
-    """Daemons with the config that `haystackctl init` writes. Each producer and worker stays with one daemon."""
+    """Daemons with the config that `haystackctl init` writes."""
+
+    entries = ["sentinel", "name", "haproxy"]
 
     def __init__(self, directory, library, options):
-        self.key, changes = library.lists[0], {"partitions": options.partitions} if options.partitions else {}
+        self.keys, changes = library.lists, {"partitions": options.partitions} if options.partitions else {}
+        for key, port in ("resp", SERVER), ("resp_sentinel", SENTINEL), ("metrics", METRICS):
+            changes[key] = [f"{host}:{port}" for host in HOSTS].__getitem__
         self.cluster = Cluster.installed(directory, **changes)
         self.title = f"stormy-haystack, durable, partitions = {self.cluster.settings['partitions']}"
-        self.addresses = [{"host": HOST, "port": port} for port in self.cluster.ports]
+        self.addresses = [{"host": host, "port": SERVER} for host in HOSTS]
 
     def __enter__(self):
         self.cluster.__enter__()
@@ -37,20 +69,17 @@ class Haystack:
     def __exit__(self, *_):
         self.cluster.__exit__()
 
-    def client(self, node):
-        return redis.Redis(**self.addresses[node])
-
     def start(self, node):
         # The new process overwrites the log.
         print(self.cluster.logs[node].read_text())
         self.cluster.start(node)
 
-    def kill(self, nodes):
-        kill_together([self.cluster.processes[node] for node in nodes])
+    def kill(self, nodes, number=signal.SIGKILL):
+        kill_together([self.cluster.processes[node] for node in nodes], number)
 
     def leader(self, asking=0):
         """The node that leads the queue's partition according to the node `asking`, or None."""
-        command = [HAYSTACKCTL, "--connect", self.cluster.addresses[asking], "--json", "where", self.key]
+        command = [HAYSTACKCTL, "--connect", self.cluster.addresses[asking], "--json", "where", self.keys[0]]
         command += ["--key-file", self.cluster.directory / "admin.key"]
         leader = json.loads(subprocess.run(command, capture_output=True).stdout or "{}").get("leader")
         return leader and self.cluster.addresses.index(leader["address"])
@@ -65,13 +94,18 @@ class Haystack:
     def await_recovery(self):
         until(lambda: all("ready: every partition" in log.read_text() for log in self.cluster.logs))
         run(*self.cluster.ctl, "--timeout", PATIENCE, "rolling-check", "--wait")
+        until(
+            lambda: all(
+                subprocess.run(["redis-cli", "-h", host, "ping"], capture_output=True).stdout == b"PONG\n"
+                for host in HOSTS
+            )
+        )
 
 
 class Sentinel:
     """A Valkey or Redis primary and two replicas, each beside a Sentinel. Clients ask the Sentinels for the primary."""
 
-    HOSTS = [f"127.0.1.{node + 1}" for node in NODES]
-    SERVER, SENTINEL = 6379, 26379
+    entries = ["sentinel"]
     # A primary that is cut off stops accepting writes. Replicas report once a second, so a lower lag would be unstable.
     CAUTIOUS = ["appendonly yes", "appendfsync everysec", "min-replicas-to-write 1", "min-replicas-max-lag 2"]
 
@@ -79,17 +113,16 @@ class Sentinel:
         self.program, self.processes = shutil.which("valkey-server") or "redis-server", {}
         product, version = re.match(r"(\w+) .*?v=(\S+)", run(self.program, "--version")).groups()
         self.title = f"{product} {version} with Sentinel, {label}"
-        sentinels = [{"host": host, "port": self.SENTINEL} for host in self.HOSTS]
-        self.addresses = [{"name": "queue", "sentinels": sentinels[node:] + sentinels[:node]} for node in NODES]
+        self.addresses = [through_sentinels(node) for node in NODES]
         self.directories = [directory / f"n{node}" for node in NODES]
-        primary = f"{self.HOSTS[0]} {self.SERVER}"
+        first = f"{HOSTS[0]} {SERVER}"
         # By default, a failover would begin after 30 s, and be repeated after 6 minutes.
-        monitor = [f"monitor queue {primary} 2", "down-after-milliseconds queue 1000", "failover-timeout queue 5000"]
+        monitor = [f"monitor {NAME} {first} 2", f"down-after-milliseconds {NAME} 1000", f"failover-timeout {NAME} 5000"]
         for node, home in enumerate(self.directories):
             home.mkdir()
-            common = [f"bind {self.HOSTS[node]}", f"bind-source-addr {self.HOSTS[node]}", "protected-mode no"]
+            common = [f"bind {HOSTS[node]}", f"bind-source-addr {HOSTS[node]}", "protected-mode no"]
             files = {
-                "server": [*settings, "repl-diskless-sync-delay 0", f"replicaof {primary}" if node else ""],
+                "server": [*settings, "repl-diskless-sync-delay 0", f"replicaof {first}" if node else ""],
                 "sentinel": [f"sentinel {line}" for line in monitor],
             }
             for name, lines in files.items():
@@ -103,29 +136,26 @@ class Sentinel:
     def __exit__(self, *_):
         self.kill(NODES)
 
-    def client(self, node, port=SERVER):
-        return redis.Redis(self.HOSTS[node], port, retry=Retry(NoBackoff(), 0), protocol=2)
-
     def start(self, node):
         commands = [self.program, "./server.conf"], [self.program, "./sentinel.conf", "--sentinel"]
         self.processes[node] = [subprocess.Popen(command, cwd=self.directories[node]) for command in commands]
 
-    def kill(self, nodes):
-        kill_together([process for node in nodes for process in self.processes[node]])
+    def kill(self, nodes, number=signal.SIGKILL):
+        kill_together([process for node in nodes for process in self.processes[node]], number)
 
     def leader(self, asking=0):
-        return self.HOSTS.index(self.client(asking, self.SENTINEL).sentinel_master("queue")["ip"])
+        return primary(asking)
 
     def peer_packets(self, node):
-        own, others = self.HOSTS[node], "{" + ",".join(self.HOSTS[:node] + self.HOSTS[node + 1 :]) + "}"
+        own, others = HOSTS[node], "{" + ",".join(HOSTS[:node] + HOSTS[node + 1 :]) + "}"
         return [f"ip saddr {own} ip daddr {others}", f"ip saddr {others} ip daddr {own}"]
 
     def await_recovery(self):
         """Waits until both replicas are in sync, and every Sentinel sees them and the other Sentinels."""
 
         def is_ready(node):
-            sentinel, info = self.client(node, self.SENTINEL), self.client(node).info("replication")
-            peers = sentinel.sentinel_slaves("queue") + sentinel.sentinel_sentinels("queue")
+            sentinel, info = client(node, SENTINEL), client(node).info("replication")
+            peers = sentinel.sentinel_slaves(NAME) + sentinel.sentinel_sentinels(NAME)
             linked = info["connected_slaves"] == 2 if node == self.leader() else info.get("master_link_status") == "up"
             reachable = sum(not (peer["is_sdown"] or peer["is_disconnected"]) for peer in peers)
             return linked and self.leader(node) == self.leader() and reachable == 4
