@@ -283,8 +283,8 @@ fn relative_paths_resolve_against_config_dir_or_working_dir() {
 
 #[test]
 fn every_key_is_accepted_as_a_flag_and_in_the_file() {
-    let value =
-        |key| if ["durable", "leave_on_stop", "resp_redeliver"].contains(&key) { "true" } else { "1" };
+    let switches = ["durable", "leave_on_stop", "resp_redeliver", "resp_sentinel_auth", "resp_sentinel_tls"];
+    let value = |key| if switches.contains(&key) { "true" } else { "1" };
     let flags = KEYS.iter().map(|&key| format!("--{}={}", key.replace('_', "-"), value(key)));
     let full = Settings::from_iter_safe(["run".to_owned()].into_iter().chain(flags)).unwrap();
     assert_eq!(full.given().collect::<Vec<_>>(), KEYS);

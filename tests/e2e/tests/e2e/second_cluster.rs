@@ -184,9 +184,15 @@ fn second_durable_cluster() -> (Cluster, Raw) {
 
 #[test]
 fn an_empty_second_cluster_joins_the_first() {
-    let (cluster, mut redis) = second_durable_cluster();
+    let (cluster, redis) = second_durable_cluster();
+    let port = redis.0.get_ref().peer_addr().unwrap();
     signal_joiners(&cluster, "CONT");
-    poll("the first cluster's data", || (redis.pipeline("GET lock") == "$5 first").then_some(()));
+    // The daemon may withdraw while it belongs to neither cluster.
+    poll("the first cluster's data", || {
+        let mut redis = Raw::connect(port);
+        redis.send(b"GET lock\r\n");
+        redis.next().filter(|reply| reply.to_string() == "$5 first")
+    });
     assert_founder_rejoins(&cluster);
 }
 
@@ -198,8 +204,11 @@ fn a_second_cluster_with_data_stays_fenced_across_restarts_and_can_be_saved() {
     assert_eq!(redis.pipeline("SET saved/a 1; RPUSH saved/b 2"), "+OK; :1");
     signal_joiners(&cluster, "CONT");
     await_phrase(&cluster, "n1", "two clusters");
-    let replies = redis.pipeline("SET lock second NX; GET lock; LLEN saved/b");
-    assert!(replies.starts_with('-') && replies.matches("; -").count() == 2, "{replies}");
+    // The fenced daemon withdraws, and answers only with errors until then.
+    redis.send(b"SET lock second NX\r\nGET lock\r\nLLEN saved/b\r\n");
+    while let Some(reply) = redis.next() {
+        assert!(reply.to_string().starts_with('-'), "{reply}");
+    }
     cluster.order(&["put", "k", "v", "--connect", &cluster.address("n2"), "--timeout", "60"]);
 
     cluster.kill("n1");

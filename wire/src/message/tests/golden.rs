@@ -491,5 +491,5 @@ fn server_messages_match_golden_bytes() {
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 30);
+    has_all_kinds(&samples, 0, 31);
 }
