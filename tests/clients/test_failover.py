@@ -36,6 +36,19 @@ def test_an_isolated_daemon_withdraws_and_returns(tmp_path):
         assert "isolated: cannot reach a majority" in cluster.logs[0].read_text()
 
 
+def test_a_job_returns_if_its_worker_leaves_because_of_a_failure(tmp_path):
+    """Celery records a task over a second connection, and closes both if that fails."""
+    with Cluster(tmp_path, replicas=1, resp_redeliver="unread", resp_timeout=None) as cluster:
+        keys = {cluster.leader(key): key for key in map(str, range(30))}
+        worker, other = (Connection(cluster.ports[0], "test") for _ in range(2))
+        worker.ask([f"lpush {keys[0]} job"])
+        assert worker.ask([f"brpop {keys[0]} 0"]) == [[keys[0], "job"]]
+        with cluster.paused(2):
+            assert code(other.ask([f"hset {keys[2]} job 1"])[0])
+        worker.socket.shutdown(socket.SHUT_WR)
+        until(lambda: redis.Redis(HOST, cluster.ports[0]).lrange(keys[0], 0, -1) == [b"job"])
+
+
 def test_a_new_daemon_answers_ping_only_once_it_serves(tmp_path):
     cluster = Cluster(tmp_path, nodes=1)
     cluster.start(0)

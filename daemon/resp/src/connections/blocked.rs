@@ -95,6 +95,8 @@ pub(super) struct Deliveries {
     pub(super) sent: u64,
     /// That number when the client last showed that it had read its replies.
     received: u64,
+    /// How many of the gateway's commands had failed at the latest pop.
+    pub(super) failures: u64,
     pub(super) bytes: usize,
 }
 

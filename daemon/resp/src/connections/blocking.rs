@@ -265,6 +265,7 @@ impl Connection {
                 let unsent =
                     if shared.backend.mutation.is("ClaimClearedEarly") { 0 } else { self.output.len() };
                 popped.into_iter().for_each(|popped| self.deliveries.push(unsent, popped));
+                self.deliveries.failures = shared.stats.uncertain + shared.stats.unavailable;
             }
         }
     }

@@ -29,9 +29,17 @@ impl Gateway {
         self.connections.get(&id).is_some_and(|connection| !connection.deliveries.is_empty())
     }
 
-    /// Records that a client has read everything that was sent to it.
+    /// Records that a client has read everything that was sent to it, and then closed its connection.
     pub fn handle_receipt(&mut self, id: ConnectionId) {
-        self.update(id, |connection, _| connection.deliveries.confirm());
+        self.update(id, |connection, shared| {
+            // A worker may close because the store has failed it: Celery drops a task that it cannot record over its second
+            // connection. That one may belong to another thread's gateway.
+            let has_failed =
+                shared.stats.uncertain + shared.stats.unavailable > connection.deliveries.failures;
+            if !has_failed && !shared.backend.health.is_out_of_touch && !shared.is_leaving() {
+                connection.deliveries.confirm();
+            }
+        });
     }
 
     #[inline]
