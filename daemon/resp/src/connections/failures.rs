@@ -129,7 +129,9 @@ impl Connection {
             Failure::Uncertain(doubt) => self.doubts.add(doubt.clone()),
             _ => {}
         }
-        if !goes_on {
+        if shared.is_leaving() && !self.has_closed() && self.may_close_unanswered(shared) {
+            self.close(None);
+        } else if !goes_on {
             self.input.refuse_pipeline();
             self.answer_failure(shared, &Form::Run(self.run.len()), &Failure::Skipped);
         }

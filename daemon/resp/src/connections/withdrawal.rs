@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use haystack_wire::Instant;
 
-use super::awaited::Awaited;
+use super::awaited::{Awaited, Form};
 use super::connection::Connection;
 use super::shared::Shared;
+use crate::execution::backend::Failure;
 
 /// How long a client may pause within its transaction or pipeline, and how long it may take to end it.
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(20);
+/// A write that has not ended this long after the withdrawal is reported as uncertain.
+const WRITE_PATIENCE: Duration = Duration::from_millis(200);
 
 impl Connection {
     /// Whether the client's library can do no harm by resending, if the running command has no effect.
@@ -36,6 +39,20 @@ impl Connection {
             || self.session.is_watching()
             || self.arrival.may_continue_writes(shared.now);
         self.may_close_unanswered(shared) || is_answered && (!expects_more || until <= shared.now)
+    }
+
+    /// Answers a write that is still running, as one in the bulk lane may be.
+    pub(super) fn abandon_write(&mut self, shared: &mut Shared) {
+        if let Some(Awaited::Unit(form)) = &self.awaited
+            && shared.contact.withdrawn_at.is_some_and(|since| since + WRITE_PATIENCE <= shared.now)
+            && self.arrival.is_writing
+            && self.is_serving()
+            && self.input.is_empty()
+        {
+            let form = if let Form::Run(count) = form { Form::Run(*count) } else { Form::Single };
+            self.fail(shared, &form, &Failure::Uncertain(None));
+            self.detach();
+        }
     }
 
     /// Ends the running command as early as is safe. Each [turn](Self::advance) then tries to close the connection.

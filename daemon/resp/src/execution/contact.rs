@@ -76,8 +76,11 @@ impl Contact {
     }
 
     /// Whether some partitions answer, and others do not.
-    pub(crate) fn is_partial(&self, now: Instant, Backend { health, .. }: &Backend) -> bool {
-        self.has_served && !health.is_out_of_touch && health.has_recent_failure(now)
+    pub(crate) fn is_partial(&self, now: Instant, Backend { health, client, .. }: &Backend) -> bool {
+        self.has_served
+            && !health.is_out_of_touch
+            && health.has_recent_failure(now)
+            && client.map().is_some_and(|map| map.partitions.len() > 1)
     }
 
     pub(crate) fn expect_answer(&mut self, now: Instant) {

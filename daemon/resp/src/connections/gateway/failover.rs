@@ -52,7 +52,7 @@ impl Gateway {
         if contact.withdrawn_at.is_some() {
             // Clients must have their `UNCERTAIN` before the Sentinels send them elsewhere.
             backend.give_up_writes(now);
-            if was_withdrawn { self.for_each(|_, _| {}) } else { self.for_each(Connection::withdraw) }
+            self.for_each(if was_withdrawn { Connection::abandon_write } else { Connection::withdraw });
         }
     }
 }
