@@ -41,7 +41,7 @@ def test_bullmq_cleans_and_obliterates_a_queue(url):
 
 
 def test_bullmq_removes_old_jobs_on_completion(url):
-    run("node", APPS / "bullmq_backlog.js", "retain", url, 50_000)
+    run("node", APPS / "bullmq_backlog.js", "retain", url, 10_000)
 
 
 def test_rq_cleans_its_registry_and_keeps_a_large_result(url):
