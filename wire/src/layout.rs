@@ -9,3 +9,18 @@ pub mod names;
 pub mod part;
 pub mod sorted_set;
 pub mod stream;
+
+use bytes::Bytes;
+
+use crate::message::rows::{Index, Row, Type};
+
+/// The subkey of the row of [`Index::Names`] that a [cut](crate::message::large::Cut) removes along with this row.
+pub fn companion(kind: Type, index: Index, row: &Row) -> Option<Bytes> {
+    match (kind, index) {
+        (Type::SortedSet, Index::Order) => {
+            Some(names::subkey(&sorted_set::Scored::from_order_row(row).member))
+        }
+        (Type::Stream, Index::Names) => stream::groups::source_of(&row.subkey),
+        _ => None,
+    }
+}

@@ -1,15 +1,65 @@
 //! The unit in which tools copy a collection, which may be far larger than a message.
+//!
+//! A stream's parts hold the rows of its [consumer groups](groups) before its entries, and count them as elements. Their
+//! subkeys follow the ID 0-0, which no entry has, so that all rows of a collection ascend.
 
 use bytes::Bytes;
 
 use super::names;
 use super::sorted_set::Scored;
+use super::stream::ID_BYTES;
+use super::stream::groups::{self, Record};
 use crate::message::rows::{Index, Row, RowState, Type};
 
 /// [`Part::split`] keeps parts below this size, unless a single row is larger.
 pub const PART_BYTES_MAX: usize = 256 * 1024;
 /// The most rows in a part after [`Part::split`]. A replica applies that many in a few milliseconds.
 pub const PART_ROWS_MAX: usize = 2048;
+
+const GROUP_MARK: [u8; ID_BYTES] = [0; ID_BYTES];
+
+/// The indexes whose rows parts hold, in order.
+pub const fn copied_indexes(kind: Type) -> &'static [Index] {
+    match (kind, kind.main_index()) {
+        (Type::Stream, _) => &Index::ALL,
+        (_, Index::Names) => &[Index::Names],
+        (_, Index::Order) => &[Index::Order],
+    }
+}
+
+/// What precedes a stored row's subkey in a part, or `None` if parts omit the row because it follows from others.
+pub fn copied_prefix(kind: Type, index: Index, subkey: &[u8]) -> Option<&'static [u8]> {
+    if index == kind.main_index() {
+        return Some(&[]);
+    }
+    (kind == Type::Stream && !subkey.is_empty() && !groups::is_derived(subkey)).then_some(&GROUP_MARK)
+}
+
+/// A stored row's subkey in a part, unless parts omit the row.
+pub fn copied_subkey(kind: Type, index: Index, subkey: &Bytes) -> Option<Bytes> {
+    let prefix = copied_prefix(kind, index, subkey)?;
+    Some(if prefix.is_empty() { subkey.clone() } else { [prefix, subkey].concat().into() })
+}
+
+/// Reverses [`copied_subkey`].
+pub fn stored_subkey(kind: Type, subkey: &[u8]) -> (Index, &[u8]) {
+    match subkey.strip_prefix(&GROUP_MARK) {
+        Some(rest @ [_, ..]) if kind == Type::Stream => (Index::Names, rest),
+        _ => (kind.main_index(), subkey),
+    }
+}
+
+/// The row of a stream's part that holds this record.
+pub fn group_row(record: &Record) -> Row {
+    let Row { subkey, value } = record.row();
+    Row { subkey: [&GROUP_MARK[..], &subkey].concat().into(), value }
+}
+
+/// Reverses [`group_row`]. Returns `None` for an entry.
+pub fn group_record(Row { subkey, value }: &Row) -> Option<Record> {
+    let (Index::Names, stored) = stored_subkey(Type::Stream, subkey) else { return None };
+    Record::from_row(&Row { subkey: subkey.slice_ref(stored), value: value.clone() })
+}
 
 /// Consecutive elements of a collection. Only the last part of a collection may be empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,7 +70,7 @@ pub struct Part {
     pub metadata: Bytes,
     /// The number of elements in earlier parts.
     pub offset: u64,
-    /// One row of the [main index](Type::main_index) per element.
+    /// One row of the [main index](Type::main_index) per element, after any [rows of groups](group_row).
     pub rows: Vec<Row>,
     /// Whether this part completes the collection.
     pub is_last: bool,
@@ -30,6 +80,11 @@ impl Part {
     /// Whether this is the collection's only part.
     pub const fn is_whole(&self) -> bool {
         self.offset == 0 && self.is_last
+    }
+
+    /// Whether the part has rows of consumer groups.
+    pub fn has_groups(&self) -> bool {
+        self.kind == Type::Stream && self.rows.iter().any(|row| group_record(row).is_some())
     }
 
     /// The offset of the next part.
@@ -62,11 +117,19 @@ impl Part {
     pub fn stored_rows(&self) -> impl Iterator<Item = RowState> {
         let put = |index, Row { subkey, value }| RowState { index, subkey, value: Some(value) };
         self.rows.iter().flat_map(move |row| {
-            let by_name = (self.kind == Type::SortedSet).then(|| {
-                let scored = Scored::from_order_row(row);
-                put(Index::Names, Row { subkey: names::subkey(&scored.member), value: scored.name_value() })
-            });
-            by_name.into_iter().chain([put(self.kind.main_index(), row.clone())])
+            let derived = match self.kind {
+                Type::SortedSet => {
+                    let scored = Scored::from_order_row(row);
+                    Some(Row { subkey: names::subkey(&scored.member), value: scored.name_value() })
+                }
+                Type::Stream if let Some(Record::Pending(pending)) = group_record(row) => {
+                    Some(pending.owned_row())
+                }
+                _ => None,
+            };
+            let (index, subkey) = stored_subkey(self.kind, &row.subkey);
+            let own = Row { subkey: row.subkey.slice_ref(subkey), value: row.value.clone() };
+            derived.map(|row| put(Index::Names, row)).into_iter().chain([put(index, own)])
         })
     }
 }

@@ -1,13 +1,15 @@
 //! A stream has one row per entry in [`Index::Order`](crate::message::rows::Index::Order). The subkey is the entry's ID,
 //! and the value holds its fields and values alternately, each with a length prefix.
 
+pub mod groups;
+
 use std::fmt;
 
 use bytes::Bytes;
 
 use crate::codec::{Reader, put_bytes};
 
-const ID_BYTES: usize = 16;
+pub(super) const ID_BYTES: usize = 16;
 
 /// The ID of an entry. It is displayed as `ms-seq`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

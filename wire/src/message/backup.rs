@@ -130,7 +130,7 @@ pub struct LockedKey {
     pub item: Option<Item>,
 }
 
-/// Consecutive rows of the [main index](Type::main_index) of a frozen collection.
+/// Consecutive rows of a frozen collection, as its [parts](crate::layout::part) hold them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RowPage {
     /// The collection's type.

@@ -83,7 +83,7 @@ pub struct Wanted {
 pub struct AwaitedKey {
     /// The key.
     pub key: Bytes,
-    /// The log position of a version that the client has no use for.
+    /// The log position of a version that the client has no use for, or `None` if it has seen no key.
     pub seen: Option<LogIndex>,
 }
 
@@ -397,8 +397,8 @@ pub enum Query {
         /// The keys.
         keys: Vec<Wanted>,
     },
-    /// Waits until one of these keys of one partition is written as a collection. A key that exists in another version
-    /// than the one seen ends the wait at once. Answered by [`Response::Woken`]. It needs feature level 4.
+    /// Waits until one of these keys of one partition is written as a collection. A key that is not as it was seen
+    /// ends the wait at once. Answered by [`Response::Woken`]. It needs feature level 4.
     Wait {
         /// The keys.
         keys: Vec<AwaitedKey>,

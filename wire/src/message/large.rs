@@ -36,11 +36,13 @@ const SUBKEY: Blob = Blob(SUBKEY_BYTES_MAX);
 const PER_PARTITION: Many<Plain> = Many::of(1024, 4, Plain);
 const PER_STAGE: Many<Plain> = Many::of(STAGED_WORK_MAX, 4, Plain);
 
-/// Consecutive rows to remove from a collection. A sorted set also loses the names of the removed members.
+/// Consecutive rows to remove from a collection. It also loses their [companions](crate::layout::companion).
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Cut {
-    /// The lowest subkey to remove from [`Index::Order`].
+    /// The rows' index.
+    pub index: Index,
+    /// The lowest subkey to remove.
     pub first: Bytes,
     /// The highest subkey to remove.
     pub last: Bytes,
@@ -354,7 +356,7 @@ tagged!(Step {
     4 => Cut(cut: Plain),
     5 => Move(source: KEY),
 });
-record!(Cut { first: SUBKEY, last: SUBKEY });
+record!(Cut { index: Plain, first: SUBKEY, last: SUBKEY });
 record!(Piece { key: KEY, expected: Plain, step: Plain, is_last: Flag });
 record!(Part { number: Amount, pieces: PER_STAGE });
 tagged!(Phase { 1 => Open, 2 => Committed { session: Plain, seq: Counter }, 3 => Aborted });

@@ -59,7 +59,7 @@ impl Waits {
         let mut changed = Vec::new();
         for (position, AwaitedKey { key, seen }) in (0..).zip(keys) {
             store.rows().owned_slot(key).map_err(|refusal| cx.replica.with_epoch(refusal))?;
-            if store.keys().item(key, false, 0).is_some_and(|item| Some(item.version.index) != *seen) {
+            if store.keys().item(key, false, 0).map(|item| item.version.index) != *seen {
                 changed.push(position);
             }
         }

@@ -188,7 +188,7 @@ impl Editor {
         self.edits = None;
     }
 
-    pub(super) fn note_edit(&mut self, key: &[u8]) {
+    pub(in crate::store) fn note_edit(&mut self, key: &[u8]) {
         if let Some(edits) = &mut self.edits {
             edits.insert(edit_hash(key));
         }

@@ -173,7 +173,11 @@ impl Draft {
             None => (Base::Empty, Collection { kind, metadata: Bytes::new(), rows: BTreeMap::new() }),
         };
         for &(first, last) in cuts {
-            let cut = Cut { first: bound(first), last: [&bound(last)[..], &[u8::MAX]].concat().into() };
+            let cut = Cut {
+                index: Index::Order,
+                first: bound(first),
+                last: [&bound(last)[..], &[u8::MAX]].concat().into(),
+            };
             new.cut(&cut);
             self.commit.cuts.entry(key.clone()).or_default().push(cut);
         }

@@ -3,6 +3,8 @@
 //! Rows are stored by collection ID, not by key, so the client's position does not say which rows it still needs. A
 //! backup therefore saves every changed row, unless it has learned that the row's collection is finished.
 
+use std::borrow::Cow;
+
 use super::{Backup, PageBuffer, Received};
 use crate::mutation::mutated;
 use crate::store::frozen::next_frozen;
@@ -11,6 +13,7 @@ use crate::store::limits::BYTES_PER_SKIP;
 use crate::store::tables::{Table, Trees};
 use crate::store::tree::Record;
 use bytes::Bytes;
+use haystack_wire::layout::part::{copied_indexes, copied_prefix, stored_subkey};
 use haystack_wire::message::backup::RowPage;
 use haystack_wire::message::data::{Item, Listed};
 use haystack_wire::message::rows::Row;
@@ -82,19 +85,30 @@ impl Backup {
         buffer: &mut PageBuffer,
     ) -> RowPage {
         let Collection { id, head } = collection;
-        let [prefix, start] =
-            [None, after].map(|subkey| id.row_key(head.kind.main_index(), subkey.unwrap_or_default()));
-        let (mut saved, mut live) =
-            (self.rows.iter_from(&start).peekable(), trees.table(Table::Rows).iter_from(&start).peekable());
-        let is_unfrozen = mutated!(self, BackupRowsUnfrozen);
-        let mut rows =
-            std::iter::from_fn(|| if is_unfrozen { live.next() } else { next_frozen(&mut saved, &mut live) })
-                .map_while(|row| Some((row.key.strip_prefix(&prefix[..])?, row)))
-                .skip_while(|(subkey, _)| Some(*subkey) == after)
-                .peekable();
+        let (kind, is_unfrozen) = (head.kind, mutated!(self, BackupRowsUnfrozen));
+        let after = after.map(|subkey| stored_subkey(kind, subkey));
+        let indexes = copied_indexes(kind).iter().filter(|index| after.is_none_or(|(of, _)| of <= **index));
+        let rows_in = |&index| {
+            let after = after.filter(|(of, _)| *of == index).map(|(_, subkey)| subkey);
+            let [prefix, start] = [None, after].map(|subkey| id.row_key(index, subkey.unwrap_or_default()));
+            let (mut saved, mut live) = (
+                self.rows.iter_from(&start).peekable(),
+                trees.table(Table::Rows).iter_from(&start).peekable(),
+            );
+            std::iter::from_fn(
+                move || if is_unfrozen { live.next() } else { next_frozen(&mut saved, &mut live) },
+            )
+            .map_while(move |row| Some((row.key.strip_prefix(&prefix[..])?, row)))
+            .skip_while(move |(subkey, _)| Some(*subkey) == after)
+            // The rows that parts omit are the last of their index.
+            .map_while(move |(subkey, row)| Some((copied_prefix(kind, index, subkey)?, subkey, row)))
+        };
+        let mut rows = indexes.flat_map(rows_in).peekable();
         buffer.spent += head.metadata.len();
         let mut page = RowPage { kind: head.kind, metadata: head.metadata, rows: Vec::new(), next: None };
-        while let Some((subkey, row)) = rows.next() {
+        while let Some((mark, subkey, row)) = rows.next() {
+            let subkey =
+                &*if mark.is_empty() { Cow::Borrowed(subkey) } else { Cow::Owned([mark, subkey].concat()) };
             buffer.spent += BYTES_PER_SKIP;
             if self.includes(&row) || is_unfrozen {
                 // The collection's ID is not counted, so that a restored cluster divides its dump into the same parts.

@@ -1,6 +1,8 @@
 //! Frees the rows of deleted collections in bounded steps. These constants affect the replicated state, so changing one
 //! needs a new feature level.
 
+use haystack_wire::message::rows::Type;
+
 use super::{Collections, Editor};
 use crate::store::layout::{CollectionId, RowKey};
 use crate::store::rows::Rows;
@@ -26,6 +28,10 @@ impl Editor {
     pub(in crate::store) fn retire(&mut self, rows: &mut Rows, key: &[u8]) {
         let Some(collection) = Collections(rows).get(key) else { return };
         rows.set_row(Table::Heads, key, None);
+        // Only the readers of a consumer group stop waiting when their key disappears.
+        if collection.head.kind == Type::Stream {
+            self.note_edit(key);
+        }
         let cost = cost(collection.rows(), collection.head.bytes);
         if cost <= AT_ONCE_MAX && self.freed_at_once + cost <= AT_ONCE_PER_ENTRY_MAX {
             self.freed_at_once += cost;

@@ -3,8 +3,7 @@
 
 use bytes::Bytes;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::layout::names;
-use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::companion;
 use haystack_wire::message::data::{Change, Expiry, TransactionId};
 use haystack_wire::message::large::{Cut, Expected, LARGE_ROW_LIMIT, Piece, SLICE_WORK_MAX, Step, Target};
 use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
@@ -216,12 +215,12 @@ impl Slice<'_> {
         &mut self,
         (id, first): (CollectionId, &[u8]),
         work: usize,
-        is_wanted: impl Fn(&[u8]) -> bool,
+        is_wanted: impl Fn(Index, &[u8]) -> bool,
     ) -> (Vec<(Index, Row)>, bool) {
         let mut found = Vec::new();
         for row in self.keys.rows.table(Table::Rows).iter_from(first) {
-            let Some((_, index, subkey)) =
-                CollectionId::split_row_key(row.key).filter(|(of, _, subkey)| *of == id && is_wanted(subkey))
+            let Some((_, index, subkey)) = CollectionId::split_row_key(row.key)
+                .filter(|(of, index, subkey)| *of == id && is_wanted(*index, subkey))
             else {
                 break;
             };
@@ -235,15 +234,14 @@ impl Slice<'_> {
     }
 
     /// Returns whether the range is empty now. Removing its first rows is all the progress that needs recording.
-    fn cut(&mut self, key: &[u8], Cut { first, last }: &Cut) -> bool {
+    fn cut(&mut self, key: &[u8], Cut { index, first, last }: &Cut) -> bool {
         let Some(collection) = self.collection(key) else { return true };
-        let has_names = collection.head.kind == Type::SortedSet;
-        let from = collection.id.row_key(Index::Order, first);
+        let kind = collection.head.kind;
+        let work = 1 + usize::from(kind == Type::SortedSet || *index == Index::Names);
+        let from = collection.id.row_key(*index, first);
         let (found, is_done) =
-            self.next_rows((collection.id, &from), 1 + usize::from(has_names), |subkey| subkey <= &last[..]);
-        let name =
-            |(_, row): &(Index, Row)| (Index::Names, names::subkey(&Scored::from_order_row(row).member));
-        let names = found.iter().filter(|_| has_names).map(name);
+            self.next_rows((collection.id, &from), work, |of, subkey| of == *index && subkey <= &last[..]);
+        let names = found.iter().filter_map(|(_, row)| Some((Index::Names, companion(kind, *index, row)?)));
         let removed = found.iter().map(|(index, row)| (*index, row.subkey.clone())).chain(names);
         self.edit(
             key,
@@ -265,7 +263,7 @@ impl Slice<'_> {
             self.keys.rows.set_row(Table::Heads, key, Some(&from.encode()));
             return true;
         }
-        let (found, is_done) = self.next_rows((from.id, &from.id.first_key()), 2, |_| true);
+        let (found, is_done) = self.next_rows((from.id, &from.id.first_key()), 2, |_, _| true);
         let states = |is_set: bool| {
             let state = |(index, row): &(Index, Row)| RowState {
                 index: *index,

@@ -11,9 +11,10 @@ use haystack_elements::Typed;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::database::Database;
 use haystack_wire::internal::is_draft;
-use haystack_wire::layout::part::{PART_ROWS_MAX, Part};
+use haystack_wire::layout::part::{PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Call, Item, Listed, TTL_MAX_MS, TransactionId, stamp};
 use haystack_wire::message::large::{LargeCall, Phase, SLICE_WORK_MAX, Share};
+use haystack_wire::message::rows::Row;
 use haystack_wire::slot::{SLOTS, slot_of};
 use serde::Serialize;
 
@@ -174,7 +175,11 @@ fn note(text: impl std::fmt::Display) {
 /// Writes a string as one record, or a collection as one record per part.
 fn write_key(out: &mut impl Write, store: &Store, key: &[u8], item: &Item) -> io::Result<()> {
     let Some(head) = store.collections().head(key) else { return write_record(out, key, item, None) };
-    let mut rest = store.collections().rows_of(key, head.kind.main_index()).peekable();
+    let rows_in = |&index| {
+        let rows = store.collections().rows_of(key, index);
+        rows.filter_map(move |row| Some(Row { subkey: copied_subkey(head.kind, index, &row.subkey)?, ..row }))
+    };
+    let mut rest = copied_indexes(head.kind).iter().flat_map(rows_in).peekable();
     let (mut offset, mut is_last) = (0, false);
     while !is_last {
         let rows = rest.by_ref().take(PART_ROWS_MAX).collect();

@@ -9,8 +9,9 @@ use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use haystack_wire::layout::names;
+use haystack_wire::layout::companion;
 use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::stream::groups::Record;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 use haystack_wire::slot::slot_of;
@@ -25,13 +26,15 @@ const FACTS_PER_CUT_ROW: u64 = 8;
 /// An earlier cut counts as this many facts.
 const FACTS_PER_CUT: u64 = 64;
 
-/// Consecutive stored rows of [`Index::Order`].
+/// Consecutive stored rows of [`Index::Order`], or a stream's pending entries by their consumers.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Removal {
-    /// Their ranks after the draft's earlier cuts.
+    /// The removed ranks of [`Index::Order`], after the draft's earlier cuts.
     pub(super) ranks: Range<u64>,
+    /// The number of removed rows of [`Index::Names`].
+    pub(super) names: u64,
     cut: Cut,
-    /// The read that would have completed a sorted set's names just before the cut.
+    /// The read that would have completed the names just before the cut.
     unread_names: Option<Select>,
 }
 
@@ -46,13 +49,20 @@ impl Removal {
 
     /// Whether a stored row of [`Index::Order`] with this subkey is removed.
     pub(super) fn covers(&self, subkey: &Bytes) -> bool {
-        (&self.cut.first..=&self.cut.last).contains(&subkey)
+        self.cut.index == Index::Order && (&self.cut.first..=&self.cut.last).contains(&subkey)
     }
 
-    /// The same for a sorted set's row of [`Index::Names`].
+    /// The same for a row of [`Index::Names`], if the cut removes any.
     pub(super) fn covers_name(&self, subkey: &Bytes, value: &Bytes) -> bool {
         let row = Row { subkey: subkey.clone(), value: value.clone() };
-        self.covers(&Scored::from_name_row(&row).order_row().subkey)
+        let in_cut = match self.cut.index {
+            Index::Order => Scored::from_name_row(&row).order_row(),
+            Index::Names if let Some(Record::Pending(pending)) = Record::from_row(&row) => {
+                pending.owned_row()
+            }
+            Index::Names => row,
+        };
+        (&self.cut.first..=&self.cut.last).contains(&&in_cut.subkey)
     }
 
     /// How many rows remain below a rank.
@@ -84,6 +94,7 @@ impl Draft {
         removal.unread_names = self.stored.rest_of(&all_names);
         let work = self.facts();
         if self.stored.kind == Type::SortedSet {
+            removal.names = removal.count();
             // A stored name changes only after it was read, or was implied by a row that was read.
             let is_cut = |subkey: &&Bytes| {
                 self.stored_row(Index::Names, subkey)
@@ -122,7 +133,8 @@ impl Draft {
         match select {
             // The removed names are scattered, so only a read of all names gives the ranks of the others.
             Select::Range { index: Index::Names, .. } | Select::Rank { index: Index::Names, .. } => {
-                self.cuts.first().and_then(|first| first.unread_names.clone()).into_iter().collect()
+                let first = self.cuts.iter().find(|removal| removal.names > 0);
+                first.map_or(Some(select), |first| first.unread_names.clone()).into_iter().collect()
             }
             Select::Range { index, from, skip, count } => parts(from, skip, count)
                 .map(|(skip, count)| Select::Range { index, from, skip, count })
@@ -159,7 +171,8 @@ impl Collection<'_> {
         let ends = [ranks.start, ranks.end - 1];
         let known = ends.map(|rank| Some(stored.range(&(rank..rank + 1))?.first()?.1.subkey.clone()));
         if let [Some(first), Some(last)] = known {
-            return Ok(Some(Removal { ranks, cut: Cut { first, last }, unread_names: None }));
+            let cut = Cut { index: Index::Order, first, last };
+            return Ok(Some(Removal { ranks, names: 0, cut, unread_names: None }));
         }
         let unknown = ends.into_iter().zip(known).filter(|(_, subkey)| subkey.is_none());
         let row = |(skip, _)| (Select::Range { index: Index::Order, from: End::Front, skip, count: 1 }, 0);
@@ -184,10 +197,25 @@ impl Collection<'_> {
         self.view.spend(0, 0)
     }
 
+    /// Removes the `count` pending entries of a stream whose rows by consumer have these subkeys, without reading them.
+    /// Returns false if they must be removed one by one instead.
+    pub(crate) fn cut_pending(&mut self, subkeys: Range<Bytes>, count: u64) -> bool {
+        // An earlier change could have given an entry to another consumer, or would write it again after the cut.
+        let is_unchanged = |draft: &Draft| draft.pending[Index::Names as usize].changed_rows() == 0;
+        let cuts = self.prefers_cut(count) && self.draft().is_some_and(is_unchanged);
+        if cuts {
+            // The end is shorter than any of these rows' subkeys, so no row has it.
+            let cut = Cut { index: Index::Names, first: subkeys.start, last: subkeys.end };
+            let removal = Removal { ranks: 0..0, names: 2 * count, cut, unread_names: None };
+            self.view.apply(&self.key, Write::Cut(Box::new(removal)));
+        }
+        cuts
+    }
+
     /// Removes the element that has this row in the main index.
     pub(crate) fn remove_element(&mut self, row: &Row) {
-        if self.kind == Type::SortedSet {
-            self.remove(Index::Names, names::subkey(&Scored::from_order_row(row).member));
+        if let Some(subkey) = companion(self.kind, self.kind.main_index(), row) {
+            self.remove(Index::Names, subkey);
         }
         self.remove(self.kind.main_index(), row.subkey.clone());
     }

@@ -142,7 +142,7 @@ impl Stored {
     /// What is known of the rows that a cut leaves.
     pub(super) fn without(&self, removal: &Removal) -> Self {
         let [names, order] = &self.indexes;
-        let names = if self.kind == Type::SortedSet { names.without_names(removal) } else { names.clone() };
+        let names = if removal.names > 0 { names.without_names(removal) } else { names.clone() };
         let remaining = order.without_range(removal);
         let total_bytes =
             u128::from(self.total_bytes) * u128::from(remaining.len) / u128::from(order.len.max(1));
@@ -208,7 +208,7 @@ impl StoredIndex {
         remaining
     }
 
-    /// The names that a cut of a sorted set leaves. Their ranks are lost unless all names are known.
+    /// The names that a cut leaves. Their ranks are lost unless all names are known.
     fn without_names(&self, removal: &Removal) -> Self {
         let rows = self.rows.iter().map(|(_, row)| row);
         if self.rows.len() as u64 == self.len {
@@ -220,7 +220,7 @@ impl StoredIndex {
         let values = known.chain(rows.map(|row| (&row.subkey, Some(&row.value)))).map(|(subkey, value)| {
             (subkey.clone(), value.filter(|value| !removal.covers_name(subkey, value)).cloned())
         });
-        Self { len: self.len.saturating_sub(removal.count()), values: values.collect(), ..Self::default() }
+        Self { len: self.len.saturating_sub(removal.names), values: values.collect(), ..Self::default() }
     }
 
     fn add_mismatches(&mut self, value: Bytes, new: impl IntoIterator<Item = Range<u64>>) {

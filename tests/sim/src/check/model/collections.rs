@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use haystack_core::store::Store;
 use haystack_wire::ids::LogIndex;
-use haystack_wire::layout::names;
-use haystack_wire::layout::part::Part;
-use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::companion;
+use haystack_wire::layout::part::{Part, copied_subkey};
 use haystack_wire::message::data::Change;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
@@ -49,25 +48,22 @@ impl Collection {
         Self { kind: edit.kind, metadata: edit.metadata.clone(), rows }
     }
 
-    pub(crate) fn cut(&mut self, Cut { first, last }: &Cut) {
-        let is_cut = |(index, subkey): &(Index, Bytes), _: &mut Bytes| {
-            *index == Index::Order && (first..=last).contains(&subkey)
-        };
+    pub(crate) fn cut(&mut self, Cut { index, first, last }: &Cut) {
+        let is_cut =
+            |(of, subkey): &(Index, Bytes), _: &mut Bytes| of == index && (first..=last).contains(&subkey);
         for ((_, subkey), value) in self.rows.extract_if(.., is_cut).collect::<Vec<_>>() {
-            if self.kind == Type::SortedSet {
-                let member = Scored::from_order_row(&Row { subkey, value }).member;
-                self.rows.remove(&(Index::Names, names::subkey(&member)));
+            if let Some(subkey) = companion(self.kind, *index, &Row { subkey, value }) {
+                self.rows.remove(&(Index::Names, subkey));
             }
         }
     }
 
     /// Whether a backup has exactly this collection.
     pub(crate) fn is_saved_as(&self, saved: &Part) -> bool {
-        let rows = self.rows.range((self.kind.main_index(), Bytes::new())..);
-        (self.kind, &self.metadata) == (saved.kind, &saved.metadata)
-            && rows
-                .map(|((_, subkey), value)| (subkey, value))
-                .eq(saved.rows.iter().map(|row| (&row.subkey, &row.value)))
+        let rows = self.rows.iter().filter_map(|((index, subkey), value)| {
+            Some(Row { subkey: copied_subkey(self.kind, *index, subkey)?, value: value.clone() })
+        });
+        (self.kind, &self.metadata) == (saved.kind, &saved.metadata) && rows.eq(saved.rows.iter().cloned())
     }
 }
 

@@ -68,7 +68,7 @@ fn stored_forms_match_golden_bytes() {
         (Step::Change(Change::Delete), "02 03"),
         (fragment(Target::Value(Expiry::Keep)), "03 01 01 02 01 'v'"),
         (fragment(Target::Row { index: Index::Order, subkey: text("s") }), "03 02 02 01 's' 02 01 'v'"),
-        (Step::Cut(Cut { first: text("a"), last: text("z") }), "04 01 'a' 01 'z'"),
+        (Step::Cut(Cut { index: Index::Order, first: text("a"), last: text("z") }), "04 02 01 'a' 01 'z'"),
         (Step::Move(text("k")), "05 01 'k'"),
     ]);
     check(&[

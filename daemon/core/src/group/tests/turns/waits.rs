@@ -46,6 +46,17 @@ fn wait_ends_at_an_edit_or_an_unseen_version_or_its_timeout() {
 }
 
 #[test]
+fn wait_ends_when_a_stream_is_deleted_before_or_after_the_query() {
+    let mut leader = Leader::new();
+    let query = wait("a", Some(leader.edit(1, "a")));
+    let early = leader.send(&query);
+    assert!(leader.waits(early));
+    assert!(leader.serves(&leader.transact(2, Transaction::single("a".into(), Action::Delete))));
+    let late = leader.send(&query);
+    assert!(leader.is_woken(early, &[0]) && leader.is_woken(late, &[0]));
+}
+
+#[test]
 fn leader_at_its_limit_refuses_to_hold_more_keys_but_still_reports_changes() {
     let mut leader = Leader::new();
     let [first, second] = ["a", "b"].map(|name| wait(&name.repeat(WAIT_KEYS_MAX), None));

@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
-use haystack_wire::layout::names;
-use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::companion;
 use haystack_wire::message::data::Action;
 use haystack_wire::message::large::Cut;
 use haystack_wire::message::rows::{Base, End, Excerpt, Found, Head, Index, Row, RowState, Select, Type};
@@ -185,12 +184,11 @@ impl Server {
                 Base::Own => before.remove(&op.key).unwrap().indexes,
                 Base::Moved(key) => before.remove(key).unwrap().indexes,
             };
-            for Cut { first, last } in cuts.remove(&op.key).unwrap_or_default() {
-                let [names, order]: &mut [Vec<Row>; 2] = &mut indexes;
-                let cut = order.extract_if(.., |row| (&first..=&last).contains(&&row.subkey));
-                let lost: BTreeSet<_> =
-                    cut.map(|row| names::subkey(&Scored::from_order_row(&row).member)).collect();
-                names.retain(|row| !lost.contains(&row.subkey));
+            for Cut { index, first, last } in cuts.remove(&op.key).unwrap_or_default() {
+                let rows: &mut [Vec<Row>; 2] = &mut indexes;
+                let cut = rows[index as usize].extract_if(.., |row| (&first..=&last).contains(&&row.subkey));
+                let lost: BTreeSet<_> = cut.filter_map(|row| companion(edit.kind, index, &row)).collect();
+                rows[Index::Names as usize].retain(|row| !lost.contains(&row.subkey));
                 self.cuts += 1;
             }
             written += edit.rows.len();

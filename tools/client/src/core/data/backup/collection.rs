@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use haystack_wire::layout::part::Part;
+use haystack_wire::layout::part::{Part, copied_subkey};
 use haystack_wire::message::backup::RowPage;
 use haystack_wire::message::data::Listed;
-use haystack_wire::message::rows::{Base, Edit, Row, Type};
+use haystack_wire::message::rows::{Base, Edit, Row, RowState, Type};
 
 /// The progress of reading one key that may hold a collection.
 #[derive(Debug)]
@@ -33,10 +33,9 @@ impl Collection {
             Base::Own => Some(listed.key.clone()),
             Base::Moved(key) => Some(key.clone()),
         };
-        let mut changes = BTreeMap::new();
-        for row in edit.rows.iter().filter(|row| row.index == edit.kind.main_index()) {
-            changes.insert(row.subkey.clone(), row.value.clone());
-        }
+        let change =
+            |row: &RowState| Some((copied_subkey(edit.kind, row.index, &row.subkey)?, row.value.clone()));
+        let changes = edit.rows.iter().filter_map(change).collect();
         Self { listed, owner, edited: Some((edit.kind, edit.metadata.clone())), changes, offset: 0 }
     }
 
@@ -71,7 +70,7 @@ impl Collection {
 #[cfg(test)]
 mod tests {
     use haystack_wire::message::data::{Expiry, Item, UNCOMMITTED};
-    use haystack_wire::message::rows::{Index, RowState};
+    use haystack_wire::message::rows::Index;
 
     use super::*;
 

@@ -1,5 +1,8 @@
 //! The frozen rows of backups.
 
+use haystack_wire::layout::part::{Part, group_row};
+use haystack_wire::layout::stream::Id;
+use haystack_wire::layout::stream::groups::{Pending, Record};
 use haystack_wire::message::rows::Row;
 
 use super::*;
@@ -84,4 +87,30 @@ fn a_backup_holds_up_only_the_garbage_that_it_may_still_read() {
         log.call(1, &Call::Tick { free: 200 });
         assert_eq!(frozen_rows(&mut log, A) == rows, is_needed);
     }
+}
+
+#[test]
+fn a_streams_pages_have_its_frozen_groups_and_then_its_entries() {
+    let id = |ms| Id { ms, seq: 0 };
+    let pending = (1..50).map(|ms| {
+        let (group, consumer) = ("group".into(), "consumer".into());
+        group_row(&Record::Pending(Pending { group, id: id(ms), consumer, delivered_ms: 0, deliveries: 1 }))
+    });
+    let entries = (1..50).map(|ms| Row { subkey: id(ms).subkey(), value: "entry".into() });
+    let rows = pending.chain(entries).collect();
+    let part = Part { kind: Type::Stream, metadata: Bytes::new(), offset: 0, rows, is_last: true };
+    let write = |rows| {
+        let edit =
+            Edit { kind: part.kind, base: Base::Own, metadata: Bytes::new(), expiry: Expiry::Keep, rows };
+        all([(A, Action::Edit(Box::new(edit)))])
+    };
+    let mut log = Log::new();
+    log.transact(1, write(part.stored_rows().collect()), false);
+    log.store.backups().begin(BACKUP, LogIndex(log.next), 1);
+    log.transact(
+        2,
+        write(part.stored_rows().step_by(3).map(|row| RowState { value: None, ..row }).collect()),
+        false,
+    );
+    assert_eq!(frozen_rows(&mut log, A), part.rows);
 }

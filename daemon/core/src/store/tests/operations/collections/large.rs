@@ -207,7 +207,10 @@ fn a_cut_removes_members_with_their_names_in_slices_and_is_one_event() {
     );
     let from = log.subscribe(1, EVERYTHING);
     let [first, last] = [10.0, 89.5].map(|score| Bytes::copy_from_slice(&sortable(score).to_be_bytes()));
-    let pieces = [piece(&A, Step::Cut(Cut { first, last }), false), editing(&A, set(Vec::new()), true)];
+    let pieces = [
+        piece(&A, Step::Cut(Cut { index: Index::Order, first, last }), false),
+        editing(&A, set(Vec::new()), true),
+    ];
     assert!(log.commit_large(&pieces, 20) >= 8);
     let head = log.store.collections().head(&A).unwrap();
     assert_eq!((head.names, head.order, kinds(&log.store, from).len()), (20, 20, 1));
