@@ -3,12 +3,12 @@
 mod admin;
 mod backup;
 mod data;
-mod import;
 mod init;
 mod key;
 mod kubernetes;
 mod load;
 mod lock;
+mod migrate;
 mod restore;
 mod txn;
 mod verify;
@@ -38,12 +38,12 @@ pub(crate) use admin::{
 };
 pub(crate) use backup::Backup;
 pub(crate) use data::{Cas, Db, Delete, Dump, Expire, Get, Incr, List, OneKey, Put, ttl_ms};
-pub(crate) use import::Import;
 pub(crate) use init::{Bundle, Certificate, Init, Install, OwnCertificate};
 pub(crate) use key::{KeyChange, KeyClient, KeyCommand};
 pub(crate) use kubernetes::{Kubernetes, KubernetesCommand, Pod};
 pub(crate) use load::{Format, Load};
 pub(crate) use lock::Lock;
+pub(crate) use migrate::{Migration, Redis};
 pub(crate) use restore::Restore;
 pub(crate) use txn::Txn;
 pub(crate) use verify::Verify;
@@ -81,7 +81,7 @@ pub(crate) struct Options {
     /// Cluster name [default: $HAYSTACK_CLUSTER, or haystack]
     #[structopt(long, value_name = "NAME")]
     pub(crate) cluster: Option<String>,
-    /// Timeout, such as 500ms or 2min; per operation for `load`, `import`, `dump`, `list`, `delete --prefix`, `backup`, `restore` and
+    /// Timeout, such as 500ms or 2min; per operation for `load`, `import`, `export`, `dump`, `list`, `delete --prefix`, `backup`, `restore` and
     /// `verify` [default: 10s; with `--wait`, `watch` and `lock`, only for the first response]
     #[structopt(long, value_name = "DURATION", parse(try_from_str = timeout), allow_hyphen_values = true)]
     pub(crate) timeout: Option<Duration>,
@@ -141,8 +141,12 @@ pub(crate) enum Command {
     /// Import records from a dump, TSV, CSV, JSON, or a Consul or etcd export
     Load(Load),
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
-    Import(Import),
-    /// Export all keys and values in a format that `load` reads
+    #[structopt(after_help = migrate::HELP)]
+    Import(Migration),
+    /// Copy the cluster's keys to a running Redis or Valkey, and verify the copy; exit 1 if any differ
+    #[structopt(after_help = migrate::HELP)]
+    Export(Migration),
+    /// Print all keys and values in a format that `load` reads
     Dump(Dump),
     /// Write a point-in-time copy of all keys to a checksummed file, or verify such a file
     Backup(Backup),
@@ -321,7 +325,9 @@ pub(crate) enum Asked {
 /// A usage failure if the command line is invalid. It is returned because clap itself would exit with status 1 instead
 /// of the usage status.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Asked, Failure> {
-    let Checked::Args(args) = args::check(&Cli::clap(), args).map_err(Failure::usage)? else {
+    let Checked::Args(args) =
+        args::check(&Cli::clap(), migrate::expand_host_flag(args)).map_err(Failure::usage)?
+    else {
         return Ok(Asked::Text(concat!("haystackctl ", env!("CARGO_PKG_VERSION")).to_owned()));
     };
     let has_dash = args.iter().any(|arg| arg.as_encoded_bytes().starts_with(b"-"));
@@ -455,7 +461,7 @@ const FLAGS: [&str; 48] = [
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 47] = [
+const COMMANDS: [&str; 48] = [
     "get",
     "put",
     "delete",
@@ -478,6 +484,7 @@ const COMMANDS: [&str; 47] = [
     "verify",
     "load",
     "import",
+    "export",
     "dump",
     "backup",
     "restore",
@@ -558,7 +565,8 @@ impl Command {
             | Self::Lock(Lock { options, .. })
             | Self::Wait(Wait { options, .. })
             | Self::Verify(Verify { options, .. })
-            | Self::Import(Import { options, .. })
+            | Self::Import(Migration { options, .. })
+            | Self::Export(Migration { options, .. })
             | Self::Load(Load { options, .. })
             | Self::Backup(Backup { options, .. })
             | Self::Restore(Restore { options, .. })

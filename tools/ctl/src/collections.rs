@@ -1,5 +1,5 @@
-//! Reads and writes whole keys of any type and size, in bounded memory. `get`, `dump`, `load`, `backup`, `restore` and
-//! `import` all use this reader and this writer.
+//! Reads and writes whole keys of any type and size, in bounded memory. `get`, `dump`, `load`, `backup`, `restore`,
+//! `import` and `export` all use this reader and this writer.
 
 pub(crate) mod claims;
 pub(crate) mod draft;
@@ -53,7 +53,7 @@ pub(crate) fn ask(connection: &mut Connection, request: Request) -> Result<Answe
     }
 }
 
-fn random() -> Result<u64, Error> {
+pub(crate) fn random() -> Result<u64, Error> {
     getrandom::u64().map_err(|error| local_error("cannot get random bytes", &error))
 }
 

@@ -9,7 +9,6 @@ mod each;
 mod events;
 mod found;
 mod get;
-mod import;
 mod init;
 mod key;
 mod kubernetes;
@@ -18,6 +17,7 @@ mod locate;
 mod lock;
 mod members;
 mod meter;
+mod migrate;
 mod node;
 mod orders;
 mod partitions;
@@ -72,7 +72,8 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Wait(_) => status::wait_ready(context),
         Command::Verify(asked) => verify::verify(asked, context),
         Command::Load(asked) => load::load(asked, context),
-        Command::Import(asked) => import::import(asked, context),
+        Command::Import(asked) => migrate::migrate(migrate::Direction::Import, asked, context),
+        Command::Export(asked) => migrate::migrate(migrate::Direction::Export, asked, context),
         Command::Dump(asked) => dump::dump(asked, context),
         Command::Backup(asked) => backup::backup(asked, context),
         Command::Restore(asked) => restore::restore(asked, context),

@@ -45,6 +45,11 @@ pub(crate) fn on_interrupt() -> Result<Arc<AtomicBool>, Failure> {
     catch(vec![SIGINT], Some(REPORT_WAIT_MAX)).map_err(failure)
 }
 
+/// Whether a stop signal was caught.
+pub(crate) fn has_stop_signal() -> bool {
+    RECEIVED.load(Ordering::SeqCst) != 0
+}
+
 /// If a stop signal was caught, terminates the process with that signal.
 pub(crate) fn die_if_stopped() {
     if let signal @ 1.. = RECEIVED.load(Ordering::SeqCst) {

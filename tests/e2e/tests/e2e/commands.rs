@@ -3,9 +3,9 @@
 mod collections;
 mod data;
 mod files;
-mod import;
 mod lock;
 mod long_values;
+mod migrate;
 mod restore;
 mod tokens;
 mod watch;

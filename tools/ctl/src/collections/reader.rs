@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
@@ -18,6 +19,7 @@ use haystack_wire::slot::slot_of;
 use super::ask;
 use super::frozen::Driver;
 use super::spool::Spool;
+use crate::clock::now;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::lines::Record;
@@ -80,15 +82,15 @@ const fn length(head: &Head) -> u64 {
 pub(crate) fn read(connection: &mut Connection, keys: &[Bytes], visit: Visit<'_>) -> Result<(), ReadError> {
     for keys in batches(keys, Bytes::len) {
         let heads = fetch(connection, &Vec::from_iter(keys.iter().map(|key| (key, None))))?;
-        let heads: Vec<_> = keys.iter().zip(heads).collect();
+        let (heads, heads_at): (Vec<_>, _) = (keys.iter().zip(heads).collect(), now());
         let weight = |head: &Head| (head.bytes + length(head) * ROW_WEIGHT) as usize;
         for batch in batches(&heads, |(_, state)| state.small_head().map_or(0, weight)) {
             let small = batch.iter().map(|(key, state)| (*key, state.small_head()));
             let small: Vec<_> = small.filter(|(_, head)| head.is_some()).collect();
-            let mut filled = fetch(connection, &small)?.into_iter();
+            let (mut filled, filled_at) = (fetch(connection, &small)?.into_iter(), now());
             for (key, state) in batch {
-                let state = state.small_head().and_then(|_| filled.next()).unwrap_or_else(|| state.clone());
-                finish(connection, key, state, visit)?;
+                let filled = state.small_head().and_then(|_| filled.next()).map(|state| (state, filled_at));
+                finish(connection, key, filled.unwrap_or_else(|| (state.clone(), heads_at)), visit)?;
             }
         }
     }
@@ -137,9 +139,15 @@ pub(crate) fn batches<T>(items: &[T], size: impl Fn(&T) -> usize) -> impl Iterat
     })
 }
 
-/// Shows a key to `visit`, after reading it again if `state` is incomplete.
-fn finish(connection: &mut Connection, key: &Bytes, state: State, visit: Visit<'_>) -> Result<(), ReadError> {
-    let state = if matches!(state, State::Unread) { inspect(connection, key)? } else { state };
+/// Shows a key to `visit`, after reading it again if its state is incomplete.
+fn finish(
+    connection: &mut Connection,
+    key: &Bytes,
+    fetched: (State, Instant),
+    visit: Visit<'_>,
+) -> Result<(), ReadError> {
+    let (state, at) =
+        if matches!(fetched.0, State::Unread) { (inspect(connection, key)?, now()) } else { fetched };
     let (item, parts) = match state {
         State::Absent => return Ok(()),
         State::String(item) => (item, vec![None]),
@@ -150,7 +158,15 @@ fn finish(connection: &mut Connection, key: &Bytes, state: State, visit: Visit<'
         State::Unread => return read_frozen(connection, key, visit),
     };
     let (version, listed) = (item.version, Listed { key: key.clone(), item });
-    Ok(parts.into_iter().try_for_each(|part| visit(Record::stored(listed.clone(), part), version))?)
+    Ok(parts
+        .into_iter()
+        .try_for_each(|part| visit(aged(Record::stored(listed.clone(), part), at), version))?)
+}
+
+/// Shortens the time to live by the time since it was read. A large collection delays the keys that follow it.
+fn aged(record: Record, read_at: Instant) -> Record {
+    let ttl_ms = record.ttl_ms.map(|ms| ms.saturating_sub((now() - read_at).as_millis() as u64).max(1));
+    Record { ttl_ms, ..record }
 }
 
 /// The whole collection, if the excerpt has all its elements.
@@ -217,7 +233,7 @@ fn states(outcome: Result<Answer, Error>) -> Result<Vec<State>, Error> {
 
 fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Result<(), ReadError> {
     let (timeout, mut spool, mut version) = (connection.timeout(), Spool::new(), UNCOMMITTED);
-    let mut driver = Driver::new(connection, Some(key.clone()), timeout)?;
+    let (mut driver, mut frozen_at) = (Driver::new(connection, Some(key.clone()), timeout)?, now());
     let mut record = |listed: Listed, part| {
         version = listed.item.version;
         Record::stored(listed, part)
@@ -225,7 +241,7 @@ fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Re
     loop {
         match driver.task.poll_output() {
             None => driver.step()?,
-            Some(BackupOutput::Begin) => spool = Spool::new(),
+            Some(BackupOutput::Begin) => (spool, frozen_at) = (Spool::new(), now()),
             Some(BackupOutput::Entries(all)) => spool.push(all.into_iter().map(|it| record(it, None)))?,
             Some(BackupOutput::Parts(all)) => {
                 spool.push(all.into_iter().map(|(listed, part)| record(listed, Some(part))))?;
@@ -245,7 +261,7 @@ fn read_frozen(connection: &mut Connection, key: &Bytes, visit: Visit<'_>) -> Re
     }
     drop(driver);
     for batch in spool.batches()? {
-        batch?.into_iter().try_for_each(|record| visit(record, version))?;
+        batch?.into_iter().try_for_each(|record| visit(aged(record, frozen_at), version))?;
     }
     Ok(())
 }

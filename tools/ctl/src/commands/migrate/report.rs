@@ -1,4 +1,4 @@
-//! The counts and problems of an import.
+//! The counts and problems of an import or export.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use haystack_wire::database::Database;
 use serde_json::{Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::direction::Direction;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, count, quoted};
 
@@ -16,7 +17,7 @@ const EXAMPLES_MAX: usize = 100;
 /// The most keys that the text names for each cause.
 const EXAMPLES_SHOWN: usize = 5;
 
-/// Why a key in the cluster is not the same as in the source.
+/// Why a key in the destination is not the same as in the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     Changed,
@@ -26,11 +27,11 @@ pub(super) enum Cause {
     Name,
     Database,
     Unreadable,
+    Rejected,
     Unlisted,
     Claimed,
     ConsumerGroups,
     FieldExpiry,
-    HyperLogLog,
 }
 
 impl Cause {
@@ -40,20 +41,23 @@ impl Cause {
 
     /// Whether the key's data is copied, although a feature of the key is lost.
     const fn is_copied(self) -> bool {
-        matches!(self, Self::ConsumerGroups | Self::FieldExpiry | Self::HyperLogLog)
+        matches!(self, Self::ConsumerGroups | Self::FieldExpiry)
     }
 
     /// The name in JSON, and the explanation with its remedy.
-    const fn describe(self) -> (&'static str, &'static str) {
-        match self {
+    fn describe(self, direction: Direction) -> (&'static str, String) {
+        let (verb, destination) = (direction.verb(), direction.destination());
+        let (kind, message) = match self {
             Self::Changed => (
                 "changed",
-                "changed during the import. Stop the writers of both sides, and import again with --mirror, which \
-                 also deletes the keys that only the cluster has, or with --overwrite",
+                &*format!(
+                    "changed during the {verb}. Stop the writers of both sides, and {verb} again with --mirror, which \
+                     also deletes the keys that only {destination} has, or with --overwrite"
+                ),
             ),
             Self::Conflict => (
                 "conflict",
-                "NOT copied: the cluster has a different key of that name. --overwrite replaces it",
+                &*format!("NOT copied: {destination} has a different key of that name. --overwrite replaces it"),
             ),
             Self::TooLarge => (
                 "too_large",
@@ -68,11 +72,22 @@ impl Cause {
             }
             Self::Database => (
                 "database",
-                "NOT copied: the cluster has databases 0 to 15. Import each higher one with /DB in the URL and --db N",
+                direction.pick(
+                    "NOT copied: the cluster has databases 0 to 15. Import each higher one with /DB in the URL and --db N",
+                    "NOT copied: the destination has no such database. Export each with --db N and another /DB in the URL",
+                ),
             ),
             Self::Unreadable => (
                 "unreadable",
-                "NOT readable in the source. Grant the user `~* +@read`, let any resharding finish, and import again",
+                &*format!(
+                    "NOT readable in {}. Grant the user `~* +@read`, let any resharding finish, and {verb} again",
+                    direction.pick("the source", destination)
+                ),
+            ),
+            Self::Rejected => (
+                "rejected",
+                "NOT written: the destination answered with an error. Grant the user `~*`, let any resharding finish, \
+                 and export again",
             ),
             Self::Unlisted => (
                 "unlisted",
@@ -81,8 +96,11 @@ impl Cause {
             ),
             Self::Claimed => (
                 "claimed",
-                "with popped elements that the cluster may redeliver. Stop the cluster's workers, wait until the elements \
-                 have returned, and import again",
+                &*format!(
+                    "with popped elements that the cluster may redeliver. Stop the cluster's workers, wait until the \
+                     elements have returned, and {verb} again{}",
+                    direction.pick("", " with --overwrite")
+                ),
             ),
             Self::ConsumerGroups => (
                 "consumer_groups",
@@ -92,11 +110,8 @@ impl Cause {
                 "field_expiry",
                 "copied WITHOUT the expiry of fields, which is not supported. Delete those fields, or store them as keys",
             ),
-            Self::HyperLogLog => (
-                "hyperloglog",
-                "copied only as bytes, because HyperLogLog commands are not supported. Count with a set instead",
-            ),
-        }
+        };
+        (kind, message.to_owned())
     }
 }
 
@@ -104,6 +119,13 @@ impl Cause {
 pub(super) struct Problem {
     cause: Cause,
     detail: Option<String>,
+}
+
+impl Problem {
+    /// Whether Redis's key holds something that the cluster cannot.
+    pub(super) const fn is_about_contents(&self) -> bool {
+        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::FieldExpiry)
+    }
 }
 
 impl From<Cause> for Problem {
@@ -156,7 +178,8 @@ impl Affected {
 
 #[derive(Default)]
 pub(super) struct Report {
-    /// Whether the keys that only the cluster has are to be deleted.
+    direction: Direction,
+    /// Whether the keys that only the destination has are to be deleted.
     pub(super) is_mirror: bool,
     pub(super) deleted: u64,
     /// The number of keys that the source reported at the start.
@@ -164,14 +187,21 @@ pub(super) struct Report {
     pub(super) copied: u64,
     /// Copied keys that replaced an existing key.
     pub(super) overwritten: u64,
-    /// Keys that existed in the cluster, and were left alone.
+    /// Keys that existed in the destination, and were left alone.
     pub(super) kept: u64,
     /// Keys that were the same on both sides after the copy.
     pub(super) verified: u64,
     pub(super) elapsed: Duration,
-    /// Why the import ended early.
+    /// Whether the destination may have changed in ways that the counts do not show.
+    pub(super) is_uncertain: bool,
+    /// The times that the copy started over.
+    pub(super) restarts: u32,
+    /// The source's function libraries and loaded scripts, which are not copied.
+    pub(super) libraries: u64,
+    pub(super) scripts: u64,
+    /// Why the transfer ended early.
     pub(super) stop: Option<Failure>,
-    /// Keys that only the cluster has, and that were kept.
+    /// Keys that only the destination has, and that were kept.
     extra: Affected,
     problems: BTreeMap<Cause, Affected>,
     /// A hash of each key with a problem, and whether its data was copied. This keeps a key from being counted twice.
@@ -179,6 +209,16 @@ pub(super) struct Report {
 }
 
 impl Report {
+    pub(super) fn new(direction: Direction, is_mirror: bool) -> Self {
+        Self { direction, is_mirror, ..Self::default() }
+    }
+
+    /// Forgets what was compared, but not what was changed.
+    pub(super) fn start_over(&mut self) {
+        (self.kept, self.verified, self.restarts) = (0, 0, self.restarts + 1);
+        (self.extra, self.problems, self.reported) = Default::default();
+    }
+
     /// Notes a problem of the stored key `key` of `database`.
     pub(super) fn add(&mut self, database: Database, key: &[u8], Problem { cause, detail }: Problem) {
         let name = &key[database.prefix().len()..];
@@ -220,50 +260,68 @@ impl Report {
     pub(super) fn exit(&self) -> Exit {
         match &self.stop {
             // Statuses 2, 3 and 5 mean that nothing was changed.
-            Some(stop) if self.copied + self.deleted > 0 && stop.exit != Exit::No => Exit::Unknown,
+            Some(stop) if (self.copied + self.deleted > 0 || self.is_uncertain) && stop.exit != Exit::No => {
+                Exit::Unknown
+            }
             Some(stop) => stop.exit,
             None if self.problems.is_empty() => Exit::Done,
             None => Exit::No,
         }
     }
 
-    pub(super) fn text(&self, source: &str) -> String {
+    pub(super) fn text(&self, redis: &str) -> String {
+        let direction = self.direction;
+        let (verb, toward, destination) = (direction.verb(), direction.toward(), direction.destination());
         let (copied, seconds) = (count(self.copied, "key"), self.elapsed.as_secs_f64());
         let mut text =
-            format!("copied {copied} from {source} and verified {} in {seconds:.2} s", self.verified);
+            format!("copied {copied} {toward} {redis} and verified {} in {seconds:.2} s", self.verified);
         for (verb, keys) in [("overwrote", self.overwritten), ("kept", self.kept), ("deleted", self.deleted)]
         {
             text.extend((keys > 0).then(|| format!("; {verb} {}", count(keys, "existing key"))));
         }
+        if self.libraries > 0 {
+            text += &format!(
+                "\nthe source's function libraries ({}) were NOT copied: the cluster runs only EVAL scripts",
+                self.libraries
+            );
+        }
+        if self.scripts > 0 {
+            text += &format!(
+                "\nthe source's loaded scripts ({}) were not copied; most clients load theirs again",
+                self.scripts
+            );
+        }
         if self.extra.keys > 0 {
             let reason = match (self.is_mirror, self.may_delete()) {
-                (false, _) => ". If they are left from an earlier import, --mirror deletes them",
+                (false, _) => &format!(". If they are left from an earlier {verb}, --mirror deletes them"),
                 (true, false) => ", because the source changed or could not be read completely",
                 (true, true) => ", because the source has no such database",
             };
-            text += &self.extra.text(&format!("found only in the cluster, and kept{reason}"));
+            text += &self.extra.text(&format!("found only in {destination}, and kept{reason}"));
         }
-        text.extend(self.problems.iter().map(|(cause, affected)| affected.text(cause.describe().1)));
+        text.extend(
+            self.problems.iter().map(|(cause, affected)| affected.text(&cause.describe(direction).1)),
+        );
         match &self.stop {
             Some(stop) => format!(
-                "{text}\nthe import is NOT complete: {}\nRun the same command again to continue",
+                "{text}\nthe {verb} is NOT complete: {}\nRun the same command again to continue",
                 stop.message
             ),
             None if self.problems.is_empty() => text,
-            None => text + "\nthe cluster DIFFERS from the source in these keys",
+            None => format!("{text}\n{destination} DIFFERS from the source in these keys"),
         }
     }
 
     /// The report as JSON (docs/reference/json.md#import).
-    pub(super) fn to_json(&self, source: &str) -> Value {
+    pub(super) fn to_json(&self, redis: &str) -> Value {
         let problem = |(cause, affected): (&Cause, &Affected)| {
-            let (mut object, (kind, message)) = (affected.to_json(), cause.describe());
+            let (mut object, (kind, message)) = (affected.to_json(), cause.describe(self.direction));
             (object["kind"], object["message"]) = (kind.into(), message.into());
             object
         };
         json!({
             "result": self.exit().word(),
-            "source": source,
+            self.direction.pick("source", "destination"): redis,
             "source_keys": self.total,
             "copied": self.copied,
             "overwritten": self.overwritten,
@@ -271,6 +329,7 @@ impl Report {
             "deleted": self.deleted,
             "verified": self.verified,
             "seconds": self.elapsed.as_secs_f64(),
+            "left_behind": { "function_libraries": self.libraries, "scripts": self.scripts },
             "extra": self.extra.to_json(),
             "problems": Vec::from_iter(self.problems.iter().map(problem)),
             "error": self.stop.as_ref().map(|stop| stop.to_json()["error"].take()),

@@ -1,13 +1,13 @@
-//! Finds the databases of a source server by selecting them.
+//! Finds the databases of a Redis server by selecting them.
 //!
 //! The server's counts never rule a database out: Kvrocks and some proxies report none, or zero.
 
 use std::collections::BTreeMap;
 
 use haystack_wire::database::Database;
-use redis::{FromRedisValue as _, Value, cmd};
+use redis::{FromRedisValue as _, cmd};
 
-use super::source::Server;
+use super::server::Server;
 use crate::failure::Failure;
 
 /// Databases from this number on are found only through `INFO`.
@@ -53,16 +53,16 @@ pub(super) fn find(mut server: Server, is_strict: bool) -> Result<BTreeMap<u32, 
     let mut found = BTreeMap::from_iter(counted.filter(|(_, keys)| *keys > 0));
     let trusts_info = !is_strict && !found.is_empty();
     // A server that ignores `SELECT` shows the keys of database 0 under every number.
-    let ignores_select = select(&mut server, IMPOSSIBLE)?.is_ok() && count_listed(&mut server)? > 0;
+    let ignores_select = server.select(IMPOSSIBLE)?.is_ok() && count_listed(&mut server)? > 0;
     for number in 0..if ignores_select { 1 } else { PROBED_MAX } {
         // Database 0 needs no `SELECT`, so it exists even if the command is refused.
-        if let (Err(error), 1..) = (select(&mut server, number)?, number) {
+        if let (Err(error), 1..) = (server.select(number)?, number) {
             if trusts_info || ABSENT.iter().any(|phrase| error.to_lowercase().contains(phrase)) {
                 break;
             }
-            return Err(server.refusal(format!(
+            return Err(server.endpoint.refusal(format!(
                 "database {number} may have keys, but SELECT failed: {error}. Grant the user `+select`, or end the URL \
-                 with /0 to import only database 0"
+                 with /0 to copy only database 0"
             )));
         }
         // No later pass lists a database that the cluster cannot hold.
@@ -73,17 +73,7 @@ pub(super) fn find(mut server: Server, is_strict: bool) -> Result<BTreeMap<u32, 
     Ok(found)
 }
 
-/// Selects a database. The inner error is the server's refusal.
-fn select(server: &mut Server, number: u32) -> Result<Result<(), String>, Failure> {
-    Ok(match &server.run([cmd("SELECT").arg(number).clone()])?[..] {
-        [Value::ServerError(error)] => {
-            Err(format!("{} {}", error.code(), error.details().unwrap_or_default()))
-        }
-        _ => Ok(()),
-    })
-}
-
-pub(super) fn count_listed(server: &mut Server) -> Result<u64, Failure> {
+fn count_listed(server: &mut Server) -> Result<u64, Failure> {
     let mut keys = 0;
     server.scan(|_, names| {
         keys += names.len() as u64;

@@ -1,5 +1,8 @@
-//! `haystackctl import` from a real `redis-server`.
+//! `haystackctl import` and `export` with a real `redis-server`.
 
+mod access;
+mod export;
+mod interrupted;
 mod unreliable;
 
 use std::io::Write as _;
@@ -36,7 +39,7 @@ impl Redis {
         let program = std::env::var("HAYSTACK_REDIS_SERVER").unwrap_or_else(|_| "redis-server".to_owned());
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL", &program, "--bind", host, "--port", port, "--save", ""]);
-        let _process = spawn(command.args(flags).current_dir(&dir));
+        let _process = spawn(command.args(["--enable-debug-command", "yes"]).args(flags).current_dir(&dir));
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
         Self { connection: poll("Redis", || client.get_connection().ok()), address, _process, dir }
     }
@@ -46,10 +49,18 @@ impl Redis {
         lines.split("; ").for_each(|line| call(&mut self.connection, line));
     }
 
+    /// A hash of all keys and values, and of which keys expire.
+    fn digest(&mut self) -> String {
+        call(&mut self.connection, "DEBUG DIGEST")
+    }
+
     fn fill(&mut self, elements: u32) {
         redis::cmd("EVAL").arg((FILL, 0, elements)).exec(&mut self.connection).unwrap();
     }
 }
+
+/// Makes a [`proxy`] pass the command on, but close the connection instead of replying.
+const LOSE_REPLY: &str = "";
 
 /// Starts a proxy for `upstream`, and returns its address. `intercept` sees each command, and may answer it in RESP.
 fn proxy(
@@ -66,13 +77,16 @@ fn proxy(
                 client.set_nodelay(true).unwrap();
                 let mut parser = redis::Parser::new();
                 while let Ok(request) = parser.parse_value(&client) {
-                    let words: Vec<String> = redis::from_redis_value_ref(&request).unwrap();
+                    let words: Vec<Vec<u8>> = redis::from_redis_value_ref(&request).unwrap();
+                    let words = Vec::from_iter(words.iter().map(|word| text(word)));
                     let fixed = intercept.lock().unwrap()(&words);
-                    let reply = fixed.map(Vec::from).unwrap_or_else(|| {
+                    let reply = fixed.filter(|it| *it != LOSE_REPLY).map(Vec::from).unwrap_or_else(|| {
                         server.send_packed_command(&encode(&request)).unwrap();
                         encode(&server.recv_response().unwrap())
                     });
-                    client.write_all(&reply).unwrap();
+                    if fixed == Some(LOSE_REPLY) || client.write_all(&reply).is_err() {
+                        break;
+                    }
                 }
             });
         }
@@ -98,6 +112,11 @@ fn encode(value: &redis::Value) -> Vec<u8> {
 #[track_caller]
 fn import(cluster: &Cluster, rest: &str, status: i32) -> Value {
     serde_json::from_str(&run(cluster, &format!("import --json redis://{rest}"), "", status).0).unwrap()
+}
+
+#[track_caller]
+fn export(cluster: &Cluster, rest: &str, status: i32) -> Value {
+    serde_json::from_str(&run(cluster, &format!("export --json redis://{rest}"), "", status).0).unwrap()
 }
 
 fn counts(report: &Value) -> [u64; 3] {
@@ -207,14 +226,16 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
     );
     redis.run(&format!("RPUSH list {}{}", "x ".repeat(5000), "y".repeat(1_100_000)));
     redis.run("HSET hash f v");
-    let mut expected =
-        json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1, "hyperloglog": 1 });
+    let mut expected = json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1 });
     // Only newer servers can expire a field.
     if redis::cmd("HEXPIRE").arg(("hash", 900, "FIELDS", 1, "f")).exec(&mut redis.connection).is_ok() {
         expected["field_expiry"] = 1.into();
     }
     redis.run("SELECT 17; SET high v");
-    assert_eq!(problems(&import(&cluster, &redis.address, 1)), expected);
+    let library = "#!lua name=lib\nredis.register_function('f', function() end)";
+    redis::cmd("FUNCTION").arg(("LOAD", library)).exec(&mut redis.connection).unwrap();
+    let report = import(&cluster, &redis.address, 1);
+    assert_eq!((problems(&report), &report["left_behind"]["function_libraries"]), (expected, &json!(1)));
     assert_eq!([ok(&cluster, "list"), ok(&cluster, "list {haystack.")], ["hash\njobs\nseen\n", ""]);
     import(&cluster, &format!("{}/17 --db 5", redis.address), 0);
     assert_eq!(ok(&cluster, "get high --db 5"), "v");
@@ -238,7 +259,7 @@ fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
 }
 
 #[test]
-fn every_primary_of_a_redis_cluster_is_imported() {
+fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
     let (cluster, buses) = (cluster(), [(); 2].map(|()| ports::reserve().to_string()));
     let [mut low, mut high] =
         buses.each_ref().map(|bus| Redis::start(&["--cluster-enabled", "yes", "--cluster-port", bus]));
@@ -262,6 +283,12 @@ fn every_primary_of_a_redis_cluster_is_imported() {
     let report = import(&cluster, &format!("{disguised} --mirror"), 0);
     assert_eq!([&report["verified"], &report["deleted"], &report["extra"]["keys"]], [1, 1, 1]);
     assert_eq!([ok(&cluster, "list"), ok(&cluster, "list --db 1")], ["foo\n", "other\n"]);
+
+    let lists = ["bar", "a{}b", "{foo}x"].map(|key| json!({ "key": key, "type": "list", "elements": ["e"] }));
+    run(&cluster, "load - --format json", json!(lists).to_string(), 0);
+    let report = export(&cluster, &low.address, 1);
+    assert_eq!((counts(&report), problems(&report)), ([3, 1, 4], json!({ "database": 1 })));
+    assert_eq!(call::<u64>(&mut low.connection, "DBSIZE") + call::<u64>(&mut high.connection, "DBSIZE"), 4);
 }
 
 #[test]
@@ -307,6 +334,7 @@ fn a_file_and_the_clusters_own_port_are_refused_as_sources() {
     call::<()>(&mut redis, "SET k v");
     let port: u16 = call::<redis::InfoDict>(&mut redis, "INFO").get("tcp_port").unwrap();
     fails(&own, &format!("import redis://127.0.0.1:{port}"), 2, "own Redis port");
+    fails(&own, &format!("export 127.0.0.1:{port}"), 2, "own Redis port");
     let other = cluster();
     assert_eq!(counts(&import(&other, &format!("127.0.0.1:{port}"), 0)), [1, 0, 1]);
     // Neither a loaded script nor a count that INFO has cached passes for a hidden key.

@@ -1,4 +1,4 @@
-//! Verifies one database in both directions.
+//! Verifies the import of one database.
 //!
 //! The copy relies on the source's `SCAN`. The verification starts from the cluster's own listing instead, and then
 //! requires the keys that it found to add up to the source's counts.
@@ -7,21 +7,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::{Entry, ListOptions};
+use haystack_client::Entry;
 use haystack_wire::database::Database;
 
+use super::super::remote::Shard;
 use super::super::report::Cause;
-use super::super::source::{Presence, Server, Shard};
+use super::super::server::{Presence, Server};
 use super::{EXPIRY_TOLERANCE_MS, Transfer, name_of};
-use crate::collections::reader;
 use crate::collections::spool::Spool;
 use crate::context::say;
 use crate::failure::Failure;
-use crate::lines::Record;
 use crate::output::count;
 
-/// The number of the cluster's keys that are looked up in the source at once.
-const LOOKUP_KEYS: usize = 2048;
 /// The number of random keys that test a listing which the source's counts cannot confirm.
 const SAMPLE_KEYS: usize = 1024;
 /// The most names to remember that the source lists but does not have.
@@ -30,7 +27,7 @@ const VANISHED_MAX: usize = 1024;
 /// What the two listings found of a source's database.
 #[derive(Default)]
 struct Census {
-    /// Keys that the source has, and that were compared or reported.
+    /// Keys that the source has, and that were compared, reported or outside the prefix.
     found: u64,
     /// Keys on both sides that never expire.
     permanent: u64,
@@ -44,19 +41,15 @@ struct Census {
 
 impl Transfer<'_> {
     /// Compares both sides, and returns the names that only the cluster has.
-    pub(in super::super) fn verify(
-        &mut self,
-        shard: &Shard<'_>,
-        database: Database,
-    ) -> Result<Spool, Failure> {
+    pub(super) fn verify(&mut self, shard: &Shard<'_>, database: Database) -> Result<Spool, Failure> {
         let (mut server, mut census, mut extra) = (shard.connect()?, Census::default(), Spool::new());
         self.list_cluster(shard, database, |this, entries| {
             let names = this.check_copies(&mut server, database, &entries, &mut census)?;
-            let names = names.into_iter().map(|name| Record::string(name, Bytes::new()));
-            extra.push(names).map_err(|error| this.context.failure(&error, false))
+            this.remember(&mut extra, names)
         })?;
-        server.scan(|server, names| {
+        server.scan(|server, mut names| {
             census.listed += names.len() as u64;
+            census.found += names.extract_if(.., |name| !name.starts_with(self.prefix)).count() as u64;
             self.check_originals(server, database, &names, &mut census)
         })?;
         self.check_listing(&mut server, shard, database, census)?;
@@ -64,36 +57,11 @@ impl Transfer<'_> {
     }
 
     /// Reports the cluster's keys in a database that the source does not have at all.
-    pub(in super::super) fn count_foreign(
-        &mut self,
-        shard: &Shard<'_>,
-        database: Database,
-    ) -> Result<(), Failure> {
+    pub(super) fn count_foreign(&mut self, shard: &Shard<'_>, database: Database) -> Result<(), Failure> {
         self.list_cluster(shard, database, |this, entries| {
             entries.iter().for_each(|entry| this.report.add_extra(database, &name_of(&entry.key)));
             Ok(())
         })
-    }
-
-    /// Passes the cluster's keys that belong to `shard` to `visit`, in batches. Internal keys are left out.
-    fn list_cluster(
-        &mut self,
-        shard: &Shard<'_>,
-        database: Database,
-        mut visit: impl FnMut(&mut Self, Vec<Entry>) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let mut list = self.client.list_with(ListOptions::prefix(database.prefix()).keys_only());
-        loop {
-            self.progress(&[])?;
-            let entries: Result<Vec<_>, _> = list.by_ref().take(LOOKUP_KEYS).collect();
-            let mut entries = entries.map_err(|error| self.context.client_failure(&error, false))?;
-            if entries.is_empty() {
-                return Ok(());
-            }
-            entries
-                .retain(|it| Database::showing(&it.key) == Some(database) && shard.owns(&name_of(&it.key)));
-            visit(self, entries)?;
-        }
     }
 
     /// Compares keys of the cluster with the source's, and returns the names that the source lacks.
@@ -149,18 +117,6 @@ impl Transfer<'_> {
         self.compare(server, database, uncopied, Cause::Changed).map(drop)
     }
 
-    /// Those of `names` that the cluster does not have.
-    fn lacking(&mut self, database: Database, names: &[Bytes]) -> Result<Vec<Bytes>, Failure> {
-        let source = self.reader(database);
-        let (valid, mut lacking): (Vec<_>, Vec<_>) =
-            names.iter().cloned().partition(|it| source.check_name(it).is_ok());
-        let keys = Vec::from_iter(valid.iter().map(|name| database.key(name)));
-        let absent = reader::absent(&mut self.connection, &keys)
-            .map_err(|error| self.context.failure(&error, false))?;
-        lacking.extend(absent.iter().map(name_of));
-        Ok(lacking)
-    }
-
     /// Reports the database if there is evidence of keys that `SCAN` did not return.
     fn check_listing(
         &mut self,
@@ -183,7 +139,8 @@ impl Transfer<'_> {
         // A replica or a paused primary counts expired keys, but does not list them.
         let may_be_expired = unlisted <= size.expiring
             && census.permanent <= census.listed
-            && census.permanent + size.expiring + self.report.failed_keys() >= size.keys;
+            && (census.permanent + size.expiring + self.report.failed_keys() >= size.keys
+                || !self.prefix.is_empty());
         // `RANDOMKEY` looks for a key that has not expired, and a paused primary without one may never answer.
         let can_sample = census.last_expiry > self.elapsed() + self.context.timeout;
         if may_be_expired && can_sample && self.sample(server, database)? == Some(0) {
@@ -232,7 +189,7 @@ impl Transfer<'_> {
             return Ok(None);
         }
         let mut names = server.random_names(SAMPLE_KEYS)?;
-        names.retain(|name| !self.report.has_failed(database, name));
+        names.retain(|name| name.starts_with(self.prefix) && !self.report.has_failed(database, name));
         let lacking = server.look_up(self.lacking(database, &names)?)?;
         Ok(Some(lacking.iter().filter(|(_, presence)| *presence != Presence::Absent).count() as u64))
     }

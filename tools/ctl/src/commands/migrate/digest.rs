@@ -1,7 +1,8 @@
-//! Compares a key in the source and in the cluster, without holding its elements.
+//! Compares a key in the source and in the destination, without holding its elements.
 
 use bytes::Bytes;
 use haystack_elements::elements_of;
+use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::rows::Type;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -15,12 +16,14 @@ pub(super) struct Digest {
     length: u64,
     /// The sum of the hashes of the elements. The hash of a list's element includes its position.
     sum: u64,
-    /// When the key expires, in milliseconds since the start of the import.
+    /// The counters of a stream, which Redis has only since version 7.
+    counters: u64,
+    /// When the key expires, in milliseconds since the start of the transfer.
     deadline_ms: Option<u64>,
 }
 
 impl Digest {
-    /// Adds a record whose time to live counts from the start of the import.
+    /// Adds a record whose time to live counts from the start of the transfer.
     pub(super) fn add(&mut self, record: &Record) {
         self.deadline_ms = record.ttl_ms;
         let Some(part) = &record.part else { return self.sum = xxh3_64(&record.value) };
@@ -31,7 +34,8 @@ impl Digest {
             self.sum = self.sum.wrapping_add(element.words().iter().fold(seed, chain));
         }
         if part.kind == Type::Stream && part.is_last {
-            self.sum = chain(self.sum, &part.metadata);
+            self.sum = chain(self.sum, &Metadata::decode(&part.metadata).last_id.subkey());
+            self.counters = chain(self.counters, &part.metadata);
         }
     }
 }
@@ -39,18 +43,20 @@ impl Digest {
 /// How a key differs at the time `now_ms`, if it does. Deadlines count as equal within `tolerance_ms`.
 pub(super) fn difference(
     source: Option<&Digest>,
-    cluster: Option<&Digest>,
+    copy: Option<&Digest>,
     now_ms: u64,
     tolerance_ms: u64,
+    has_counters: bool,
 ) -> Option<&'static str> {
     let is_expiring = |key: &Digest| key.deadline_ms.is_some_and(|at| at <= now_ms + tolerance_ms);
     let deadline = |key: &Digest| key.deadline_ms.unwrap_or(u64::MAX);
-    match (source, cluster) {
+    match (source, copy) {
         (None, None) => None,
         (Some(key), None) => (!is_expiring(key)).then_some("only in the source"),
         (None, Some(key)) => (!is_expiring(key)).then_some("deleted from the source"),
         (Some(a), Some(b)) if a.kind != b.kind => Some("another type"),
         (Some(a), Some(b)) if (a.length, a.sum) != (b.length, b.sum) => Some("other contents"),
+        (Some(a), Some(b)) if has_counters && a.counters != b.counters => Some("other stream counters"),
         (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
     }
 }
@@ -77,15 +83,15 @@ mod tests {
             ("stream", r#"["1-1",["ab",""]]"#, r#"["1-1",["a","b"]]"#, true),
         ] {
             let [a, b] = [a, b].map(|elements| digest(kind, elements, None));
-            assert_eq!(difference(Some(&a), Some(&b), 0, 0).is_some(), differs, "{kind}");
+            assert_eq!(difference(Some(&a), Some(&b), 0, 0, true).is_some(), differs, "{kind}");
         }
     }
 
     #[test]
     fn a_key_that_expires_between_the_two_reads_is_no_difference() {
         let [soon, late, never] = [Some(105), Some(200), None].map(|ttl| digest("set", r#""a""#, ttl));
-        assert_eq!(difference(None, Some(&soon), 100, 10), None);
-        assert_eq!(difference(None, Some(&late), 100, 10), Some("deleted from the source"));
-        assert_eq!(difference(Some(&late), Some(&never), 100, 10), Some("another expiry"));
+        assert_eq!(difference(None, Some(&soon), 100, 10, true), None);
+        assert_eq!(difference(None, Some(&late), 100, 10, true), Some("deleted from the source"));
+        assert_eq!(difference(Some(&late), Some(&never), 100, 10, true), Some("another expiry"));
     }
 }

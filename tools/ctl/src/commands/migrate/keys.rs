@@ -1,4 +1,4 @@
-//! Reads keys from the source as records.
+//! Reads keys from Redis as records.
 //!
 //! Two pipelines find the keys' types and sizes. Small keys are then read whole, many in one pipeline, and large ones
 //! in pages, so that neither this process nor the source buffers much.
@@ -18,7 +18,7 @@ use haystack_wire::message::rows::Type;
 use redis::{Cmd, FromRedisValue, Value};
 
 use super::report::{Cause, Problem};
-use super::source::{Server, command};
+use super::server::{Server, command, error_text};
 use crate::clock::now;
 use crate::failure::Failure;
 use crate::lines::Record;
@@ -197,9 +197,6 @@ impl Reader {
             let value =
                 decode::<Option<Vec<u8>>>(page)?.ok_or_else(|| Cause::Changed.with("it has no value"))?;
             batch.problems.extend(reading.shortfall(value.len()).map(|problem| (key.clone(), problem)));
-            if matches!(value[..], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0, ..]) {
-                batch.problems.push((key.clone(), Cause::HyperLogLog.into()));
-            }
             batch.records.push(Record { ttl_ms, ..Record::string(key, value.into()) });
             return Ok(false);
         };
@@ -270,7 +267,7 @@ impl Reading {
     fn shortfall(&self, page: usize) -> Option<Problem> {
         let (read, length) = (self.offset + page as u64, self.length);
         (read < length)
-            .then(|| Cause::Changed.with(format!("its length was {length}, but the source returned {read}")))
+            .then(|| Cause::Changed.with(format!("its length was {length}, but Redis returned {read}")))
     }
 
     fn page_command(&self) -> Cmd {
@@ -362,9 +359,7 @@ fn decode<T: FromRedisValue>(reply: Value) -> Result<T, Problem> {
         {
             Err(Cause::Changed.into())
         }
-        Value::ServerError(error) => {
-            Err(Cause::Unreadable.with(format!("{} {}", error.code(), error.details().unwrap_or_default())))
-        }
+        Value::ServerError(error) => Err(Cause::Unreadable.with(error_text(&error))),
         reply => T::from_redis_value(reply).map_err(|_| Cause::Unreadable.with("unexpected reply")),
     }
 }

@@ -1,0 +1,77 @@
+//! The way back to Redis.
+
+use super::*;
+
+#[test]
+fn every_type_returns_to_redis_unchanged() {
+    let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
+    from.run("SET text v EX 900; PFADD seen a b; SELECT 3");
+    [3, 4096].into_iter().for_each(|elements| from.fill(elements));
+    from.run(
+        "ZADD zset3 -inf low; EXPIRE list4096 900; EXPIRE set3 900; XADD drained 7-7 f v; XDEL drained 7-7",
+    );
+    to.run("ACL SETUSER writer on >secret ~* +@read +@write +@transaction +info +select +time");
+    import(&cluster, &from.address, 0);
+    assert_eq!(counts(&export(&cluster, &format!("writer:secret@{}", to.address), 0)), [13, 0, 13]);
+    assert_eq!(to.digest(), from.digest());
+    to.run("SELECT 3");
+    for line in ["PEXPIRETIME list4096", "PEXPIRETIME set3"] {
+        let [before, after] = [&mut from, &mut to].map(|redis| call::<u64>(&mut redis.connection, line));
+        assert!(before.abs_diff(after) < 10_000, "{line}: {before}, {after}");
+    }
+    assert_eq!(call::<String>(&mut to.connection, "XADD drained 7-* f v"), "7-8");
+}
+
+#[test]
+fn existing_keys_are_replaced_or_deleted_only_on_request() {
+    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    for line in ["RPUSH app:list a", "MSET app:same v other v"] {
+        call::<()>(&mut ours, line);
+    }
+    redis.run("MSET app:list mine app:same v app:extra v keep v; SELECT 4; SET foreign v; SELECT 0");
+    let (address, mut keys) = (redis.address.clone(), |pattern| {
+        let mut keys: Vec<String> = call(&mut redis.connection, &format!("KEYS {pattern}"));
+        keys.sort();
+        (keys.join(" "), call::<String>(&mut redis.connection, "TYPE app:list"))
+    });
+    let report = export(&cluster, &format!("{address} --prefix app:"), 1);
+    assert_eq!((counts(&report), problems(&report)), ([0, 2, 1], json!({ "conflict": 1 })));
+    assert_eq!(report["extra"]["keys"], 1);
+    // Database 4 may be another application's.
+    fails(&cluster, &format!("export {address} --mirror"), 2, "database 4");
+    assert_eq!(keys("*"), ("app:extra app:list app:same keep".into(), "string".into()));
+    let report = export(&cluster, &format!("{address} --prefix app: --mirror"), 0);
+    assert_eq!([&report["overwritten"], &report["deleted"]], [2, 1]);
+    assert_eq!(keys("*"), ("app:list app:same keep".into(), "list".into()));
+
+    assert_eq!(counts(&export(&cluster, &format!("{address}/7 --db 0"), 0)), [3, 0, 3]);
+    let report = import(&cluster, &format!("{address}/0 --db 2 --prefix app:s --mirror"), 0);
+    assert_eq!((counts(&report), &*ok(&cluster, "list --db 2")), ([1, 0, 1], "app:same\n"));
+}
+
+#[test]
+fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&["--maxmemory", "4mb"]));
+    let list = json!({ "key": "list", "type": "list", "elements": vec!["x".repeat(10_000); 600] });
+    run(&cluster, "load -", list.to_string(), 0);
+    redis.run("SET list old; ACL SETUSER narrow on nopass ~list +@all");
+    let (before, line) = (redis.digest(), format!("export {} --overwrite", redis.address));
+    fails(&cluster, &line, 3, "memory is full");
+    redis.run("CONFIG SET maxmemory-policy allkeys-lru");
+    fails(&cluster, &line, 3, "would evict");
+    redis.run("CONFIG SET maxmemory 0");
+    fails(&cluster, &format!("{line} --user narrow --pass any"), 1, "NOPERM");
+    assert_eq!(redis.digest(), before);
+
+    redis.run(&format!("REPLICAOF {}", ports::address().replace(':', " ")));
+    fails(&cluster, &line, 3, "Name the primary");
+}
+
+#[test]
+fn jobs_that_await_redelivery_are_reported() {
+    let (cluster, redis) = (cluster(), Redis::start(&[]));
+    let claims =
+        json!({ "key": "{haystack.claims.abcde}0123456789abcdefq", "type": "list", "elements": ["job"] });
+    run(&cluster, "load -", claims.to_string(), 0);
+    assert_eq!(problems(&export(&cluster, &redis.address, 1)), json!({ "claimed": 1 }));
+}

@@ -1,0 +1,122 @@
+//! Arguments of `import` and `export`.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use haystack_wire::database::Database;
+use structopt::StructOpt;
+
+use super::Options;
+use super::data::database;
+
+pub(super) const HELP: &str = "REDIS:
+    Redis or Valkey, also as a cluster, named by a URL of redis-py or by the flags of valkey-cli. The password comes from
+    --askpass, --password-file, --pass, the URL, $VALKEYCLI_AUTH or $REDISCLI_AUTH, in that order. Other users of this
+    host can see --pass and the URL. A lost connection is retried for 1min, or for --timeout
+
+    The source is only read. Stop its writers first: later changes are reported, not copied
+
+EXIT STATUS:
+    0        every key of the source is in the destination, with the same contents and expiry. With --mirror, the
+             copied databases have no other keys
+    1        some keys differ or cannot be copied, or a signal stopped the command; the report gives the remedies
+    2, 3, 5  as for other commands; nothing was written
+    4        the command stopped after writing or deleting some keys; run it again";
+
+/// Arguments of `import` and `export`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Migration {
+    /// Replace keys that exist in the destination [default: keep them, and report those that differ]
+    #[structopt(long)]
+    pub(crate) overwrite: bool,
+    /// Like --overwrite, and also DELETE the keys that only the destination has in the copied databases
+    #[structopt(long)]
+    pub(crate) mirror: bool,
+    /// Do not ask for confirmation when --mirror would empty databases of the destination
+    #[structopt(long)]
+    pub(crate) yes: bool,
+    /// The cluster's database, from 0 to 15 [default: the same number as in Redis]
+    #[structopt(long, value_name = "N", parse(try_from_str = database), allow_hyphen_values = true)]
+    pub(crate) db: Option<Database>,
+    /// Copy, verify and delete only the keys with this prefix
+    #[structopt(long, value_name = "PREFIX", parse(from_os_str))]
+    pub(crate) prefix: Option<OsString>,
+    #[structopt(flatten)]
+    pub(crate) redis: Redis,
+    #[structopt(flatten)]
+    pub(super) options: Options,
+}
+
+/// How to reach Redis. The flags are those of `valkey-cli`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Redis {
+    #[structopt(
+        value_name = "URL",
+        required_unless_one = &["uri", "host", "port", "socket"],
+        help = "redis://[[USER:]PASSWORD@]HOST[:PORT][/DB], rediss:// for TLS, unix:///PATH[?db=DB], or HOST:PORT; \
+                without DB, all databases are copied"
+    )]
+    pub(crate) url: Option<String>,
+    #[structopt(short, long, hidden = true, conflicts_with = "url")]
+    pub(crate) uri: Option<String>,
+    /// Redis's host, instead of a URL; also -h HOST [default: 127.0.0.1]
+    #[structopt(long, value_name = "HOST", conflicts_with_all = &["url", "uri"])]
+    pub(crate) host: Option<String>,
+    /// Redis's port, instead of a URL [default: 6379]
+    #[structopt(short, long, value_name = "PORT", conflicts_with_all = &["url", "uri"])]
+    pub(crate) port: Option<u16>,
+    /// Redis's Unix socket
+    #[structopt(short, long, value_name = "PATH", parse(from_os_str))]
+    pub(crate) socket: Option<PathBuf>,
+    /// Redis's database [default: the URL's, or all]
+    #[structopt(short, value_name = "DB")]
+    pub(crate) number: Option<u32>,
+    // A Redis Cluster is detected without this flag.
+    #[structopt(short = "c", hidden = true)]
+    _cluster_mode: bool,
+    /// Redis user
+    #[structopt(long, value_name = "USER")]
+    pub(crate) user: Option<String>,
+    /// File whose first line is the password
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) password_file: Option<PathBuf>,
+    /// Ask for the password, or read it from standard input
+    #[structopt(long)]
+    pub(crate) askpass: bool,
+    /// The password, which other users of this host can then see
+    #[structopt(short = "a", long, value_name = "PASSWORD", allow_hyphen_values = true, parse(from_os_str))]
+    pub(crate) pass: Option<OsString>,
+    /// Use TLS; the next six options imply it
+    #[structopt(long)]
+    pub(crate) tls: bool,
+    /// Trust the certificates in this PEM file, for any host name [default: the system's, or $SSL_CERT_FILE]
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) cacert: Option<PathBuf>,
+    /// Like --cacert, for all files in a directory
+    #[structopt(long, value_name = "DIR", parse(from_os_str))]
+    pub(crate) cacertdir: Option<PathBuf>,
+    /// Client certificate, as PEM
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) cert: Option<PathBuf>,
+    /// Private key of --cert, as PEM [default: in the same file]
+    #[structopt(long, value_name = "FILE", parse(from_os_str))]
+    pub(crate) key: Option<PathBuf>,
+    /// Server name to send, and to expect in the certificate [default: the host]
+    #[structopt(long, value_name = "HOST")]
+    pub(crate) sni: Option<String>,
+    /// Do not verify the server's certificate
+    #[structopt(long)]
+    pub(crate) insecure: bool,
+}
+
+/// Spells out `-h HOST`. Without a value, or in any other command, `-h` asks for help.
+pub(super) fn expand_host_flag(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
+    let mut args = Vec::from_iter(args);
+    let end = args.iter().position(|arg| arg == "--").unwrap_or(args.len());
+    let start = args[..end].iter().position(|arg| arg == "import" || arg == "export").unwrap_or(end);
+    let is_host = |pair: &[OsString]| pair[0] == "-h" && !pair[1].as_encoded_bytes().starts_with(b"-");
+    if let Some(at) = args[start..end].windows(2).position(is_host) {
+        args[start + at] = "--host".into();
+    }
+    args
+}

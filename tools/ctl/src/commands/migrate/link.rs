@@ -1,0 +1,95 @@
+//! One network connection to Redis. The `redis` crate's own lacks the TLS options, so only its parser is used.
+
+use std::io::{self, Read, Write};
+use std::net::{TcpStream, ToSocketAddrs as _};
+use std::os::unix::net::UnixStream;
+use std::time::Duration;
+
+use redis::{Cmd, Parser, RedisResult, Value, cmd};
+use rustls::StreamOwned;
+
+use super::access::Access;
+use super::url::Address;
+
+/// Errors that concern the whole server rather than one key, and that pass by themselves.
+pub(super) const TRANSIENT_CODES: [&str; 7] =
+    ["LOADING", "BUSY", "MASTERDOWN", "CLUSTERDOWN", "READONLY", "TRYAGAIN", "UNCERTAIN"];
+
+trait Stream: Read + Write {}
+impl<T: Read + Write> Stream for T {}
+
+pub(super) struct Link {
+    stream: Box<dyn Stream>,
+    parser: Parser,
+}
+
+impl Link {
+    /// Connects and logs in.
+    pub(super) fn open(address: &Address, access: &Access) -> RedisResult<Self> {
+        let timeout = Some(access.timeout);
+        let (mut stream, host): (Box<dyn Stream>, _) = match address {
+            Address::Tcp(host, port) => (Box::new(connect(host, *port, access.timeout)?), &**host),
+            Address::Unix(path) => {
+                let socket = UnixStream::connect(path)?;
+                socket.set_read_timeout(timeout).and_then(|()| socket.set_write_timeout(timeout))?;
+                (Box::new(socket), "localhost")
+            }
+        };
+        if let Some(tls) = &access.tls {
+            stream = Box::new(StreamOwned::new(tls.session(host)?, stream));
+        }
+        let mut link = Self { stream, parser: Parser::new() };
+        link.log_in(&access.logins)?;
+        Ok(link)
+    }
+
+    fn log_in(&mut self, logins: &[Vec<Vec<u8>>]) -> RedisResult<()> {
+        let mut first_error = None;
+        for login in logins {
+            match self.query(cmd("AUTH").arg(login)) {
+                Err(error) if !matches!(error.code(), Some("ERR" | "WRONGPASS")) => return Err(error),
+                // Like `valkey-cli`, go on if the server has no password.
+                Err(error) if first_error.is_some() || !error.detail().is_some_and(needs_no_password) => {
+                    first_error.get_or_insert(error);
+                }
+                _ => return Ok(()),
+            }
+        }
+        first_error.map_or(Ok(()), Err)
+    }
+
+    pub(super) fn query(&mut self, command: &Cmd) -> RedisResult<Value> {
+        self.exchange(&command.get_packed_command(), 1)?.remove(0).extract_error()
+    }
+
+    /// Sends a pipeline of `count` commands. After an error, the connection must not be used again.
+    pub(super) fn exchange(&mut self, packed: &[u8], count: usize) -> RedisResult<Vec<Value>> {
+        self.stream.write_all(packed).and_then(|()| self.stream.flush())?;
+        let receive = |_| match self.parser.parse_value(&mut self.stream)? {
+            Value::ServerError(error)
+                if error.code() == "NOAUTH" || TRANSIENT_CODES.contains(&error.code()) =>
+            {
+                Err(error.into())
+            }
+            reply => Ok(reply),
+        };
+        (0..count).map(receive).collect()
+    }
+}
+
+fn needs_no_password(error: &str) -> bool {
+    error.contains("without any password configured") || error.contains("no password is set")
+}
+
+/// Connects to the first of the host's addresses that answers.
+fn connect(host: &str, port: u16, timeout: Duration) -> io::Result<TcpStream> {
+    let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
+    for address in (host, port).to_socket_addrs()? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&address, timeout));
+    }
+    let socket = result?;
+    socket.set_nodelay(true)?;
+    socket.set_read_timeout(Some(timeout))?;
+    socket.set_write_timeout(Some(timeout))?;
+    Ok(socket)
+}

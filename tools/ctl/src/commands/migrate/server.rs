@@ -1,0 +1,287 @@
+//! A session with one Redis server, which outlasts its connections.
+//!
+//! After a lost connection, a pipeline is sent again in full. Every pipeline must therefore be idempotent.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use redis::{Cmd, FromRedisValue, InfoDict, RedisError, RedisResult, ServerError, Value, cmd};
+
+use super::access::Access;
+use super::link::{Link, TRANSIENT_CODES};
+use super::url::Address;
+use crate::clock::{Limit, pause};
+use crate::context::say;
+use crate::failure::{Exit, Failure};
+use crate::signals::has_stop_signal;
+
+/// The number of keys that one `SCAN` looks at.
+const SCAN_COUNT: usize = 2048;
+/// The number of arbitrary names that are looked up to see whether a server redirects to others.
+const REDIRECT_PROBES: usize = 64;
+const RECONNECT_PERIOD: Duration = Duration::from_millis(100);
+
+/// Whether a server has a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Presence {
+    Present,
+    Absent,
+    /// The server answered with an error, such as a redirection or a missing right.
+    Unknown,
+}
+
+/// What the sessions with one address share.
+pub(super) struct Endpoint {
+    pub(super) address: Address,
+    pub(super) access: Rc<Access>,
+    /// A server that has never answered is not waited for: its address is probably wrong.
+    has_answered: Cell<bool>,
+    /// Set when a session fails because it has reconnected to another process.
+    pub(super) has_restarted: Cell<bool>,
+}
+
+impl Endpoint {
+    pub(super) fn new(address: Address, access: Rc<Access>) -> Rc<Self> {
+        Rc::new(Self { address, access, has_answered: false.into(), has_restarted: false.into() })
+    }
+
+    /// Whether waiting may cure the error.
+    fn is_transient(&self, error: &RedisError) -> bool {
+        match error.code() {
+            Some("LOADING") => true,
+            _ if !self.has_answered.get() => false,
+            Some("ERR") => error.detail().is_some_and(|it| it.starts_with("max number of clients")),
+            Some(code) => TRANSIENT_CODES.contains(&code),
+            None => error.is_io_error(),
+        }
+    }
+
+    pub(super) fn failure(&self, error: &RedisError) -> Failure {
+        let (direction, text) = (self.access.direction, error.to_string());
+        let detail = error.detail().unwrap_or_default();
+        let (exit, reason) = match error.code() {
+            Some(code) if code == "WRONGPASS" || detail == "invalid password" => (
+                Exit::Refused,
+                "it rejected the user or password. Check --password-file, the URL and $REDISCLI_AUTH".to_owned(),
+            ),
+            Some("NOAUTH") => {
+                (Exit::Refused, "it needs a password. Use --password-file, $REDISCLI_AUTH or the URL".to_owned())
+            }
+            Some("NOPERM") => (Exit::Refused, format!("{text}. Grant the user `{}`", direction.rights())),
+            Some("OOM") => (Exit::Refused, "its memory is full. Raise its `maxmemory`".to_owned()),
+            Some(_) => (Exit::Refused, format!("it answered: {detail}")),
+            None if error.is_timeout() => (
+                Exit::Unreachable,
+                "it did not answer in time. Check the address and whether it needs redis:// or rediss://, or raise --timeout".to_owned(),
+            ),
+            None if text.contains("received fatal alert") => (
+                Exit::Refused,
+                format!("{text}. Pass a client certificate that it trusts, with --cert and --key"),
+            ),
+            None if text.contains("certificate") => (
+                Exit::Refused,
+                format!("{text}. Pass its authority or its self-signed certificate as --cacert, or its name as --sni"),
+            ),
+            None if self.access.tls.is_some() => (
+                Exit::Unreachable,
+                format!("{text}. Check that Redis runs there with TLS, and whether it needs --cert and --key"),
+            ),
+            None => (
+                Exit::Unreachable,
+                format!("{text}. Check that Redis runs there, and whether it needs redis:// or rediss://"),
+            ),
+        };
+        let action = direction.pick("read the source", "write to the destination");
+        Failure::new(exit, format!("cannot {action} {}: {reason}", self.address))
+    }
+
+    pub(super) fn refusal(&self, reason: impl Display) -> Failure {
+        let direction = self.access.direction;
+        let (verb, toward) = (direction.verb(), direction.toward());
+        Failure::new(Exit::Refused, format!("cannot {verb} {toward} {}: {reason}", self.address))
+    }
+}
+
+/// A session with one database.
+pub(super) struct Server {
+    pub(super) endpoint: Rc<Endpoint>,
+    link: Option<Link>,
+    database: u32,
+    /// The reply to `INFO` on the latest connection.
+    facts: InfoDict,
+    /// Whether the latest pipeline was sent more than once.
+    pub(super) has_resent: bool,
+}
+
+impl Server {
+    pub(super) fn connect(endpoint: &Rc<Endpoint>, database: u32) -> Result<Self, Failure> {
+        let (endpoint, facts) = (Rc::clone(endpoint), InfoDict::new(""));
+        let mut server = Self { endpoint, link: None, database, facts, has_resent: false };
+        server.exchange(&[], 0)?;
+        Ok(server)
+    }
+
+    /// A field of `INFO`, as of the latest connection.
+    pub(super) fn fact<T: FromRedisValue>(&self, name: &str) -> Option<T> {
+        self.facts.get(name)
+    }
+
+    pub(super) fn is(&self, name: &str, value: &str) -> bool {
+        self.fact::<String>(name).is_some_and(|found| found == value)
+    }
+
+    /// Whether the server states a Redis version below this major and minor one.
+    pub(super) fn predates(&self, version: [u32; 2]) -> bool {
+        let own = self.fact::<String>("redis_version");
+        own.is_some_and(|own| own.split('.').map_while(|number| number.parse::<u32>().ok()).lt(version))
+    }
+
+    pub(super) const fn is_connected(&self) -> bool {
+        self.link.is_some()
+    }
+
+    /// Selects a database. The inner error is the server's refusal.
+    pub(super) fn select(&mut self, number: u32) -> Result<Result<(), String>, Failure> {
+        if let [Value::ServerError(error)] = &self.run([cmd("SELECT").arg(number).clone()])?[..] {
+            return Ok(Err(error_text(error)));
+        }
+        self.database = number;
+        Ok(Ok(()))
+    }
+
+    pub(super) fn query<T: FromRedisValue>(&mut self, command: &Cmd) -> Result<T, Failure> {
+        let reply = self.exchange(&command.get_packed_command(), 1)?.remove(0);
+        let decoded = reply.extract_error().and_then(|reply| Ok(T::from_redis_value(reply)?));
+        decoded.map_err(|error| self.endpoint.failure(&error))
+    }
+
+    /// Sends commands as a pipeline, and returns one reply for each. A reply may be an error about its key.
+    pub(super) fn run(&mut self, commands: impl IntoIterator<Item = Cmd>) -> Result<Vec<Value>, Failure> {
+        let packed: Vec<_> = commands.into_iter().map(|command| command.get_packed_command()).collect();
+        if packed.is_empty() { Ok(Vec::new()) } else { self.exchange(&packed.concat(), packed.len()) }
+    }
+
+    fn exchange(&mut self, packed: &[u8], count: usize) -> Result<Vec<Value>, Failure> {
+        let (endpoint, mut limit, mut said) = (Rc::clone(&self.endpoint), None::<Limit>, None);
+        let earlier: Option<String> = self.fact("run_id");
+        self.has_resent = false;
+        loop {
+            let error = match self.link.take().map_or_else(|| self.open(), Ok) {
+                // Another process has other cursors, and may have lost keys.
+                Ok(_) if earlier.is_some() && earlier != self.fact("run_id") => {
+                    endpoint.has_restarted.set(true);
+                    return Err(endpoint.refusal("it keeps restarting or failing over"));
+                }
+                Ok(mut link) => match link.exchange(packed, count) {
+                    Ok(replies) => {
+                        self.link = Some(link);
+                        return Ok(replies);
+                    }
+                    Err(error) => {
+                        self.has_resent = true;
+                        error
+                    }
+                },
+                Err(error) => error,
+            };
+            // Loading takes as long as the data is large.
+            let is_loading = error.code() == Some("LOADING");
+            let patience = Limit::of(endpoint.access.patience);
+            let limit = limit.insert(limit.filter(|_| !is_loading).unwrap_or(patience));
+            if !endpoint.is_transient(&error) || limit.left().is_zero() {
+                return Err(endpoint.failure(&error));
+            } else if has_stop_signal() {
+                return Err(Failure::new(Exit::No, "interrupted"));
+            } else if said.replace(is_loading) != Some(is_loading) {
+                let name = &endpoint.address;
+                say(&if is_loading {
+                    format!("{name} is loading its data; waiting")
+                } else if error.is_timeout() {
+                    format!("{name} did not answer in time; reconnecting")
+                } else {
+                    format!("lost {name}: {error}; reconnecting")
+                });
+            }
+            pause(RECONNECT_PERIOD);
+        }
+    }
+
+    /// Connects to a server that has all its data, and selects the database.
+    fn open(&mut self) -> RedisResult<Link> {
+        let mut link = Link::open(&self.endpoint.address, &self.endpoint.access)?;
+        self.facts = InfoDict::from_redis_value(link.query(&cmd("INFO"))?)?;
+        let unready = |code: &str, why: &str| Err(redis::make_extension_error(code.into(), Some(why.into())));
+        if self.is("loading", "1") {
+            return unready("LOADING", "it is loading its data");
+        } else if self.is("master_link_status", "down") {
+            return unready("MASTERDOWN", "it is a replica that has lost its primary. Name the primary");
+        }
+        self.endpoint.has_answered.set(true);
+        if self.database > 0 {
+            link.query(cmd("SELECT").arg(self.database))?;
+        }
+        Ok(link)
+    }
+
+    /// Passes the names of all keys to `visit`, in batches. A name may occur twice if the server resizes its table.
+    pub(super) fn scan(
+        &mut self,
+        mut visit: impl FnMut(&mut Self, Vec<Bytes>) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let mut cursor = "0".to_owned();
+        loop {
+            let mut names: Vec<Vec<u8>>;
+            (cursor, names) = self.query(cmd("SCAN").arg(&cursor).arg("COUNT").arg(SCAN_COUNT))?;
+            names.sort_unstable();
+            names.dedup();
+            visit(self, names.into_iter().map(Bytes::from).collect())?;
+            if cursor == "0" {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Asks whether the server has each name. A key is absent only if two different commands say so.
+    pub(super) fn look_up(&mut self, names: Vec<Bytes>) -> Result<Vec<(Bytes, Presence)>, Failure> {
+        let replies =
+            self.run(names.iter().flat_map(|name| ["EXISTS", "TYPE"].map(|verb| command(verb, name, &[]))))?;
+        let presence = |[exists, kind]: &[Value; 2]| match (
+            exists,
+            String::from_redis_value_ref(kind).map(|kind| kind != "none"),
+        ) {
+            (Value::Int(1), _) | (_, Ok(true)) => Presence::Present,
+            (Value::Int(0), Ok(false)) => Presence::Absent,
+            _ => Presence::Unknown,
+        };
+        Ok(names.into_iter().zip(replies.as_chunks().0.iter().map(presence)).collect())
+    }
+
+    /// The distinct results of `count` calls of `RANDOMKEY`. There are none if the server refuses the command.
+    pub(super) fn random_names(&mut self, count: usize) -> Result<Vec<Bytes>, Failure> {
+        let name = |reply| if let Value::BulkString(name) = reply { Some(Bytes::from(name)) } else { None };
+        let replies = self.run(std::iter::repeat_n(cmd("RANDOMKEY"), count))?;
+        Ok(Vec::from_iter(BTreeSet::from_iter(replies.into_iter().filter_map(name))))
+    }
+
+    /// Whether other servers hold some of the keys, whatever `INFO` says.
+    pub(super) fn redirects(&mut self) -> Result<bool, Failure> {
+        let replies =
+            self.run((0..REDIRECT_PROBES).map(|it| command("EXISTS", it.to_string().as_bytes(), &[])))?;
+        Ok(replies.iter().any(|reply| matches!(reply, Value::ServerError(error) if error.code() == "MOVED")))
+    }
+}
+
+/// A command on one key. `verb` may include a subcommand.
+pub(super) fn command(verb: &str, key: &[u8], arguments: &[&str]) -> Cmd {
+    let mut command = Cmd::new();
+    command.arg(Vec::from_iter(verb.split(' '))).arg(key).arg(arguments);
+    command
+}
+
+pub(super) fn error_text(error: &ServerError) -> String {
+    format!("{} {}", error.code(), error.details().unwrap_or_default())
+}

@@ -1,0 +1,215 @@
+//! Verifies a server's certificate.
+//!
+//! webpki decides, except for three kinds that it refuses, but that OpenSSL makes by default and Redis clients accept: a
+//! self-signed authority that is its own server, X.509 version 1, and a host that appears only as the common name.
+
+use std::sync::Once;
+use std::time::Duration;
+
+use pkcs8::ObjectIdentifier;
+use pkcs8::der::asn1::{AnyRef, BitStringRef, GeneralizedTime, UtcTime};
+use pkcs8::der::{Decode as _, Encode as _, Tagged as _};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::pki_types::{
+    CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime,
+};
+use rustls::server::ParsedCertificate;
+use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use webpki::{EndEntityCert, RawPublicKeyEntity};
+
+use crate::context::say;
+
+const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Check {
+    Nothing,
+    Issuer,
+    /// Another host name gives a warning. `valkey-cli` never checks the name.
+    IssuerAndWarn,
+    IssuerAndName,
+}
+
+#[derive(Debug)]
+pub(super) struct Verifier {
+    trusted: Vec<CertificateDer<'static>>,
+    roots: RootCertStore,
+    check: Check,
+    algorithms: WebPkiSupportedAlgorithms,
+    warning: Once,
+}
+
+impl Verifier {
+    pub(super) fn new(
+        trusted: Vec<CertificateDer<'static>>,
+        check: Check,
+        algorithms: WebPkiSupportedAlgorithms,
+    ) -> Self {
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(trusted.iter().cloned());
+        Self { trusted, roots, check, algorithms, warning: Once::new() }
+    }
+
+    fn check_issuer(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let (own, all) = (Certificate::parse(der)?, self.algorithms.all);
+        let has_signed = |issuer: Certificate<'_>| {
+            let fitting = all.iter().filter(|it| *it.signature_alg_id() == *own.algorithm);
+            issuer.subject == own.issuer && issuer.has_signed(fitting, &own.body, own.signature)
+        };
+        if !self.trusted.iter().any(|trusted| trusted == der) {
+            if own.has_version {
+                let parsed = ParsedCertificate::try_from(der)?;
+                return verify_server_cert_signed_by_trust_anchor(
+                    &parsed,
+                    &self.roots,
+                    intermediates,
+                    now,
+                    all,
+                );
+            }
+            // Version 1 has no extensions, so the signature and the dates are all that there is to check.
+            if !self.trusted.iter().flat_map(|it| Certificate::parse(it)).any(has_signed) {
+                return Err(CertificateError::UnknownIssuer.into());
+            }
+        }
+        match Duration::from_secs(now.as_secs()) {
+            now if now < own.validity[0] => Err(CertificateError::NotValidYet.into()),
+            now if now > own.validity[1] => Err(CertificateError::Expired.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_name(der: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Error> {
+    let has_names = EndEntityCert::try_from(der).is_ok_and(|own| own.valid_dns_names().next().is_some());
+    let common = Certificate::parse(der)?.common_name().filter(|_| !has_names);
+    if common.is_some_and(|common| common.eq_ignore_ascii_case(name.to_str().as_bytes())) {
+        return Ok(());
+    }
+    verify_server_name(
+        &ParsedCertificate::try_from(der).map_err(|_| CertificateError::NotValidForName)?,
+        name,
+    )
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        der: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.check != Check::Nothing {
+            self.check_issuer(der, intermediates, now)?;
+        }
+        match (self.check, check_name(der, name)) {
+            (Check::IssuerAndName, Err(error)) => return Err(error),
+            (Check::IssuerAndWarn, Err(_)) => self.warning.call_once(|| {
+                let name = name.to_str();
+                say(&format!(
+                    "warning: the server's certificate has a trusted issuer, but is not for {name}"
+                ));
+            }),
+            _ => {}
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let fitting = self.algorithms.mapping.iter().filter(|(scheme, _)| *scheme == signed.scheme);
+        if Certificate::parse(der)?.has_signed(fitting.flat_map(|(_, all)| *all), message, signed.signature())
+        {
+            Ok(HandshakeSignatureValid::assertion())
+        } else {
+            Err(CertificateError::BadSignature.into())
+        }
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        der: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature_with_raw_key(message, &Certificate::parse(der)?.key, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+/// The fields of a certificate of any version (RFC 5280, section 4.1).
+struct Certificate<'a> {
+    /// The bytes that the issuer has signed.
+    body: Vec<u8>,
+    algorithm: &'a [u8],
+    signature: &'a [u8],
+    /// False for version 1.
+    has_version: bool,
+    issuer: AnyRef<'a>,
+    subject: AnyRef<'a>,
+    /// The first and last time, since 1970.
+    validity: [Duration; 2],
+    key: SubjectPublicKeyInfoDer<'static>,
+}
+
+impl<'a> Certificate<'a> {
+    fn parse(der: &'a [u8]) -> Result<Self, CertificateError> {
+        Self::decode(der).ok_or(CertificateError::BadEncoding)
+    }
+
+    fn decode(der: &'a [u8]) -> Option<Self> {
+        let [body, algorithm, signature] = *Vec::<AnyRef<'a>>::from_der(der).ok()?.first_chunk()?;
+        let fields: Vec<AnyRef<'a>> = body.decode_as().ok()?;
+        let has_version = fields.first()?.tag().is_context_specific();
+        let [_serial, _algorithm, issuer, validity, subject, key] =
+            *fields[has_version.into()..].first_chunk()?;
+        let [start, end] = validity.decode_as::<Vec<AnyRef<'a>>>().ok()?.first_chunk()?.map(|time| {
+            let short = time.decode_as().map(|time: UtcTime| time.to_unix_duration());
+            short.or_else(|_| time.decode_as().map(|time: GeneralizedTime| time.to_unix_duration())).ok()
+        });
+        Some(Self {
+            body: body.to_der().ok()?,
+            algorithm: algorithm.value(),
+            signature: signature.decode_as::<BitStringRef<'a>>().ok()?.as_bytes()?,
+            has_version,
+            issuer,
+            subject,
+            validity: [start?, end?],
+            key: key.to_der().ok()?.into(),
+        })
+    }
+
+    fn common_name(&self) -> Option<&'a [u8]> {
+        self.subject.decode_as::<Vec<AnyRef<'a>>>().ok()?.into_iter().find_map(|set| {
+            let [kind, value] = *Vec::<AnyRef<'a>>::from_der(set.value()).ok()?.first_chunk()?;
+            (kind.value() == COMMON_NAME.as_bytes()).then(|| value.value())
+        })
+    }
+
+    /// Whether this certificate's key has made the signature, with one of the algorithms.
+    fn has_signed<'b>(
+        &self,
+        mut algorithms: impl Iterator<Item = &'b &'static dyn SignatureVerificationAlgorithm>,
+        message: &[u8],
+        signature: &[u8],
+    ) -> bool {
+        RawPublicKeyEntity::try_from(&self.key)
+            .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
+    }
+}
