@@ -9,15 +9,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::layout::stream::Metadata;
-use haystack_wire::message::data::parse_number;
 use haystack_wire::message::rows::{End, Type};
 use serde::{Deserialize, Serialize};
 
 use super::claims::{Element, Source, store_claims};
-use super::context::timeout;
+use super::context::{Context, timeout};
+use super::families::stream::read::{self, ReadOptions};
 use super::family::{Internal, Keys, Request};
 use super::op::Op;
-use super::view::View;
+use super::view::{Need, View};
 use crate::locked::Locked;
 use crate::protocol::reply::Reply;
 
@@ -35,6 +35,8 @@ pub(crate) struct Blocking {
     names: Range<usize>,
     /// The end from which the command removes elements, unless it only reads or moves them.
     pub(crate) pops: Option<End>,
+    /// The consumer group that `XREADGROUP` reads from.
+    pub(crate) group: Option<Bytes>,
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -52,13 +54,6 @@ impl TryFrom<Arc<Request>> for Blocking {
     }
 }
 
-/// The `BLOCK` option of `XREAD`.
-fn block_option(options: &[Bytes]) -> Option<Option<Duration>> {
-    let [_, ms] = options.as_chunks().0.iter().rfind(|[name, _]| name.eq_ignore_ascii_case(b"block"))?;
-    let ms = u64::try_from(parse_number(ms)?).ok()?;
-    Some((ms > 0).then(|| Duration::from_millis(ms)))
-}
-
 impl Blocking {
     /// Returns `None` for other commands, and for some invalid ones, which report their errors when they run.
     pub(crate) fn of(request: &Arc<Request>) -> Option<Self> {
@@ -70,6 +65,7 @@ impl Blocking {
                 .get(names().end)
                 .map(|word| if word.eq_ignore_ascii_case(front) { End::Front } else { End::Back })
         };
+        let mut group = None;
         let (kind, names, pops, timeout) = match request.definition.name {
             "blpop" => (Type::List, names(), Some(End::Front), seconds(last)?),
             "brpop" => (Type::List, names(), Some(End::Back), seconds(last)?),
@@ -78,11 +74,16 @@ impl Blocking {
             "bzpopmin" => (Type::SortedSet, names(), Some(End::Front), seconds(last)?),
             "bzpopmax" => (Type::SortedSet, names(), Some(End::Back), seconds(last)?),
             "bzmpop" => (Type::SortedSet, names(), end(b"min"), seconds(1)?),
-            "xread" => (Type::Stream, names(), None, block_option(words.get(1..names().start)?)?),
+            "xread" | "xreadgroup" => {
+                let options = ReadOptions::parse(words).ok()?;
+                let timeout = Some(options.block?).filter(|timeout| !timeout.is_zero());
+                group = options.member.map(|[group, _]| Bytes::copy_from_slice(group));
+                (Type::Stream, options.keys, None, timeout)
+            }
             _ => return None,
         };
         let timeout = timeout.filter(|timeout| *timeout < TIMEOUT_MAX);
-        (!names.is_empty()).then(|| Self { request: Arc::clone(request), kind, names, pops, timeout })
+        (!names.is_empty()).then(|| Self { request: Arc::clone(request), kind, names, pops, group, timeout })
     }
 
     /// The stored keys that the command waits for.
@@ -90,15 +91,32 @@ impl Blocking {
         &self.request.keys[..self.names.len()]
     }
 
+    /// Whether the command takes nothing from other clients, as `XREAD` does.
+    pub(crate) fn only_reads(&self) -> bool {
+        self.kind == Type::Stream && self.group.is_none()
+    }
+
+    /// Gives a group's next attempt the present time, which its deliveries record.
+    pub(crate) fn set_time(&mut self, unix_ms: u64) {
+        let Request { definition, ref words, context, .. } = *self.request;
+        if self.group.is_some() && context.unix_ms != unix_ms {
+            self.request = Arc::new(Request::new(definition, words, Context { unix_ms, ..context }));
+        }
+    }
+
     fn with_words(&self, words: &[Bytes]) -> Request {
         Request::new(self.request.definition, words, self.request.context)
     }
 
-    /// Prepares the command for waiting after its first attempt. `$` becomes the ID that this attempt saw, and the words
+    /// Prepares the command for waiting after its first attempt. `$` and `+` become the ID that this attempt saw, and the words
     /// are copied, so that they do not keep the connection's input buffer alive.
     pub(crate) fn fix(&mut self, last_ids: &[String]) {
         let mut words: Vec<_> = self.request.words.iter().map(|word| Bytes::copy_from_slice(word)).collect();
-        for (word, id) in words[self.names.end..].iter_mut().zip(last_ids).filter(|(word, _)| **word == "$") {
+        for (word, id) in words[self.names.end..]
+            .iter_mut()
+            .zip(last_ids)
+            .filter(|(word, _)| **word == "$" || **word == "+")
+        {
             *word = id.clone().into();
         }
         self.request = Arc::new(self.with_words(&words));
@@ -134,7 +152,8 @@ impl Blocking {
 /// The state of an awaited key after an attempt.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct KeyState {
-    /// The number of elements of the awaited type.
+    /// The number of elements of the awaited type, or of the entries that a group has yet to deliver. If the group is gone,
+    /// it is the maximum, since all its consumers must learn that.
     pub(crate) len: u64,
     /// The log position of the key's last write, unless the key is absent or that write is not committed.
     pub(crate) token: Option<u64>,
@@ -209,6 +228,7 @@ impl Attempt {
         let has_other_type = keys.iter().any(|key| view.get(key).is_some() && !command.matches(view, key));
         let ttl_ms = first.and_then(|at| view.get(&keys[at])?.ttl_ms);
         let result = match first {
+            _ if command.group.is_some() => read::read_group(&command.request, view, !self.has_waited),
             Some(first) if self.reserved.contains(&first) && !has_other_type => return Findings::default(),
             Some(first) if self.has_waited && has_other_type => {
                 command.without_other_types(view, first).run(view)
@@ -235,9 +255,16 @@ impl Internal for Attempt {
         *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };
         for key in self.command.keys() {
             let token = view.get(key).and_then(|entry| entry.token);
-            let collection = view.collection(key.clone(), self.command.kind).ok();
-            findings.states.push(KeyState { len: collection.as_ref().map_or(0, |it| it.len()), token });
-            if self.command.kind == Type::Stream && findings.is_empty {
+            let mut collection = view.collection(key.clone(), self.command.kind).ok();
+            let len = match (&self.command.group, &mut collection) {
+                (None, collection) => collection.as_ref().map_or(0, |it| it.len()),
+                (Some(group), Some(stream)) => {
+                    read::backlog(stream, group).ok().flatten().unwrap_or(u64::MAX)
+                }
+                (Some(_), None) => u64::MAX,
+            };
+            findings.states.push(KeyState { len, token });
+            if self.command.only_reads() && findings.is_empty {
                 let metadata = collection.map(|stream| Metadata::decode(stream.metadata()));
                 findings.last_ids.push(metadata.unwrap_or_default().last_id.to_string());
             }
@@ -245,12 +272,17 @@ impl Internal for Attempt {
         // The job counts this copy of the reply towards its memory limit.
         Ok(findings.reply.clone().unwrap_or(Reply::Nil))
     }
+
+    fn prefetch(&self, need: &mut Need) {
+        if self.command.group.is_some() {
+            self.command.request.prefetch(need);
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::context::Context;
     use crate::commands::table::{Command, Kind};
 
     #[test]

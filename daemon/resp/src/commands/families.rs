@@ -13,7 +13,7 @@ mod ranks;
 mod set;
 mod sort;
 mod sorted_set;
-mod stream;
+pub(super) mod stream;
 mod string;
 #[cfg(test)]
 mod tests;

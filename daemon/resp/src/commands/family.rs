@@ -56,7 +56,7 @@ pub(crate) enum Keys {
 }
 
 /// What to read of a command's keys before it first runs. A wrong choice only costs time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Prefetch {
     /// Only the type, the length and the metadata.
     Head,
@@ -72,6 +72,8 @@ pub(crate) enum Prefetch {
     End(End),
     /// All of a small collection, and the ends of a longer list.
     Preview,
+    /// The rows that this function derives from the request's words.
+    Rows(fn(&[Bytes], &mut Need)),
 }
 
 #[derive(Debug)]
@@ -271,6 +273,8 @@ impl Request {
                 need.select(Select::Range { index: Index::Order, from, skip: 0, count: 1 }, 0)
             }
             Prefetch::Preview => need.select(Select::Preview, 1),
+            Prefetch::Rows(_) if self.internal.is_some() => {}
+            Prefetch::Rows(select) => select(&self.words, need),
         }
     }
 }

@@ -172,7 +172,6 @@ const MODULES: &str = "modules";
 
 /// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("consumer groups", "xack xautoclaim xclaim xgroup xpending xreadgroup"),
     ("HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "geospatial indexes",

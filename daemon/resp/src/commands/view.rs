@@ -312,11 +312,13 @@ impl View {
         self.cells.get_mut(key)?.draft.as_deref_mut()
     }
 
-    /// The changed keys that hold collections, with their types and lengths.
+    /// The changed keys that hold collections, with their types and lengths. A stream counts only if it may have new entries.
     pub(crate) fn written_collections(&self) -> impl Iterator<Item = (&Bytes, Type, u64)> {
         self.cells.iter().filter_map(|(key, cell)| {
             let draft = cell.draft.as_ref().filter(|_| cell.is_written)?;
-            Some((key, draft.stored.kind, draft.rows(draft.stored.kind.main_index())))
+            let kind = draft.stored.kind;
+            let is_same = || draft.origin.as_ref() == Some(key) && draft.metadata == draft.stored.metadata;
+            (kind != Type::Stream || !is_same()).then(|| (key, kind, draft.rows(kind.main_index())))
         })
     }
 
@@ -354,7 +356,8 @@ impl View {
         let expiry = ttl_ms.map_or(Expiry::Never, Expiry::After);
         let Some(kind) = kind else { return self.put(to, value, expiry) };
         let mut source = self.collection(from.clone(), kind)?;
-        source.check_edited(source.len())?;
+        let groups = if kind == Type::Stream { source.rows(Index::Names) } else { 0 };
+        source.check_edited(source.len() + groups)?;
         let commit_bytes = source.view.limits.commit_bytes;
         // Pending changes may have removed most of the stored bytes.
         if source.stored_bytes() > commit_bytes as u64 && !source.view.is_written(from) {

@@ -4,7 +4,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use haystack_wire::Instant;
-use haystack_wire::message::rows::Type;
 use haystack_wire::rng::Rng;
 
 use super::users::User;
@@ -60,7 +59,7 @@ pub(super) struct Blocked {
 impl Blocked {
     /// Whether the client may repeat the command even if an attempt applies. A claimed element returns to its queue.
     pub(super) fn is_repeatable(&self) -> bool {
-        self.first_claim.is_some() || self.command.kind == Type::Stream
+        self.first_claim.is_some() || self.command.only_reads()
     }
 }
 

@@ -134,6 +134,7 @@ impl Connection {
     fn attempt(&mut self, shared: &mut Shared, mut blocked: Box<Blocked>) {
         let is_woken = std::mem::replace(&mut blocked.phase, Phase::Running) == Phase::Sleeping;
         set_timer(shared, &mut blocked, None);
+        blocked.command.set_time(shared.context(self.session.database).unix_ms);
         let (now, owner, command) = (shared.now, Owner::Connection(self.id), &blocked.command);
         if let Some(doubt) = blocked.doubt.clone() {
             shared.backend.resolve(now, owner, doubt, self.deadline);

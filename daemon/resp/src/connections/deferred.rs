@@ -38,7 +38,16 @@ pub(super) fn deferrable(command: &Command) -> Option<&'static Definition> {
     let Kind::Data(definition) = command.kind else { return None };
     let may_block = matches!(
         definition.name,
-        "blpop" | "brpop" | "blmpop" | "blmove" | "brpoplpush" | "bzpopmin" | "bzpopmax" | "bzmpop" | "xread"
+        "blpop"
+            | "brpop"
+            | "blmpop"
+            | "blmove"
+            | "brpoplpush"
+            | "bzpopmin"
+            | "bzpopmax"
+            | "bzmpop"
+            | "xread"
+            | "xreadgroup"
     );
     (!may_block && !command.publishes()).then_some(definition)
 }

@@ -39,20 +39,25 @@ const HOLD_MAX: Duration = Duration::from_millis(250);
 
 /// A blocked command's position in the order of arrival, and its connection.
 pub(crate) type Place = (u64, ConnectionId);
-/// A key, and the number of the type that clients expect there.
-type LineId = (Bytes, u8);
+/// A key, the number of the type that clients expect there, and their consumer group.
+type LineId = (Bytes, u8, Option<Bytes>);
 
-fn line_id(key: &Bytes, kind: Type) -> LineId {
-    (key.clone(), kind as u8)
+fn line_id(key: &Bytes, command: &Blocking) -> LineId {
+    (key.clone(), command.kind as u8, command.group.clone())
 }
 
-/// The clients that wait for one key to hold one type.
+/// Whether a line's clients all get the same entries.
+fn only_reads((_, kind, group): &LineId) -> bool {
+    *kind == Type::Stream as u8 && group.is_none()
+}
+
+/// The clients that wait for one key to hold one type, or for one consumer group to have entries.
 #[derive(Debug, Default)]
 struct Line {
     sleeping: BTreeSet<Place>,
     /// The clients that were woken, and whose attempts still run.
     trying: BTreeSet<Place>,
-    /// An estimate of the key's elements. For a stream, any number but 0 means that the stream has changed.
+    /// An estimate of the key's elements. For `XREAD`, any number but 0 means that the stream has changed.
     supply: u64,
     /// How many clients to wake ahead of their elements, so that they are parked when those are pushed.
     expected: usize,
@@ -112,7 +117,7 @@ impl Waiters {
     /// Wakes up to `count` clients ahead of a push to this key. Returns whether any sleep there.
     pub(super) fn expect(&mut self, key: &Bytes, count: usize) -> bool {
         let mut is_found = false;
-        for id in [Type::List, Type::SortedSet].map(|kind| line_id(key, kind)) {
+        for id in [Type::List, Type::SortedSet].map(|kind| (key.clone(), kind as u8, None)) {
             if let Some(line) = self.lines.get_mut(&id).filter(|line| !line.sleeping.is_empty()) {
                 line.expected += count;
                 self.changed.insert(id);
@@ -150,19 +155,19 @@ impl Waiters {
         if self.lines.is_empty() || command.kind == Type::Stream {
             return Vec::new();
         }
-        let first = |at: usize| self.lines.get(&line_id(&command.keys()[at], command.kind))?.sleeping.first();
+        let first = |at: usize| self.lines.get(&line_id(&command.keys()[at], command))?.sleeping.first();
         (0..command.keys().len()).filter(|at| first(*at).is_some_and(|first| *first < place)).collect()
     }
 
     /// Makes a client wait, after an attempt that found its keys in these states.
     pub(crate) fn sleep(&mut self, place: Place, command: &Blocking, states: &[KeyState]) {
-        let ids: Vec<_> = command.keys().iter().map(|key| line_id(key, command.kind)).collect();
+        let ids: Vec<_> = command.keys().iter().map(|key| line_id(key, command)).collect();
         for (id, state) in ids.iter().zip(states) {
             let line = self.lines.entry(id.clone()).or_insert_with(|| {
                 self.line_bytes += BLOCKED_KEY_BYTES + id.0.len();
                 Line::default()
             });
-            if command.kind == Type::Stream {
+            if command.only_reads() {
                 // If readers have seen different versions, the query names none, and all readers try again.
                 line.set_seen(state.token.filter(|_| line.sleeping.is_empty() || line.seen == state.token));
             }
@@ -173,13 +178,13 @@ impl Waiters {
         self.observe(command, states);
     }
 
-    /// Records what a pop's attempt has left in its keys.
+    /// Records what an attempt has left in its keys.
     pub(crate) fn observe(&mut self, command: &Blocking, states: &[KeyState]) {
-        if self.lines.is_empty() || command.kind == Type::Stream {
+        if self.lines.is_empty() || command.only_reads() {
             return;
         }
         for (key, state) in command.keys().iter().zip(states) {
-            let id = line_id(key, command.kind);
+            let id = line_id(key, command);
             if let Some(line) = self.lines.get_mut(&id) {
                 line.supply = state.len;
                 line.set_seen(state.token.filter(|_| state.len == 0));
@@ -212,11 +217,14 @@ impl Waiters {
         }
         let mut lines = BTreeSet::new();
         for (key, kind, len) in lengths {
-            let id = line_id(key, kind);
-            if let Some(line) = self.lines.get_mut(&id) {
-                (line.supply, line.query) = (len, None);
+            let first = (key.clone(), kind as u8, None);
+            for (id, line) in
+                self.lines.range_mut(&first..).take_while(|(id, _)| (&id.0, id.1) == (key, first.1))
+            {
+                // The first attempt finds out how many entries a group has left.
+                (line.supply, line.query) = (if id.2.is_some() { line.supply.max(1) } else { len }, None);
                 self.changed.insert(id.clone());
-                lines.insert(id);
+                lines.insert(id.clone());
             }
         }
         if lines.is_empty() {
@@ -276,7 +284,7 @@ impl Waiters {
         }
         for id in &changed {
             let Some(line) = self.lines.get_mut(id) else { continue };
-            let count = if id.1 == Type::Stream as u8 && std::mem::take(&mut line.supply) > 0 {
+            let count = if only_reads(id) && std::mem::take(&mut line.supply) > 0 {
                 usize::MAX
             } else {
                 (line.supply.min(ATTEMPTS_MAX) as usize).saturating_sub(line.trying.len())
@@ -331,8 +339,7 @@ impl Waiters {
     pub(crate) fn release(&mut self, now: Instant) -> Vec<ConnectionId> {
         let is_over = |hold: &mut Hold| {
             // The attempts on an emptied queue are parked, and wait for the writer's next push.
-            let supplied =
-                |id: &LineId| self.lines.get(id).filter(|line| line.supply > 0 || id.1 == Type::Stream as u8);
+            let supplied = |id: &LineId| self.lines.get(id).filter(|line| line.supply > 0 || only_reads(id));
             let mut attempts = hold.lines.iter().filter_map(|id| supplied(id)?.trying.first());
             hold.until <= now || attempts.all(|(arrival, _)| *arrival > hold.last_arrival)
         };

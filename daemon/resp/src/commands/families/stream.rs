@@ -1,35 +1,47 @@
-//! Streams, without consumer groups.
+//! Streams and their consumer groups (docs/internals/collections.md#consumer-groups).
 
+mod claim;
+mod group;
 mod ids;
 mod info;
+mod lag;
+mod manage;
+mod pending;
+pub(crate) mod read;
 mod trim;
-
-use std::ops::Range;
 
 use bytes::Bytes;
 use haystack_wire::layout::stream::{self, Id, Metadata};
-use haystack_wire::message::data::parse_number;
-use haystack_wire::message::rows::{End, Index, Row, Type};
+use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
 use crate::commands::context::integer;
 use crate::commands::event_classes::STREAM;
-use crate::commands::family::Access::{Read, Write};
-use crate::commands::family::Prefetch::{self, Head, Preview};
+use crate::commands::family::Access::{Read, ReadWrite, Write};
+use crate::commands::family::Prefetch::{self, Head, Preview, Rows};
 use crate::commands::family::{Definition, Keys, Request, command};
-use crate::commands::view::{Collection, View, over_limit};
+use crate::commands::view::{Collection, Need, View, over_limit};
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{OK, Reply, SYNTAX, wrong_arity};
+use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
 use ids::NewId;
 use trim::Trim;
 
+const AFTER_SUBCOMMAND: Keys = Keys::Found(|words| 2..words.len().min(3));
+
 pub(super) static COMMANDS: &[Definition] = &[
+    command("xack", -4, Write, Rows(pending::prefetch_acknowledged), pending::xack),
     command("xadd", -5, Write, Head, xadd),
-    command("xdel", -3, Write, Preview, xdel).notifies(STREAM, "xdel"),
-    command("xinfo", -2, Read, Preview, info::xinfo).with_keys(Keys::Found(|words| 2..words.len().min(3))),
+    command("xautoclaim", -6, ReadWrite, Rows(claim::prefetch_member), claim::xautoclaim),
+    command("xclaim", -6, ReadWrite, Rows(claim::prefetch_claimed), claim::xclaim),
+    command("xdel", -3, Write, Rows(prefetch_entries), xdel).notifies(STREAM, "xdel"),
+    command("xgroup", -2, Write, Rows(manage::prefetch), manage::xgroup).with_keys(AFTER_SUBCOMMAND),
+    command("xinfo", -2, Read, Preview, info::xinfo).with_keys(AFTER_SUBCOMMAND),
     command("xlen", 2, Read, Head, xlen),
+    command("xpending", -3, Read, Rows(pending::prefetch_group), pending::xpending),
     command("xrange", -4, Read, Preview, |request, view| xrange(request, view, End::Front)),
-    command("xread", -4, Read, Head, xread).with_keys(Keys::Found(xread_keys)),
+    command("xread", -4, Read, Head, read::xread).with_keys(Keys::Found(read::keys)),
+    command("xreadgroup", -7, ReadWrite, Rows(read::prefetch), read::xreadgroup)
+        .with_keys(Keys::Found(read::keys)),
     command("xrevrange", -4, Read, Preview, |request, view| xrange(request, view, End::Back)),
     command("xsetid", -3, Write, Prefetch::End(End::Back), xsetid).notifies(STREAM, "xsetid"),
     command("xtrim", -4, Write, Head, xtrim).notifies(STREAM, "xtrim"),
@@ -66,22 +78,43 @@ fn entry_reply(row: &Row) -> Reply {
     Reply::Array(vec![id_reply(Id::from_subkey(&row.subkey)), Reply::Array(words)])
 }
 
-/// Converts rows to entries, and adds their size to `bytes`. It stops at the `limit` of a reply, since an entry with many
-/// short fields takes far more memory than its row.
-fn entries_reply<'a>(
-    rows: impl IntoIterator<Item = &'a Row>,
-    bytes: &mut usize,
+/// Converts rows to the entries of one reply. It stops at the reply's limit, since an entry with many short fields takes
+/// far more memory than its row.
+struct Page {
+    bytes: usize,
     limit: usize,
-) -> Result<Reply, Reply> {
-    let mut entries = Vec::new();
-    for entry in rows.into_iter().map(entry_reply) {
-        *bytes += entry.size();
-        if *bytes > limit {
-            return Err(over_limit(&format!("return more than {limit} bytes; use a lower COUNT")));
-        }
-        entries.push(entry);
+}
+
+impl Page {
+    const fn new(view: &View) -> Self {
+        Self { bytes: 0, limit: view.limits.result_bytes }
     }
-    Ok(Reply::Array(entries))
+
+    fn entry(&mut self, row: &Row) -> Result<Reply, Reply> {
+        let entry = entry_reply(row);
+        self.bytes += entry.size();
+        if self.bytes > self.limit {
+            return Err(over_limit(&format!("return more than {} bytes; use a lower COUNT", self.limit)));
+        }
+        Ok(entry)
+    }
+
+    fn entries<'a>(&mut self, rows: impl IntoIterator<Item = &'a Row>) -> Result<Vec<Reply>, Reply> {
+        rows.into_iter().map(|row| self.entry(row)).collect()
+    }
+}
+
+/// The error for a subcommand's options.
+fn bad_options(words: &[Bytes]) -> Reply {
+    let (subcommand, command) = (echoed(&words[1]), echoed(&words[0]).to_uppercase());
+    Reply::error(format!(
+        "ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {command} HELP."
+    ))
+}
+
+fn help(command: &str, usage: &[&'static str]) -> Reply {
+    let title = Reply::Status(format!("{command} <subcommand> [<arg> ...]. Subcommands are:").into());
+    Reply::Array([title].into_iter().chain(usage.iter().map(|line| Reply::Status((*line).into()))).collect())
 }
 
 fn xadd(request: &Request, view: &mut View) -> Result<Reply, Reply> {
@@ -138,6 +171,12 @@ fn xlen(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     Ok(Reply::count(open(request, view, 1)?.len()))
 }
 
+fn prefetch_entries(words: &[Bytes], need: &mut Need) {
+    for id in words[2..].iter().map_while(|word| ids::parse(word).ok()) {
+        need.select(Select::Row { index: Index::Order, subkey: id.subkey() }, 0);
+    }
+}
+
 fn xdel(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let mut stream = open(request, view, 1)?;
     if !stream.exists() {
@@ -173,7 +212,7 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
             _ => return Err(SYNTAX),
         }
     }
-    let mut stream = open(request, view, 1)?;
+    let (mut page, mut stream) = (Page::new(view), open(request, view, 1)?);
     if count == 0 && stream.exists() {
         return Ok(Reply::NilArray);
     }
@@ -181,77 +220,12 @@ fn xrange(request: &Request, view: &mut View, from: End) -> Result<Reply, Reply>
     let ahead = if from == End::Front && count < u64::MAX { count } else { 1 };
     let (start, end) = (rank(&mut stream, Some(low), ahead), rank(&mut stream, ids::next(high), 0));
     let (start, end) = (start?, end?);
-    let (count, limit) = (count.min(end.saturating_sub(start)), stream.limits().result_bytes);
-    match from {
-        End::Front => entries_reply(&stream.range(Index::Order, start..start + count)?, &mut 0, limit),
-        End::Back => entries_reply(stream.range(Index::Order, end - count..end)?.iter().rev(), &mut 0, limit),
-    }
-}
-
-/// Parses the options of `XREAD`. Returns the most entries to return per stream, and the positions of the keys.
-fn parse_xread(words: &[Bytes]) -> Result<(u64, Range<usize>), Reply> {
-    let needs_group = |option: &str| {
-        Reply::error(format!(
-            "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
-        ))
+    let count = count.min(end.saturating_sub(start));
+    let entries = match from {
+        End::Front => page.entries(&stream.range(Index::Order, start..start + count)?),
+        End::Back => page.entries(stream.range(Index::Order, end - count..end)?.iter().rev()),
     };
-    let mut count = u64::MAX;
-    for at in (1..words.len()).step_by(2) {
-        match (&*lowercase(&words[at]), &words[at + 1..]) {
-            (b"count", [value, ..]) => {
-                count = integer(value)?.try_into().ok().filter(|count| *count > 0).unwrap_or(u64::MAX)
-            }
-            (b"block", [timeout, ..]) => match parse_number(timeout) {
-                None => return Err(Reply::error("ERR timeout is not an integer or out of range")),
-                Some(..0) => return Err(Reply::error("ERR timeout is negative")),
-                Some(_) => {}
-            },
-            (b"streams", rest) if rest.len() % 2 == 1 => {
-                return Err(Reply::error(
-                    "ERR Unbalanced 'xread' list of streams: for each stream key an ID or '$' must be specified.",
-                ));
-            }
-            (b"streams", rest @ [_, ..]) => return Ok((count, at + 1..at + 1 + rest.len() / 2)),
-            (b"group", [_, _, ..]) => return Err(needs_group("GROUP")),
-            (b"noack", _) => return Err(needs_group("NOACK")),
-            _ => break,
-        }
-    }
-    Err(SYNTAX)
-}
-
-fn xread_keys(words: &[Bytes]) -> Range<usize> {
-    parse_xread(words).map_or(0..0, |(_, keys)| keys)
-}
-
-fn xread(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let (count, keys) = parse_xread(&request.words)?;
-    let (mut found, mut bytes, mut result) = (Vec::new(), 0, Ok(()));
-    for (at, after) in keys.clone().zip(&request.words[keys.end..]) {
-        let mut stream = open(request, view, at)?;
-        let first = match &after[..] {
-            b"$" => None,
-            b">" => {
-                return Err(Reply::error(
-                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
-                     option.",
-                ));
-            }
-            _ => ids::next(ids::parse(after)?),
-        };
-        let rows = rank(&mut stream, first, count)
-            .and_then(|start| stream.range(Index::Order, start..start.saturating_add(count)));
-        match rows {
-            Ok(rows) if rows.is_empty() => {}
-            Ok(rows) => found.push((
-                Reply::Bulk(request.words[at].clone()),
-                entries_reply(&rows, &mut bytes, view.limits.result_bytes)?,
-            )),
-            // Continue, so that the missed rows of all streams are read together.
-            Err(error) => result = Err(error),
-        }
-    }
-    result.map(|()| if found.is_empty() { Reply::NilArray } else { Reply::NestedMap(found) })
+    entries.map(Reply::Array)
 }
 
 fn xsetid(request: &Request, view: &mut View) -> Result<Reply, Reply> {

@@ -45,7 +45,8 @@ impl Collection<'_> {
         self.rows(self.kind.main_index())
     }
 
-    pub(super) fn rows(&self, index: Index) -> u64 {
+    /// The number of rows in an index.
+    pub(crate) fn rows(&self, index: Index) -> u64 {
         self.draft().map_or(0, |draft| draft.rows(index))
     }
 
@@ -98,6 +99,14 @@ impl Collection<'_> {
         };
         misses.of(source).select(Select::Row { index, subkey: subkey.clone() }, 0);
         None
+    }
+
+    /// The value of a row that probably exists. Unlike [`Self::get`], it fails instead of guessing.
+    pub(crate) fn known(&mut self, index: Index, subkey: &Bytes) -> Result<Option<Bytes>, Reply> {
+        let before = self.view.misses.count;
+        let value = self.get(index, subkey);
+        self.view.spend(0, 0)?;
+        if self.view.misses.count == before { Ok(value) } else { Err(self.view.interrupt()) }
     }
 
     /// The misses of the key that holds the stored rows.

@@ -7,6 +7,7 @@ use crate::protocol::reply::Reply;
 
 /// The lowest ID that an entry can have.
 pub(super) const FIRST: Id = Id { ms: 0, seq: 1 };
+pub(super) const LAST: Id = Id { ms: u64::MAX, seq: u64::MAX };
 
 pub(super) fn next(Id { ms, seq }: Id) -> Option<Id> {
     let (seq, carry) = seq.overflowing_add(1);
@@ -35,11 +36,16 @@ pub(super) fn parse(word: &[u8]) -> Result<Id, Reply> {
     parse_with_default(word, 0)
 }
 
+/// Parses an ID, `-` or `+`.
+pub(super) fn parse_or_extreme(word: &[u8]) -> Result<Id, Reply> {
+    if word.starts_with(b"(") { parse(word) } else { parse_bound(word, End::Front) }
+}
+
 /// Parses one end of a range, and returns the outermost ID that the range includes.
 pub(super) fn parse_bound(word: &[u8], end: End) -> Result<Id, Reply> {
     match (word, end) {
         (b"-", _) => Ok(Id::default()),
-        (b"+", _) => Ok(Id { ms: u64::MAX, seq: u64::MAX }),
+        (b"+", _) => Ok(LAST),
         ([b'(', id @ ..], End::Front) => {
             next(parse(id)?).ok_or(Reply::error("ERR invalid start ID for the interval"))
         }

@@ -1,10 +1,14 @@
 //! `XINFO`.
 
 use bytes::Bytes;
+use haystack_wire::layout::stream::groups::{Consumer, Group, Pending, Prefix};
 use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::rows::Index;
 
-use super::{entries_reply, entry_reply, id_reply, last_row, open_existing, trim};
+use super::group::{self, gather};
+use super::lag::Counters;
+use super::pending::Filter;
+use super::{Page, bad_options, entry_reply, help, id_reply, last_row, open_existing, trim};
 use crate::commands::context::integer;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, View};
@@ -13,22 +17,118 @@ use crate::protocol::words::lowercase;
 
 /// The number of entries that `XINFO STREAM key FULL` returns by default.
 const DEFAULT_COUNT: u64 = 10;
+const USAGE: &[&str] = &["CONSUMERS <key> <group>", "GROUPS <key>", "STREAM <key> [FULL [COUNT <count>]]"];
 
 pub(super) fn xinfo(request: &Request, view: &mut View) -> Result<Reply, Reply> {
-    let words = &request.words;
+    let (words, page) = (&request.words, Page::new(view));
     match (&*lowercase(&words[1]), &words[2..]) {
-        (b"stream", [_, ..]) => describe(&mut open_existing(request, view, 2)?, parse_full(words)?),
-        (b"groups", [_]) => open_existing(request, view, 2).map(|_| Reply::Array(Vec::new())),
-        (b"consumers", [key, group]) => {
-            open_existing(request, view, 2)?;
-            let (key, group) = (echoed(key), echoed(group));
-            Err(Reply::error(format!("NOGROUP No such consumer group '{group}' for key name '{key}'")))
+        (b"stream", [_, ..]) => describe(&mut open_existing(request, view, 2)?, parse_full(words)?, page),
+        (b"groups", [_]) => each_group(&mut open_existing(request, view, 2)?, summarize_group),
+        (b"consumers", [key, name]) => {
+            let stream = &mut open_existing(request, view, 2)?;
+            let group = group::find(stream, name)?.ok_or_else(|| group::no_group(key, name))?;
+            let consumers = group::consumers(stream, &group)?.into_iter();
+            gather(consumers.map(|it| summarize_consumer(stream, it, request.context.unix_ms)))
+                .map(Reply::Array)
         }
-        (name @ (b"stream" | b"groups" | b"consumers"), _) => {
+        (b"help", []) => Ok(help("XINFO", USAGE)),
+        (name @ (b"stream" | b"groups" | b"consumers" | b"help"), _) => {
             Err(wrong_arity(&format!("xinfo|{}", echoed(name))))
         }
         _ => Err(unknown_subcommand(words, "CONSUMERS, GROUPS or STREAM")),
     }
+}
+
+/// Describes each group, given its lag.
+fn each_group(
+    stream: &mut Collection<'_>,
+    describe: impl Fn(&mut Collection<'_>, &Group, Result<Reply, Reply>) -> Result<Reply, Reply>,
+) -> Result<Reply, Reply> {
+    let (counters, rows) =
+        (Counters::read(stream), group::rows(stream, Prefix::groups().bounds(), u64::MAX)?);
+    let counters = counters?;
+    let groups = rows.iter().map(Group::from_row).map(|group| {
+        let lag = counters.lag(stream, &group);
+        describe(stream, &group, lag)
+    });
+    gather(groups).map(Reply::Array)
+}
+
+fn summarize_group(
+    stream: &mut Collection<'_>,
+    group: &Group,
+    lag: Result<Reply, Reply>,
+) -> Result<Reply, Reply> {
+    let [consumers, pending] =
+        [Prefix::consumers(&group.name), Prefix::pending(&group.name)].map(|it| group::count(stream, &it));
+    Ok(Reply::fields([
+        ("name", Reply::Bulk(group.name.clone())),
+        ("consumers", Reply::count(consumers?)),
+        ("pending", Reply::count(pending?)),
+        ("last-delivered-id", id_reply(group.last_id)),
+        ("entries-read", group.entries_read.map_or(Reply::Nil, Reply::count)),
+        ("lag", lag?),
+    ]))
+}
+
+fn summarize_consumer(stream: &mut Collection<'_>, consumer: Consumer, now_ms: u64) -> Result<Reply, Reply> {
+    let pending = group::count(stream, &Prefix::owned(&consumer.group, &consumer.name))?;
+    let since = |ms| Reply::count(now_ms.saturating_sub(ms));
+    Ok(Reply::fields([
+        ("name", Reply::Bulk(consumer.name)),
+        ("pending", Reply::count(pending)),
+        ("idle", since(consumer.seen_ms)),
+        ("inactive", consumer.active_ms.map_or(Reply::Integer(-1), since)),
+    ]))
+}
+
+/// The number of a group's or a consumer's pending entries, and the first `count` of them.
+fn pending_entries(
+    stream: &mut Collection<'_>,
+    group: &Group,
+    consumer: Option<&Bytes>,
+    count: u64,
+) -> Result<[Reply; 2], Reply> {
+    let prefix =
+        consumer.map_or_else(|| Prefix::pending(&group.name), |name| Prefix::owned(&group.name, name));
+    let (total, listed) =
+        (group::count(stream, &prefix), Filter::first(count, consumer).list(stream, group)?);
+    let describe = |pending: Pending| {
+        let owner = consumer.is_none().then_some(Reply::Bulk(pending.consumer));
+        let numbers = [pending.delivered_ms, pending.deliveries].map(Reply::count);
+        Reply::Array([id_reply(pending.id)].into_iter().chain(owner).chain(numbers).collect())
+    };
+    Ok([Reply::count(total?), Reply::Array(listed.into_iter().map(describe).collect())])
+}
+
+fn describe_group(
+    stream: &mut Collection<'_>,
+    group: &Group,
+    lag: Result<Reply, Reply>,
+    count: u64,
+) -> Result<Reply, Reply> {
+    let (pending, consumers) =
+        (pending_entries(stream, group, None, count), group::consumers(stream, group)?);
+    let consumers = gather(consumers.into_iter().map(|consumer| {
+        let [total, listed] = pending_entries(stream, group, Some(&consumer.name), count)?;
+        Ok(Reply::fields([
+            ("name", Reply::Bulk(consumer.name)),
+            ("seen-time", Reply::count(consumer.seen_ms)),
+            ("active-time", consumer.active_ms.map_or(Reply::Integer(-1), Reply::count)),
+            ("pel-count", total),
+            ("pending", listed),
+        ]))
+    }));
+    let [total, listed] = pending?;
+    Ok(Reply::fields([
+        ("name", Reply::Bulk(group.name.clone())),
+        ("last-delivered-id", id_reply(group.last_id)),
+        ("entries-read", group.entries_read.map_or(Reply::Nil, Reply::count)),
+        ("lag", lag?),
+        ("pel-count", total),
+        ("pending", listed),
+        ("consumers", Reply::Array(consumers?)),
+    ]))
 }
 
 /// The number of entries to return, if the request has the option `FULL`.
@@ -42,14 +142,15 @@ fn parse_full(words: &[Bytes]) -> Result<Option<u64>, Reply> {
                 count => count.try_into().unwrap_or(DEFAULT_COUNT),
             }))
         }
-        _ => Err(Reply::error(format!(
-            "ERR unknown subcommand or wrong number of arguments for '{}'. Try XINFO HELP.",
-            echoed(&words[1])
-        ))),
+        _ => Err(bad_options(words)),
     }
 }
 
-fn describe(stream: &mut Collection<'_>, full: Option<u64>) -> Result<Reply, Reply> {
+fn describe(stream: &mut Collection<'_>, full: Option<u64>, mut page: Page) -> Result<Reply, Reply> {
+    let groups = match full {
+        Some(count) => each_group(stream, |stream, group, lag| describe_group(stream, group, lag, count)),
+        None => group::count(stream, &Prefix::groups()).map(Reply::count),
+    };
     let (first, last) = (stream.range(Index::Order, 0..full.unwrap_or(1)), last_row(stream));
     let (first, last, metadata) = (first?, last?, Metadata::decode(stream.metadata()));
     // Clients require the size of Redis's radix tree, so it is estimated.
@@ -67,13 +168,10 @@ fn describe(stream: &mut Collection<'_>, full: Option<u64>) -> Result<Reply, Rep
         ),
     ];
     if full.is_some() {
-        fields.extend([
-            ("entries", entries_reply(&first, &mut 0, stream.limits().result_bytes)?),
-            ("groups", Reply::Array(Vec::new())),
-        ]);
+        fields.extend([("entries", Reply::Array(page.entries(&first)?)), ("groups", groups?)]);
     } else {
         let [first, last] = [first.first(), last.as_ref()].map(|row| row.map_or(Reply::Nil, entry_reply));
-        fields.extend([("groups", Reply::Integer(0)), ("first-entry", first), ("last-entry", last)]);
+        fields.extend([("groups", groups?), ("first-entry", first), ("last-entry", last)]);
     }
     Ok(Reply::Map(fields.into_iter().map(|(name, value)| (Reply::bulk(name), value)).collect()))
 }

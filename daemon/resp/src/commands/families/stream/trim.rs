@@ -15,6 +15,9 @@ use crate::protocol::words::lowercase;
 /// An approximate trim waits until this many entries are due, so that most calls of `XADD` read no rows. Redis has as
 /// many entries in a node, and removes whole nodes.
 pub(super) const STEP: u64 = 100;
+/// A short stream waits only for half the entries that it keeps, but at least for this many. Redis's nodes also end at
+/// 4 KiB, so applications expect such a stream to stay short.
+const STEP_MIN: u64 = 10;
 /// A long stream waits for more: the entries that it keeps divided by this, up to [`SLACK_MAX`]. A trim costs all
 /// commands of its job another pass.
 const SLACK_SHARE: u64 = 10;
@@ -108,7 +111,8 @@ impl Trim {
             Some(Threshold::MinId(min)) => rank(stream, Some(min), 0)?,
         };
         // Removing all entries reads none, so it need not wait for a full step.
-        let rounded = if due == len { due } else { due - due % STEP };
+        let step = ((len - due) / 2).clamp(STEP_MIN, STEP);
+        let rounded = if due == len { due } else { due - due % step };
         Ok(match self.limit {
             _ if !self.is_approximate => due,
             _ if due < ((len - due) / SLACK_SHARE).min(SLACK_MAX) => 0,
@@ -125,11 +129,13 @@ impl Trim {
             return Ok(0);
         }
         let (kept, rows_max) = (stream.len().saturating_sub(count), stream.limits().edited_rows / 2);
-        if kept > 0 && stream.prefers_cut(count) {
-            return stream.cut(&(0..count)).map(|()| count);
+        // Clearing would remove the consumer groups too.
+        let may_clear = stream.rows(Index::Names) == 0;
+        if (kept > 0 || !may_clear) && stream.prefers_cut(count) {
+            return stream.cut(&(0..count.min(stream.len()))).map(|()| count);
         }
         // Clearing takes constant time, so it is cheaper to write a few remaining entries again.
-        if kept <= rows_max.min(count / 2) {
+        if may_clear && kept <= rows_max.min(count / 2) {
             let rows = read_bounded(stream, count..count + kept)?;
             if rows.len() as u64 == kept {
                 stream.clear();
@@ -145,7 +151,8 @@ impl Trim {
             stream.check_edited(count)?;
             stream.range(Index::Order, 0..count)?
         };
-        let removed = rows.len() as u64;
+        // The added entry goes only after all others.
+        let removed = if rows.len() as u64 == stream.len() { count } else { rows.len() as u64 };
         rows.into_iter().for_each(|row| stream.remove(Index::Order, row.subkey));
         Ok(removed)
     }

@@ -1,0 +1,303 @@
+//! `XREAD` and `XREADGROUP`, as they run without blocking.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use haystack_wire::layout::stream::groups::{self, Group, Pending, Prefix};
+use haystack_wire::layout::stream::{Id, Metadata};
+use haystack_wire::message::data::parse_number;
+use haystack_wire::message::rows::{Index, Row};
+
+use super::group::{self, Member, gather};
+use super::lag::Counters;
+use super::{Page, id_reply, ids, last_row, open, rank};
+use crate::commands::context::integer;
+use crate::commands::family::Request;
+use crate::commands::view::{Collection, Need, View};
+use crate::protocol::reply::{Reply, SYNTAX};
+use crate::protocol::words::lowercase;
+
+/// The most entries that `XREADGROUP` delivers in one call, whatever its `COUNT`. A refusal would stop the consumers of
+/// a backlog for good, and a consumer reads again anyway.
+const DELIVERED_MAX: u64 = 100_000;
+/// It also stops at this many bytes, but delivers at least one entry.
+const DELIVERED_BYTES_MAX: u64 = 64 << 20;
+/// How many entries a consumer without a `COUNT` reads ahead.
+const AHEAD_DEFAULT: u64 = 16;
+
+/// The options of either command.
+#[derive(Debug)]
+pub(crate) struct ReadOptions<'a> {
+    /// The most entries per stream.
+    pub(crate) count: u64,
+    /// How long the command may block, if at all. Zero means no limit.
+    pub(crate) block: Option<Duration>,
+    /// The names of the group and the consumer.
+    pub(crate) member: Option<[&'a Bytes; 2]>,
+    is_acknowledged: bool,
+    /// The positions of the keys. Their IDs follow.
+    pub(crate) keys: Range<usize>,
+}
+
+impl<'a> ReadOptions<'a> {
+    pub(crate) fn parse(words: &'a [Bytes]) -> Result<Self, Reply> {
+        let (name, new) = if words[0].len() == "xread".len() { ("xread", '$') } else { ("xreadgroup", '>') };
+        let mut options =
+            Self { count: u64::MAX, block: None, member: None, is_acknowledged: false, keys: 0..0 };
+        let mut rest = &words[1..];
+        while let Some(option) = rest.split_off_first() {
+            let used = match (&*lowercase(option), rest) {
+                (b"count", [value, ..]) => {
+                    options.count =
+                        integer(value)?.try_into().ok().filter(|count| *count > 0).unwrap_or(u64::MAX);
+                    1
+                }
+                (b"block", [timeout, ..]) => {
+                    let ms = parse_number(timeout)
+                        .ok_or(Reply::error("ERR timeout is not an integer or out of range"))?;
+                    let ms = ms.try_into().map_err(|_| Reply::error("ERR timeout is negative"))?;
+                    options.block = Some(Duration::from_millis(ms));
+                    1
+                }
+                (b"streams", _) if rest.len() % 2 == 1 => {
+                    return Err(Reply::error(format!(
+                        "ERR Unbalanced '{name}' list of streams: for each stream key an ID or '{new}' must be specified."
+                    )));
+                }
+                (b"streams", [_, ..]) if name == "xreadgroup" && options.member.is_none() => {
+                    return Err(Reply::error("ERR Missing GROUP option for XREADGROUP"));
+                }
+                (b"streams", [_, ..]) => {
+                    let start = words.len() - rest.len();
+                    return Ok(Self { keys: start..start + rest.len() / 2, ..options });
+                }
+                (option @ b"group", [_, _, ..]) | (option @ b"noack", _) if name == "xread" => {
+                    return Err(Reply::error(format!(
+                        "ERR The {} option is only supported by XREADGROUP. You called XREAD instead.",
+                        option.to_ascii_uppercase().escape_ascii()
+                    )));
+                }
+                (b"group", [group, consumer, ..]) => {
+                    options.member = Some([group, consumer]);
+                    2
+                }
+                (b"noack", _) => {
+                    options.is_acknowledged = true;
+                    0
+                }
+                _ => break,
+            };
+            rest = &rest[used..];
+        }
+        Err(SYNTAX)
+    }
+}
+
+pub(super) fn keys(words: &[Bytes]) -> Range<usize> {
+    ReadOptions::parse(words).map_or(0..0, |options| options.keys)
+}
+
+pub(super) fn prefetch(words: &[Bytes], need: &mut Need) {
+    if let Ok(ReadOptions { member: Some([group, consumer]), .. }) = ReadOptions::parse(words) {
+        group::prefetch(need, group, Some(consumer), &[]);
+    }
+}
+
+/// The reply for the streams that have something to report.
+fn streams_reply(request: &Request, keys: Range<usize>, found: Vec<Option<Vec<Reply>>>) -> Reply {
+    let named = request.words[keys].iter().zip(found);
+    let found =
+        Vec::from_iter(named.filter_map(|(name, it)| Some((Reply::Bulk(name.clone()), Reply::Array(it?)))));
+    if found.is_empty() { Reply::NilArray } else { Reply::NestedMap(found) }
+}
+
+pub(super) fn xread(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    let ReadOptions { count, keys, .. } = ReadOptions::parse(&request.words)?;
+    let mut page = Page::new(view);
+    let read = |(at, after): (usize, &Bytes)| {
+        let stream = &mut open(request, view, at)?;
+        let rows = match &after[..] {
+            b"$" => Vec::new(),
+            b"+" => Vec::from_iter(last_row(stream)?),
+            b">" => {
+                return Err(Reply::error(
+                    "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> \
+                     option.",
+                ));
+            }
+            _ => {
+                let start = rank(stream, ids::next(ids::parse(after)?), count)?;
+                stream.range(Index::Order, start..start.saturating_add(count))?
+            }
+        };
+        Ok(Some(page.entries(&rows)?).filter(|entries| !entries.is_empty()))
+    };
+    let found = gather(keys.clone().zip(&request.words[keys.end..]).map(read))?;
+    Ok(streams_reply(request, keys, found))
+}
+
+/// Parses an ID of `XREADGROUP`. `None` asks for new entries.
+fn parse_start(word: &[u8]) -> Result<Option<Id>, Reply> {
+    match word {
+        b">" => Ok(None),
+        [id @ (b'$' | b'+')] => Err(Reply::error(format!(
+            "ERR The {0} ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer \
+             by specifying a proper ID, or use the > ID to get new messages. The {0} ID would just return an empty \
+             result set.",
+            char::from(*id)
+        ))),
+        _ => ids::parse(word).map(Some),
+    }
+}
+
+pub(super) fn xreadgroup(request: &Request, view: &mut View) -> Result<Reply, Reply> {
+    read_group(request, view, true)
+}
+
+/// Runs `XREADGROUP`. Unless it `is_first`, an attempt that finds nothing changes nothing: the blocked consumers of a
+/// stream would otherwise keep waking each other.
+pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> Result<Reply, Reply> {
+    let (words, options) = (&request.words, ReadOptions::parse(&request.words)?);
+    let [group, consumer] = options.member.ok_or(SYNTAX)?;
+    let find = |stream: &mut Collection<'_>, at: usize| {
+        let missing = || group::no_key_or_group(&words[at], group, " in XREADGROUP with GROUP option");
+        group::find(stream, group)?.ok_or_else(missing)
+    };
+    // No stream changes unless all arguments are valid.
+    let check = |(at, word): (usize, &Bytes)| {
+        find(&mut open(request, view, at)?, at)?;
+        Ok((at, parse_start(word)?))
+    };
+    let starts = gather(options.keys.clone().zip(&words[options.keys.end..]).map(check))?;
+    let (mut page, mut room) = (Page::new(view), Room { entries: DELIVERED_MAX, bytes: DELIVERED_BYTES_MAX });
+    let read = |(at, start): (usize, Option<Id>)| {
+        let stream = &mut open(request, view, at)?;
+        let group = find(stream, at)?;
+        let mut member = Member::open(stream, &group, consumer, request.context.unix_ms)?;
+        let entries = match start {
+            Some(after) => {
+                Some(redeliver(stream, &group, &member, (after, options.count), &mut room, &mut page)?)
+            }
+            None => {
+                let rows = deliver(stream, group, &mut member, &options, &mut room)?;
+                Some(page.entries(&rows)?).filter(|entries| !entries.is_empty())
+            }
+        };
+        if is_first || entries.is_some() {
+            let events = member.save(stream);
+            view.report(&request.key(at), events);
+        }
+        Ok(entries)
+    };
+    let found = gather(starts.into_iter().map(read))?;
+    Ok(streams_reply(request, options.keys, found))
+}
+
+/// What one call may still deliver.
+struct Room {
+    entries: u64,
+    bytes: u64,
+}
+
+impl Room {
+    /// How many of `wanted` entries fit, if they have the stream's average size.
+    fn share(&self, stream: &Collection<'_>, wanted: u64) -> u64 {
+        wanted.min(self.entries).min(if self.bytes == 0 { 0 } else { stream.elements_in(self.bytes) })
+    }
+
+    /// Counts an entry and its pending rows, and returns whether there was room for them.
+    fn take(&mut self, member: &Member, entry: Option<&Bytes>) -> bool {
+        let has_room = self.entries > 0 && self.bytes > 0;
+        let bytes = entry.map_or(0, Bytes::len) + 2 * (member.new.group.len() + member.new.name.len());
+        (self.entries, self.bytes) =
+            (self.entries.saturating_sub(1), self.bytes.saturating_sub(bytes as u64));
+        has_room
+    }
+}
+
+/// The ranks of the entries that a group has not delivered, of which the first `ahead` will be read next.
+fn undelivered(stream: &mut Collection<'_>, group: &Group, ahead: u64) -> Result<Range<u64>, Reply> {
+    Ok(rank(stream, ids::next(group.last_id), ahead)?..stream.len())
+}
+
+/// How many entries a group has yet to deliver, or `None` if it does not exist.
+pub(crate) fn backlog(stream: &mut Collection<'_>, group: &[u8]) -> Result<Option<u64>, Reply> {
+    let Some(group) = group::find(stream, group)? else { return Ok(None) };
+    undelivered(stream, &group, 0).map(|ranks| Some(ranks.end - ranks.start))
+}
+
+/// Gives a consumer the group's next entries. They become pending in the same commit that moves the group past them.
+fn deliver(
+    stream: &mut Collection<'_>,
+    mut group: Group,
+    member: &mut Member,
+    options: &ReadOptions<'_>,
+    room: &mut Room,
+) -> Result<Vec<Row>, Reply> {
+    if Metadata::decode(stream.metadata()).last_id <= group.last_id {
+        return Ok(Vec::new());
+    }
+    // One more entry tells a blocking attempt how many are left.
+    let ahead = options.count.checked_add(1).unwrap_or(AHEAD_DEFAULT);
+    let (counters, Range { start, end }) = (Counters::read(stream), undelivered(stream, &group, ahead)?);
+    let count = room.share(stream, options.count.min(end - start));
+    stream.check_edited(if options.is_acknowledged { 0 } else { 2 * count })?;
+    let (mut rows, counters) = (stream.range(Index::Order, start..start + count)?, counters?);
+    rows.retain(|row| room.take(member, Some(&row.value)));
+    let ids = || rows.iter().map(|row| Id::from_subkey(&row.subkey));
+    if !options.is_acknowledged {
+        // An entry can be pending already after `XGROUP SETID` or `XCLAIM FORCE`. That is rare, so it is guessed not to be.
+        let prefix = Prefix::pending(&group.name);
+        let earlier = |subkey: Bytes| {
+            Some(Pending::from_row(&Row { value: stream.get(Index::Names, &subkey)?, subkey }))
+        };
+        let earlier = Vec::from_iter(ids().map(|id| prefix.id(id)).map(earlier));
+        for (id, old) in ids().zip(earlier) {
+            group::set_pending(stream, old.as_ref(), &member.delivery(id, 1));
+        }
+    }
+    if !rows.is_empty() {
+        ids().zip(start..).for_each(|(id, rank)| counters.advance(&mut group, id, rank));
+        stream.replace(Index::Names, group.row());
+    }
+    Ok(rows)
+}
+
+/// Gives a consumer its own pending entries above an ID again. One that the stream has lost has no fields.
+fn redeliver(
+    stream: &mut Collection<'_>,
+    group: &Group,
+    member: &Member,
+    (after, count): (Id, u64),
+    room: &mut Room,
+    page: &mut Page,
+) -> Result<Vec<Reply>, Reply> {
+    let Some(first) = ids::next(after) else { return Ok(Vec::new()) };
+    let subkeys = group::between(&Prefix::owned(&group.name, &member.new.name), first, ids::LAST);
+    let owned = group::rows(stream, subkeys, room.share(stream, count))?;
+    stream.check_edited(owned.len() as u64)?;
+    let read = |row: &Row| {
+        let id = groups::id_of(&row.subkey);
+        let (pending, entry) = (group::pending(stream, group, id), stream.known(Index::Order, &id.subkey()));
+        Ok((id, pending?, entry?))
+    };
+    let mut entries = Vec::new();
+    for (id, pending, entry) in gather(owned.iter().map(read))? {
+        if !room.take(member, entry.as_ref()) {
+            break;
+        }
+        let (Some(old), Some(value)) = (pending, entry) else {
+            entries.push(Reply::Array(vec![id_reply(id), Reply::NilArray]));
+            continue;
+        };
+        entries.push(page.entry(&Row { subkey: id.subkey(), value })?);
+        let deliveries = old.deliveries.saturating_add(1);
+        group::set_pending(
+            stream,
+            Some(&old),
+            &Pending { delivered_ms: member.new.seen_ms, deliveries, ..old.clone() },
+        );
+    }
+    Ok(entries)
+}
