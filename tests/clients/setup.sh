@@ -3,6 +3,7 @@
 
 .ci/debian-packages openssl php-cli php-redis prometheus-redis-exporter python3-venv redis-tools ruby ruby-redis ruby-sidekiq
 .ci/debian-packages iproute2 nftables php-illuminate-{events,queue,redis} util-linux
+.ci/debian-packages php-symfony-{dependency-injection,event-dispatcher,redis-messenger}
 command -v npm >/dev/null || .ci/debian-packages nodejs npm
 export HAYSTACK_TARGET
 HAYSTACK_TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")

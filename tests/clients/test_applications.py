@@ -1,5 +1,6 @@
 """Job queues, a chat server, a lock and a cache, with default options. Producers and workers use different daemons."""
 
+import asyncio
 import operator
 import os
 import sys
@@ -15,6 +16,7 @@ import rq.command
 from django.conf import settings
 from django_redis.cache import RedisCache
 
+from apps import taskiq_tasks
 from daemons import HOST, PATIENCE, Cluster, background, run, until
 
 APPS = Path(__file__).parent / "apps"
@@ -75,6 +77,40 @@ def test_bullmq(urls):
 
 def test_laravel(urls):
     run("php", APPS / "laravel_test.php", *(url.rpartition(":")[2] for url in urls[:2]), 10)
+
+
+def test_symfony_messenger(urls):
+    run("php", APPS / "symfony_test.php", *urls)
+
+
+def test_taskiq(urls):
+    broker, client = taskiq_tasks.application(urls[0]), redis.from_url(urls[2])
+    add, flaky = map(broker.find_task, ["add", "flaky"])
+    group, env = (broker.queue_name, broker.consumer_group_name), {**os.environ, "REDIS_URL": urls[1]}
+
+    async def results(*tasks):
+        return [(await task.wait_result(timeout=PATIENCE)).raise_for_error().return_value for task in tasks]
+
+    async def check():
+        await broker.startup()
+        # This process takes a task and drops it. A worker claims it once it has been idle for ten minutes.
+        abandoned = await add.kiq(1, 2)
+        await anext(broker.listen())
+        [entry] = client.xpending_range(*group, "-", "+", 2)
+        client.xclaim(*group, entry["consumer"], 0, [entry["message_id"]], idle=broker.idle_timeout)
+        with background("taskiq", "worker", "apps.taskiq_tasks:application", env=env):
+            assert await results(await add.kiq(3, 4), abandoned) == [7, 3]
+            assert await results(*await asyncio.gather(*(add.kiq(n, n) for n in range(20)))) == list(range(0, 40, 2))
+            retried, failing = await flaky.kiq(2), await add.kiq(1, "text")
+            assert await results(retried) == [2]
+            with pytest.raises(TypeError):
+                await results(failing)
+            until(lambda: client.xpending(*group)["pending"] == 0)
+        await broker.shutdown()
+
+    asyncio.run(check())
+    [info] = client.xinfo_groups(broker.queue_name)
+    assert (info["entries-read"], info["lag"]) == (26, 0)
 
 
 def test_socket_io(urls):
