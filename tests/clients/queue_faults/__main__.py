@@ -1,7 +1,8 @@
 """Runs a job queue while leaders are killed and cut off and all servers are killed once, and counts the lost jobs.
 
 With --failover, the applications' own server fails and stays so, and the table gives their longest pauses in seconds.
-The exit status is 1 if an application on stormy-haystack loses an acknowledged job, exits or is stuck.
+The exit status is 1 if an application on stormy-haystack loses an acknowledged job, exits or is stuck, or if a
+consumer group delivers an entry after its XACK.
 See docs/operations/queues.md and docs/operations/high-availability.md.
 """
 
@@ -68,10 +69,14 @@ def trial(system, library, options):
             system.await_recovery()
         load.await_acknowledged(options.jobs)
         drain([load])
+        server = client(current_leader(system))
+        if library.has_group:
+            # An entry whose XACK was lost is pending again, and must get its chance to be delivered.
+            load.await_condition(lambda: not library.unfinished(server))
         load.check_processes()
         counts = load.counts()
         if counts["Lost"]:
-            queued = sum(map(client(current_leader(system)).llen, library.lists))
+            queued = library.unfinished(server)
             assert not queued, f"the workers have stopped, although {queued} jobs are still queued"
     return {**counts, "Seconds": round(time.monotonic() - start)}
 
@@ -96,8 +101,8 @@ def parse_options():
     group.add_argument("--default-options", action="store_true", help="omit the client options that the manual gives")
     options = parser.parse_args()
     options.library = options.library or (list(LIBRARIES) if options.failover else ["bullmq"])
-    if not options.failover and options.library not in (["bullmq"], ["sidekiq"]):
-        parser.error("without --failover, --library takes either bullmq or sidekiq")
+    if not options.failover and options.library not in (["bullmq"], ["sidekiq"], ["stream"]):
+        parser.error("without --failover, --library takes one of bullmq, sidekiq and stream")
     if not 0 < options.rounds <= options.jobs // 500:
         parser.error("--rounds must be at least 1, and --jobs at least 500 per round")
     if not (os.path.isabs(options.dir) and os.path.isdir(options.dir)):

@@ -120,7 +120,7 @@ def stage(system, directory, rows, faults, first_database):
                 row[name] = result
         for load in loads:
             load.limit = 0
-        queues = {load: row for load, row in zip(loads, rows.values(), strict=True) if load.library.lists}
+        queues = {load: row for load, row in zip(loads, rows.values(), strict=True) if load.library.keys}
         queues = {load: row for load, row in queues.items() if row[faults[-1]] not in ("exit", "stuck")}
         drain(queues)
         for (load, row), name in itertools.product(queues.items(), ["Lost", "Duplicated"]):
@@ -129,7 +129,7 @@ def stage(system, directory, rows, faults, first_database):
 
 def has_failed(row):
     faults = [name for name in FAULTS if (row.get("Library"), row.get("Entry"), name) != HOPELESS]
-    return row["Lost"] or any(row.get(name) in ("exit", "stuck") for name in faults)
+    return row["Lost"] or row.get("Delivered after XACK") or any(row.get(name) in ("exit", "stuck") for name in faults)
 
 
 def trial(system, directory, options):

@@ -2,10 +2,13 @@
 
 A producer reads job numbers, one per line, and prints "acknowledged NUMBER" or "failed NUMBER" for each. A worker
 prints "completed NUMBER" at the end of each job. Both print "ready" first, and find their server in QUEUE_ADDRESS.
+The worker of a consumer group also prints "delivered ID TIME" with the time before its request, and "settled ID TIME"
+with the time after the reply to XACK. All processes share the monotonic clock.
 """
 
 import itertools
 import json
+import math
 import os
 import subprocess
 import threading
@@ -28,11 +31,17 @@ class Library(NamedTuple):
     producer: str
     worker: str
     # The keys that hold unfinished jobs. Faults hit the leader of the first key. Messages are stored in none.
-    lists: list[str]
+    keys: list[str]
+    has_group: bool = False
+
+    def unfinished(self, client):
+        if self.has_group:
+            return sum(group["lag"] + group["pending"] for group in client.xinfo_groups(*self.keys))
+        return sum(map(client.llen, self.keys))
 
 
-def python(name, lists):
-    return Library(*(f"python -m queue_faults.{name}_app {role}" for role in ("produce", "work")), lists)
+def python(name, keys, **options):
+    return Library(*(f"python -m queue_faults.{name}_app {role}" for role in ("produce", "work")), keys, **options)
 
 
 LIBRARIES = {
@@ -48,6 +57,7 @@ LIBRARIES = {
     ),
     "celery": python("celery", ["celery"]),
     "rq": python("rq", ["rq:queue:default"]),
+    "stream": python("stream", ["jobs"], has_group=True),
     "subscriber": python("subscriber", []),
 }
 
@@ -60,6 +70,8 @@ class Load:
         # The number of the latest job offered, and the time and number of each completion.
         self.offered, self.completions = -1, []
         self.acknowledged, self.runs, self.errors = set(), Counter(), 0
+        # For each stream entry, the start of the latest request that got it, and the earliest reply to an XACK.
+        self.delivered, self.settled = {}, {}
         self.processes, self.ready, self.unanswered = [], set(), {}
         self.lock, self.stopped = threading.Lock(), threading.Event()
 
@@ -115,6 +127,10 @@ class Load:
                         case ["completed", number]:
                             self.runs[number] += 1
                             self.completions.append((time.monotonic(), int(number)))
+                        case ["delivered", entry, at]:
+                            self.delivered[entry] = max(float(at), self.delivered.get(entry, -math.inf))
+                        case ["settled", entry, at]:
+                            self.settled[entry] = min(float(at), self.settled.get(entry, math.inf))
                         case _:
                             print(line, end="")
 
@@ -138,11 +154,13 @@ class Load:
     def counts(self):
         with self.lock:
             lost = len(self.acknowledged.difference(self.runs))
+            late = sum(at > self.settled.get(entry, math.inf) for entry, at in self.delivered.items())
             return {
                 "Acknowledged": len(self.acknowledged),
                 "Completed": len(self.acknowledged) - lost,
                 "Lost": lost,
                 "Duplicated": sum(runs > 1 for runs in self.runs.values()),
+                **({"Delivered after XACK": late} if self.library.has_group else {}),
                 "Enqueue errors": self.errors,
             }
 

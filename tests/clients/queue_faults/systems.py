@@ -56,7 +56,7 @@ class Haystack:
     entries = ["sentinel", "name", "haproxy"]
 
     def __init__(self, directory, library, options):
-        self.keys, changes = library.lists, {"partitions": options.partitions} if options.partitions else {}
+        self.keys, changes = library.keys, {"partitions": options.partitions} if options.partitions else {}
         for key, port in ("resp", SERVER), ("resp_sentinel", SENTINEL), ("metrics", METRICS):
             changes[key] = [f"{host}:{port}" for host in HOSTS].__getitem__
         self.cluster = Cluster.installed(directory, **changes)
