@@ -19,8 +19,8 @@ use crate::context::Context;
 use crate::failure::{Exit, Failure};
 
 /// The remedy for a cluster that refuses collections as malformed.
-pub(crate) const NEEDS_LEVEL: &str = "collections and databases need feature level 4. Upgrade all nodes, then run \
-                                      `haystackctl upgrade finalize`";
+pub(crate) const NEEDS_LEVEL: &str = "collections and databases need feature level 4, and consumer groups level 5. Upgrade \
+                                      all nodes, then run `haystackctl upgrade finalize`";
 
 /// Refuses databases 1 to 15 below feature level 4, where a key with their prefix would prevent raising the level.
 pub(crate) fn check_database(database: Database, context: &Context) -> Result<(), Failure> {

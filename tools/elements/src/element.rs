@@ -4,8 +4,9 @@ use bytes::Bytes;
 use haystack_wire::layout::hash::{self, Field};
 use haystack_wire::layout::list::Pushes;
 use haystack_wire::layout::names;
-use haystack_wire::layout::part::Part;
+use haystack_wire::layout::part::{Part, group_record, group_row};
 use haystack_wire::layout::sorted_set::Scored;
+use haystack_wire::layout::stream::groups::Record;
 use haystack_wire::layout::stream::{self, Id, Metadata};
 use haystack_wire::message::large::{LARGE_ROW_LIMIT, LARGE_VALUE_LIMIT};
 use haystack_wire::message::rows::{End, Row, Type};
@@ -52,7 +53,8 @@ pub fn parse_id(text: &str) -> Option<Id> {
     Some(Id { ms: ms.parse().ok()?, seq: seq.parse().ok()? })
 }
 
-/// Decodes the rows of a part. The fields of a hash come in the order of their insertion.
+/// Decodes the rows of a part. The fields of a hash come in the order of their insertion. A stream's consumer groups
+/// are left out.
 pub fn elements_of(part: &Part) -> Vec<Element> {
     let rows = part.rows.iter();
     match part.kind {
@@ -65,23 +67,33 @@ pub fn elements_of(part: &Part) -> Vec<Element> {
         Type::Set => rows.map(|row| Element::Plain(names::set_member(row))).collect(),
         Type::SortedSet => rows.map(|row| Element::Scored(Scored::from_order_row(row))).collect(),
         Type::Stream => {
-            rows.map(|row| Element::Entry(Id::from_subkey(&row.subkey), stream::words(&row.value))).collect()
+            let entries = rows.skip_while(|row| group_record(row).is_some());
+            entries
+                .map(|row| Element::Entry(Id::from_subkey(&row.subkey), stream::words(&row.value)))
+                .collect()
         }
     }
 }
 
-/// Encodes elements of type `kind` that follow `offset` others. The counters in `stream` are raised to cover the entries.
+/// Encodes elements of type `kind` that follow `offset` rows. Only a stream has `groups`, and its counters in `stream` are
+/// raised to cover these entries.
 ///
 /// # Errors
-/// If an element is larger than any configuration allows.
+/// If an element is larger than any configuration allows, or `groups` has a record twice.
 pub fn part_of(
     kind: Type,
     offset: u64,
+    groups: &[Record],
     elements: Vec<Element>,
     mut stream: Metadata,
     is_last: bool,
 ) -> Result<Part, String> {
-    let (mut pushes, mut rows) = (Pushes::at_back(offset), Vec::with_capacity(elements.len()));
+    let (mut pushes, mut rows) = (Pushes::at_back(offset), Vec::from_iter(groups.iter().map(group_row)));
+    rows.sort_by(|a, b| a.subkey.cmp(&b.subkey));
+    if rows.windows(2).any(|pair| pair[0].subkey == pair[1].subkey) {
+        return Err("a group, consumer or pending entry appears twice: remove one of them".to_owned());
+    }
+    stream.entries_added = stream.entries_added.max(elements.len() as u64);
     for (element, position) in elements.into_iter().zip(offset..) {
         let longest = element.longest();
         let row = match element {
@@ -109,7 +121,7 @@ pub fn part_of(
         Type::Hash => hash::metadata(end as u32),
         Type::List => pushes.encode(),
         Type::Set | Type::SortedSet => Bytes::new(),
-        Type::Stream => Metadata { entries_added: stream.entries_added.max(end), ..stream }.encode(),
+        Type::Stream => stream.encode(),
     };
     Ok(Part { kind, metadata, offset, rows, is_last })
 }

@@ -2,25 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use base64::engine::DecodePaddingMode;
-use base64::engine::general_purpose::{GeneralPurpose, GeneralPurposeConfig};
-use base64::{Engine as _, alphabet};
-use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::rows::Type;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::element::{Element, elements_of, parse_id, part_of};
-
-/// Base64 that is written with padding, and read with or without it.
-pub const BASE64: GeneralPurpose = GeneralPurpose::new(
-    &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
-);
+use crate::groups;
+use crate::text::{bytes, string};
 
 /// Integers up to this are exact in every JSON parser.
 const EXACT_MAX: u64 = 1 << 53;
@@ -43,6 +35,12 @@ pub struct Typed {
     #[serde(skip_serializing_if = "Option::is_none")]
     entries_added: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    consumers: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pending: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     elements: Option<Value>,
 }
 
@@ -52,6 +50,7 @@ impl Typed {
         let db = (database.number() > 0).then(|| database.number().into());
         let Some(part) = part else { return Self { db, ..Self::default() } };
         let stream = (part.kind == Type::Stream).then(|| Metadata::decode(&part.metadata));
+        let [groups, consumers, pending] = groups::to_json(part);
         Self {
             db,
             kind: Some(part.kind.name().to_owned()),
@@ -60,6 +59,9 @@ impl Typed {
             last_id: stream.map(|stream| stream.last_id.to_string()),
             max_deleted_id: stream.map(|stream| stream.max_deleted_id.to_string()),
             entries_added: stream.map(|stream| stream.entries_added),
+            groups,
+            consumers,
+            pending,
             elements: Some(elements_of(part).iter().map(Element::to_json).collect()),
         }
     }
@@ -89,7 +91,8 @@ impl Typed {
         if offset > EXACT_MAX || (self.offset, self.more) == (None, Some(false)) {
             return Err("`offset` must be the number of elements in the key's earlier records".to_owned());
         }
-        if values.is_empty() && !(is_last && (offset > 0 || kind == Type::Stream)) {
+        let groups = groups::from_json([self.groups, self.consumers, self.pending])?;
+        if values.is_empty() && groups.is_empty() && !(is_last && (offset > 0 || kind == Type::Stream)) {
             return Err("`elements` is empty: remove the record".to_owned());
         }
         let id = |text: &Option<String>| {
@@ -101,8 +104,9 @@ impl Typed {
             max_deleted_id: id(&self.max_deleted_id)?,
             entries_added: self.entries_added.unwrap_or(0),
         };
-        if kind != Type::Stream && stream != Metadata::default() {
-            return Err("only a stream has `last_id`, `max_deleted_id` and `entries_added`".to_owned());
+        if kind != Type::Stream && (stream != Metadata::default() || !groups.is_empty()) {
+            return Err("only a stream has `last_id`, `max_deleted_id`, `entries_added` and consumer groups"
+                .to_owned());
         }
         let parse = |(value, number): (&Value, u64)| {
             Element::from_json(kind, value).ok_or_else(|| {
@@ -113,7 +117,7 @@ impl Typed {
         };
         let elements = values.iter().zip(1..).map(parse).collect::<Result<Vec<_>, _>>()?;
         check_distinct(&elements)?;
-        part_of(kind, offset, elements, stream, is_last)
+        part_of(kind, offset, &groups, elements, stream, is_last)
     }
 }
 
@@ -172,24 +176,6 @@ impl Element {
             }
             _ => return None,
         })
-    }
-}
-
-/// Encodes bytes as text if that is safe on a terminal and at most doubles their length.
-fn string(bytes: &[u8]) -> Value {
-    match str::from_utf8(bytes) {
-        Ok(text) if !text.contains(|c: char| c.is_control() && !"\t\n\r".contains(c)) => text.into(),
-        _ => json!({ "b64": BASE64.encode(bytes) }),
-    }
-}
-
-fn bytes(value: &Value) -> Option<Bytes> {
-    match value {
-        Value::String(text) => Some(text.clone().into()),
-        Value::Object(fields) if fields.len() == 1 => {
-            Some(BASE64.decode(fields.get("b64")?.as_str()?).ok()?.into())
-        }
-        _ => None,
     }
 }
 

@@ -26,6 +26,12 @@ fn every_type_is_written_as_it_was_read() {
         r#"{"type":"zset","elements":[["a","-inf"],["b",3],["c",3.25],["d","inf"]]}"#,
         r#"{"type":"stream","last_id":"9-1","max_deleted_id":"9-1","entries_added":2,"elements":[["1-0",["f","v","f","w"]]]}"#,
         r#"{"type":"stream","last_id":"9-1","max_deleted_id":"0-0","entries_added":5,"elements":[]}"#,
+        concat!(
+            r#"{"type":"stream","offset":0,"more":true,"last_id":"0-0","max_deleted_id":"0-0","entries_added":0,"#,
+            r#""groups":[{"entries_read":null,"last_id":"0-0","name":""},{"entries_read":3,"last_id":"7-1","name":"g"}],"#,
+            r#""consumers":[{"active_ms":null,"group":"g","name":{"b64":"/w=="},"seen_ms":5}],"#,
+            r#""pending":[{"consumer":{"b64":"/w=="},"delivered_ms":4,"deliveries":2,"group":"g","id":"7-1"}],"elements":[]}"#,
+        ),
     ] {
         let (database, part) = parse(text).unwrap();
         assert_eq!(write(database, part.as_ref()), text);
@@ -40,7 +46,7 @@ fn scores_keep_every_bit_across_the_parts_of_a_sorted_set() {
         Element::Scored(Scored { member: number.to_string().into(), score })
     };
     let elements = (0..=PART_ROWS_MAX).map(scored).collect();
-    let parts = part_of(Type::SortedSet, 0, elements, Metadata::default(), true).unwrap().split();
+    let parts = part_of(Type::SortedSet, 0, &[], elements, Metadata::default(), true).unwrap().split();
     assert!(
         parts.iter().map(|part| (part.offset, part.is_last)).eq([(0, false), (PART_ROWS_MAX as u64, true)])
     );
@@ -66,6 +72,10 @@ fn invalid_records_are_rejected_with_the_expected_form() {
         (r#"{"type":"zset","elements":[["a",1],["a",2]]}"#, "repeats"),
         (r#"{"type":"stream","elements":[["1-1",["f"]]]}"#, "element 1"),
         (r#"{"type":"stream","elements":[["2-1",["f","v"]],["1-1",["f","v"]]]}"#, "above 2-1"),
+        (r#"{"type":"set","groups":[{"name":"g","last_id":"0-0"}],"elements":["a"]}"#, "only a stream"),
+        (r#"{"type":"stream","groups":{"g":"0-0"},"elements":[]}"#, "`groups` must look like"),
+        (r#"{"type":"stream","groups":[{"name":"g","last_id":"0-0","read":1}],"elements":[]}"#, "item 1"),
+        (r#"{"type":"stream","groups":[["g","0-0",1],["g","1-0",1]],"elements":[]}"#, "twice"),
     ] {
         let problem = parse(text).unwrap_err();
         assert!(problem.contains(phrase), "{text}: {problem}");

@@ -5,9 +5,10 @@
 
 use bytes::Bytes;
 use haystack_client::Version;
+use haystack_elements::{Roster, groups_of};
 use haystack_wire::database::DRAFT_PREFIX;
 use haystack_wire::layout::part::Part;
-use haystack_wire::layout::stream::Metadata;
+use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transaction};
 use haystack_wire::message::rows::{Base, Edit, Type};
 use haystack_wire::slot::slot_of;
@@ -21,10 +22,12 @@ pub(super) struct Draft {
     /// The version that the latest part gave the draft.
     pub(super) version: Option<Version>,
     kind: Type,
-    /// The number of accepted elements.
+    /// The number of accepted rows.
     length: u64,
-    /// The subkey of the last accepted element.
+    /// For a stream, the number of entries among them, the subkey of the last row, and the consumers.
+    entries: u64,
     last_subkey: Bytes,
+    roster: Roster,
 }
 
 /// A key in the slot of `key` that no other draft has, if `id` is unique.
@@ -42,8 +45,16 @@ pub(super) fn edit(part: &Part, base: Base, expiry: Expiry) -> Action {
 }
 
 impl Draft {
-    pub(super) const fn new(key: Bytes, kind: Type) -> Self {
-        Self { key, version: None, kind, length: 0, last_subkey: Bytes::new() }
+    pub(super) fn new(key: Bytes, kind: Type) -> Self {
+        Self {
+            key,
+            version: None,
+            kind,
+            length: 0,
+            entries: 0,
+            last_subkey: Bytes::new(),
+            roster: Roster::default(),
+        }
     }
 
     /// Checks that `part` continues the collection, and counts its elements.
@@ -57,12 +68,15 @@ impl Draft {
             ));
         }
         if part.kind == Type::Stream {
-            let last_id = Metadata::decode(&part.metadata).last_id.subkey();
-            if last_id < self.last_subkey
+            let last_id = Metadata::decode(&part.metadata).last_id;
+            if last_id < Id::from_subkey(&self.last_subkey)
                 || part.rows.first().is_some_and(|row| row.subkey <= self.last_subkey)
             {
-                return Err("the IDs must be above those in the key's earlier records".to_owned());
+                return Err("the IDs must be above those in the key's earlier records. Groups come first, then consumers, then \
+                     pending entries, then entries, each in the order of `dump`".to_owned());
             }
+            self.roster.accept(part)?;
+            self.entries += (part.rows.len() - groups_of(part).count()) as u64;
             self.last_subkey = part.rows.last().map(|row| row.subkey.to_vec().into()).unwrap_or_default();
         }
         self.length = part.end();
@@ -72,6 +86,12 @@ impl Draft {
     /// The transaction that adds a part, and with the last part gives the collection its `key` and `expiry`. It deletes
     /// the draft instead if a condition fails.
     pub(super) fn transaction(&self, key: &Bytes, part: &Part, expiry: Expiry) -> Transaction {
+        let counted = (self.kind == Type::Stream && part.is_last).then(|| {
+            let stream = Metadata::decode(&part.metadata);
+            let entries_added = stream.entries_added.max(self.entries);
+            Part { metadata: Metadata { entries_added, ..stream }.encode(), ..part.clone() }
+        });
+        let part = counted.as_ref().unwrap_or(part);
         let delete = Op { key: self.key.clone(), action: Action::Delete };
         let then = if part.is_last && *key != self.key {
             let action = edit(part, Base::Moved(self.key.clone()), expiry);

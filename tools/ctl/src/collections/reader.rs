@@ -10,9 +10,9 @@ use std::time::Instant;
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
 use haystack_client::{Connection, Error, Refusal, Usage, Version};
-use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part};
+use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
 use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
-use haystack_wire::message::rows::{End, Excerpt, Found, Head, Select, Selection, Type};
+use haystack_wire::message::rows::{End, Excerpt, Found, Head, Row, Select, Selection, Type};
 use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::slot::slot_of;
 
@@ -73,9 +73,9 @@ impl State {
     }
 }
 
-/// The number of a collection's elements.
-const fn length(head: &Head) -> u64 {
-    head.rows(head.kind.main_index())
+/// The number of rows that must be fetched for a collection.
+fn length(head: &Head) -> u64 {
+    copied_indexes(head.kind).iter().map(|index| head.rows(*index)).sum()
 }
 
 /// Shows those of `keys` that exist to `visit`, in the given order.
@@ -170,13 +170,20 @@ fn aged(record: Record, read_at: Instant) -> Record {
 }
 
 /// The whole collection, if the excerpt has all its elements.
-fn whole(Excerpt { head, mut found, .. }: Excerpt) -> Option<Part> {
-    let rows = match found.pop() {
-        Some(Found::Rows { index, rows, .. }) if index == head.kind.main_index() => rows,
-        _ => Vec::new(),
-    };
-    let is_whole = rows.len() as u64 == length(&head);
-    is_whole.then_some(Part { kind: head.kind, metadata: head.metadata, offset: 0, rows, is_last: true })
+fn whole(Excerpt { head, found, .. }: Excerpt) -> Option<Part> {
+    let mut rows = Vec::new();
+    for &wanted in copied_indexes(head.kind).iter().filter(|index| head.rows(**index) > 0) {
+        let all = found.iter().find_map(|found| match found {
+            Found::Rows { index, rows, .. } if *index == wanted && rows.len() as u64 == head.rows(wanted) => {
+                Some(rows)
+            }
+            _ => None,
+        })?;
+        let copied =
+            |row: &Row| Some(Row { subkey: copied_subkey(head.kind, wanted, &row.subkey)?, ..row.clone() });
+        rows.extend(all.iter().filter_map(copied));
+    }
+    Some(Part { kind: head.kind, metadata: head.metadata, offset: 0, rows, is_last: true })
 }
 
 /// Fetches keys from all their partitions in parallel, with the rows of those keys whose head is given.
@@ -203,7 +210,7 @@ fn fetch(connection: &mut Connection, keys: &[(&Bytes, Option<&Head>)]) -> Resul
 fn request<'a>(wanted: impl Iterator<Item = (&'a Bytes, Option<&'a Head>)>) -> Request {
     let (mut keys, mut selections) = (Vec::new(), Vec::new());
     for (key, head) in wanted {
-        if let Some(index) = head.map(|head| head.kind.main_index()) {
+        for &index in head.map_or(&[][..], |head| copied_indexes(head.kind)) {
             let select = Select::Range { index, from: End::Front, skip: 0, count: PART_ROWS_MAX as u64 };
             selections.push(Selection { key: keys.len() as u32, select, ahead: 0 });
         }

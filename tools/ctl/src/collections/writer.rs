@@ -7,8 +7,11 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
-use haystack_client::{Connection, Error, OpId, Refusal, Ticket, Usage, Version, Wait};
+use haystack_client::{AdminTarget, Connection, Error, OpId, Refusal, Ticket, Usage, Version, Wait};
+use haystack_elements::Roster;
+use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
+use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
 use haystack_wire::message::data::{
     Action, Condition, Expiry, OpResult, Response, Test, Transaction, Verdict, Wanted,
 };
@@ -70,12 +73,14 @@ pub(crate) struct Writer {
     open: HashMap<Bytes, Option<Draft>>,
     /// The keys of abandoned drafts, which are still to be deleted.
     abandoned: Vec<Bytes>,
+    /// Whether the cluster can hold consumer groups, once a record has had some.
+    allows_groups: Option<Result<(), Error>>,
 }
 
 impl Writer {
     /// A writer for the records of a backup, which are known to be consistent with each other.
     pub(crate) fn for_backup(mode: Mode) -> Self {
-        Self { mode, checks_members: false, open: HashMap::new(), abandoned: Vec::new() }
+        Self { mode, checks_members: false, open: HashMap::new(), abandoned: Vec::new(), allows_groups: None }
     }
 
     /// A writer for records from any source.
@@ -91,6 +96,16 @@ impl Writer {
         records: &[Record],
         ttl_ms: &dyn Fn(&Record) -> Option<u64>,
     ) -> Vec<Outcome> {
+        if self.allows_groups.is_none()
+            && records.iter().flat_map(|it| &it.part).any(|part| part.has_groups())
+        {
+            // An earlier release would store the rows, and lose them later.
+            self.allows_groups = Some(connection.status_of(AdminTarget::Any).and_then(|status| {
+                (Levels::current(&status) >= Some(LEVEL_GROUPS))
+                    .then_some(())
+                    .ok_or(Error::Refused(Refusal::Malformed))
+            }));
+        }
         let batch = Batch {
             writer: self,
             connection,
@@ -130,8 +145,11 @@ impl Writer {
             Some(draft) => flight.draft = Some(draft.ok_or(Outcome::Skipped)?),
             None => return Err(invalid("the key's first record, with offset 0, is missing or invalid")),
         }
+        if let Some(Err(error)) = self.allows_groups.as_ref().filter(|_| part.has_groups()) {
+            return Err(Outcome::Failed(error.clone()));
+        }
         if part.is_whole() && flight.parts.len() == 1 {
-            return Ok(());
+            return Roster::default().accept(part).map_err(Outcome::Invalid);
         }
         if self.open.len() >= OPEN_MAX {
             return Err(invalid(

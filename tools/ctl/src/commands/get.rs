@@ -36,11 +36,11 @@ pub(crate) fn get(asked: &Get, context: &Context) -> Result<Exit, Failure> {
     };
     let is_empty = found.as_ref().is_some_and(|found| found.value.is_empty());
     if is_empty && (!asked.stale || is_collection_now(&mut connection, &stored, context)) {
-        let (mut string, mut is_collection) = (None, false);
+        let (mut string, mut is_collection, mut length) = (None, false, 0);
         let read = reader::read(&mut connection, &[stored], &mut |record, version| {
             (string, is_collection) =
                 (Some(Versioned { value: record.value, version }), record.part.is_some());
-            record.part.map_or(Ok(()), |part| print_part(key, &part, version, context.json))
+            record.part.map_or(Ok(()), |part| print_part(key, &part, version, context.json, &mut length))
         });
         match read {
             Ok(()) if is_collection => return Ok(Exit::Done),
@@ -76,7 +76,8 @@ fn is_collection_now(connection: &mut Connection, key: &Bytes, context: &Context
         .is_ok_and(|kind| kind.is_some())
 }
 
-fn print_part(key: &[u8], part: &Part, version: Version, json: bool) -> io::Result<()> {
+/// `length` counts the elements that were printed.
+fn print_part(key: &[u8], part: &Part, version: Version, json: bool, length: &mut u64) -> io::Result<()> {
     let mut text = Vec::new();
     if json {
         let mut object = json!(Typed::new(Database::default(), Some(part)));
@@ -85,6 +86,7 @@ fn print_part(key: &[u8], part: &Part, version: Version, json: bool) -> io::Resu
         return writeln!(io::stdout(), "{object}");
     }
     for element in elements_of(part) {
+        *length += 1;
         let words = element.words();
         let resembles_json = [&b"\""[..], b"[", b"{\"b64\""].iter().any(|start| words[0].starts_with(start));
         let is_plain = !resembles_json && words.iter().all(|word| fits_plain(word));
@@ -97,7 +99,7 @@ fn print_part(key: &[u8], part: &Part, version: Version, json: bool) -> io::Resu
             "{} is a {} of {}",
             output::quoted(key),
             part.kind.name(),
-            output::count(part.end(), "element")
+            output::count(*length, "element")
         ));
     }
     Ok(())

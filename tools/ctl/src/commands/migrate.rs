@@ -5,9 +5,11 @@ mod databases;
 mod digest;
 mod direction;
 mod encode;
+mod groups;
 mod keys;
 mod link;
 mod remote;
+mod reply;
 mod report;
 mod sender;
 mod server;
@@ -17,6 +19,7 @@ mod url;
 
 use haystack_client::AdminTarget;
 use haystack_wire::database::Database;
+use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
 use haystack_wire::message::client::VALUE_LIMIT;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 
@@ -28,6 +31,7 @@ use crate::failure::{Exit, Failure};
 use crate::output;
 use access::Access;
 pub(crate) use direction::Direction;
+use keys::Limits;
 use remote::Remote;
 use transfer::Transfer;
 
@@ -42,8 +46,8 @@ pub(crate) fn migrate(direction: Direction, asked: &Migration, context: &Context
     let mut access = Access::new(direction, &asked.redis, context)?;
     access.database = redis_database(direction, access.database, asked.db)?;
     let remote = Remote::open(access)?;
-    let value_limit = check_cluster(direction, &remote, context)?;
-    let mut transfer = Transfer::new(direction, asked, value_limit, context)?;
+    let limits = check_cluster(direction, &remote, context)?;
+    let mut transfer = Transfer::new(direction, asked, limits, context)?;
     let danger = match direction {
         Direction::Import => transfer.prepare_import(&remote)?,
         Direction::Export => transfer.prepare_export(&remote)?,
@@ -86,8 +90,8 @@ fn redis_database(
     }
 }
 
-/// Checks the feature level and that Redis is not this cluster. Returns the cluster's `value_limit`.
-fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Result<usize, Failure> {
+/// Checks the feature level and that Redis is not this cluster.
+fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Result<Limits, Failure> {
     let mut connection = context.open_for_status()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
     if remote.cluster_id == Some(map.cluster.to_string()) {
@@ -104,5 +108,8 @@ fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Re
             Failure::new(Exit::Refused, NEEDS_LEVEL).prefixed(&format!("cannot {}", direction.verb()))
         );
     }
-    Ok(counter(&status, "limits.value_bytes").map_or(VALUE_LIMIT, |limit| limit as usize))
+    Ok(Limits {
+        value_bytes: counter(&status, "limits.value_bytes").map_or(VALUE_LIMIT, |limit| limit as usize),
+        allows_groups: Levels::current(&status) >= Some(LEVEL_GROUPS),
+    })
 }

@@ -2,6 +2,7 @@
 
 mod access;
 mod export;
+mod groups;
 mod interrupted;
 mod unreliable;
 
@@ -225,7 +226,7 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
         "SETRANGE long 2000000 x; SET {haystack.db01.fa}k v; XGROUP CREATE jobs g 0 MKSTREAM; PFADD seen a",
     );
     redis.run(&format!("RPUSH list {}{}", "x ".repeat(5000), "y".repeat(1_100_000)));
-    redis.run("HSET hash f v");
+    redis.run(&format!("HSET hash f v; XGROUP CREATECONSUMER jobs g {}", "c".repeat(1001)));
     let mut expected = json!({ "too_large": 2, "invalid_name": 1, "database": 1, "consumer_groups": 1 });
     // Only newer servers can expire a field.
     if redis::cmd("HEXPIRE").arg(("hash", 900, "FIELDS", 1, "f")).exec(&mut redis.connection).is_ok() {

@@ -1,11 +1,13 @@
 //! Compares a key in the source and in the destination, without holding its elements.
 
 use bytes::Bytes;
-use haystack_elements::elements_of;
+use haystack_elements::{elements_of, groups_of};
 use haystack_wire::layout::stream::Metadata;
+use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
 use haystack_wire::message::rows::Type;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::server::Features;
 use crate::lines::Record;
 
 /// A summary of one key. It does not depend on how the elements are divided into records.
@@ -16,7 +18,10 @@ pub(super) struct Digest {
     length: u64,
     /// The sum of the hashes of the elements. The hash of a list's element includes its position.
     sum: u64,
-    /// The counters of a stream, which Redis has only since version 7.
+    /// The like for a stream's consumer groups. The times of consumers are left out, because Redis cannot set them.
+    groups: u64,
+    /// The like for what older versions of Redis do not report.
+    delivery_times: u64,
     counters: u64,
     /// When the key expires, in milliseconds since the start of the transfer.
     deadline_ms: Option<u64>,
@@ -27,15 +32,38 @@ impl Digest {
     pub(super) fn add(&mut self, record: &Record) {
         self.deadline_ms = record.ttl_ms;
         let Some(part) = &record.part else { return self.sum = xxh3_64(&record.value) };
-        (self.kind, self.length) = (Some(part.kind), part.end());
+        let elements = elements_of(part);
+        (self.kind, self.length) = (Some(part.kind), self.length + elements.len() as u64);
+        groups_of(part).for_each(|record| self.add_group(record));
         let chain = |seed, word: &Bytes| xxh3_64_with_seed(word, seed);
-        for (element, position) in elements_of(part).iter().zip(part.offset..) {
+        for (element, position) in elements.iter().zip(part.offset..) {
             let seed = xxh3_64(&if part.kind == Type::List { position } else { 0 }.to_le_bytes());
             self.sum = self.sum.wrapping_add(element.words().iter().fold(seed, chain));
         }
         if part.kind == Type::Stream && part.is_last {
             self.sum = chain(self.sum, &Metadata::decode(&part.metadata).last_id.subkey());
             self.counters = chain(self.counters, &part.metadata);
+        }
+    }
+
+    fn add_group(&mut self, record: groups::Record) {
+        let (compared, extra) = match record {
+            groups::Record::Group(group) => {
+                let extra = group.entries_read.map(|read| (&mut self.counters, read));
+                (Group { entries_read: None, ..group }.row(), extra)
+            }
+            groups::Record::Consumer(consumer) => {
+                (Consumer { seen_ms: 0, active_ms: None, ..consumer }.row(), None)
+            }
+            groups::Record::Pending(pending) => {
+                let extra = Some((&mut self.delivery_times, pending.delivered_ms));
+                (Pending { delivered_ms: 0, ..pending }.row(), extra)
+            }
+        };
+        let hash = xxh3_64_with_seed(&compared.value, xxh3_64(&compared.subkey));
+        self.groups = self.groups.wrapping_add(hash);
+        if let Some((sum, number)) = extra {
+            *sum = sum.wrapping_add(xxh3_64_with_seed(&number.to_le_bytes(), hash));
         }
     }
 }
@@ -46,7 +74,7 @@ pub(super) fn difference(
     copy: Option<&Digest>,
     now_ms: u64,
     tolerance_ms: u64,
-    has_counters: bool,
+    features: Features,
 ) -> Option<&'static str> {
     let is_expiring = |key: &Digest| key.deadline_ms.is_some_and(|at| at <= now_ms + tolerance_ms);
     let deadline = |key: &Digest| key.deadline_ms.unwrap_or(u64::MAX);
@@ -56,7 +84,13 @@ pub(super) fn difference(
         (None, Some(key)) => (!is_expiring(key)).then_some("deleted from the source"),
         (Some(a), Some(b)) if a.kind != b.kind => Some("another type"),
         (Some(a), Some(b)) if (a.length, a.sum) != (b.length, b.sum) => Some("other contents"),
-        (Some(a), Some(b)) if has_counters && a.counters != b.counters => Some("other stream counters"),
+        (Some(a), Some(b)) if a.groups != b.groups => Some("other consumer groups"),
+        (Some(a), Some(b)) if features.has_delivery_times && a.delivery_times != b.delivery_times => {
+            Some("other delivery times; check that the clocks agree")
+        }
+        (Some(a), Some(b)) if features.has_stream_counters && a.counters != b.counters => {
+            Some("other stream counters")
+        }
         (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
     }
 }
@@ -83,15 +117,15 @@ mod tests {
             ("stream", r#"["1-1",["ab",""]]"#, r#"["1-1",["a","b"]]"#, true),
         ] {
             let [a, b] = [a, b].map(|elements| digest(kind, elements, None));
-            assert_eq!(difference(Some(&a), Some(&b), 0, 0, true).is_some(), differs, "{kind}");
+            assert_eq!(difference(Some(&a), Some(&b), 0, 0, Features::ALL).is_some(), differs, "{kind}");
         }
     }
 
     #[test]
     fn a_key_that_expires_between_the_two_reads_is_no_difference() {
         let [soon, late, never] = [Some(105), Some(200), None].map(|ttl| digest("set", r#""a""#, ttl));
-        assert_eq!(difference(None, Some(&soon), 100, 10, true), None);
-        assert_eq!(difference(None, Some(&late), 100, 10, true), Some("deleted from the source"));
-        assert_eq!(difference(Some(&late), Some(&never), 100, 10, true), Some("another expiry"));
+        assert_eq!(difference(None, Some(&soon), 100, 10, Features::ALL), None);
+        assert_eq!(difference(None, Some(&late), 100, 10, Features::ALL), Some("deleted from the source"));
+        assert_eq!(difference(Some(&late), Some(&never), 100, 10, Features::ALL), Some("another expiry"));
     }
 }

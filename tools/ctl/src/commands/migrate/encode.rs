@@ -2,17 +2,19 @@
 //!
 //! Each transaction has the same result when it runs twice in a row, as it may after a lost connection.
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use haystack_elements::{Element, elements_of};
+use haystack_elements::{Element, elements_of, groups_of};
 use haystack_wire::layout::part::Part;
 use haystack_wire::layout::stream::Metadata;
+use haystack_wire::layout::stream::groups::{Consumer, Group, Pending, Record};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
-use redis::Cmd;
+use redis::{Cmd, ToRedisArgs, cmd};
 
-use super::server::command;
+use super::server::{Features, command};
 
 /// A draft expires this long after its latest part, so a killed export leaves nothing behind.
 const DRAFT_TTL_MS: &str = "600000";
@@ -28,15 +30,6 @@ static TAGS: LazyLock<Vec<u32>> = LazyLock::new(|| {
     tags
 });
 
-/// What the destination's version can store.
-#[derive(Clone, Copy)]
-pub(super) struct Features {
-    /// Redis 6.2: `SET` with `PXAT`.
-    pub(super) has_absolute_expiry: bool,
-    /// Redis 7: the numbers of entries added and read, and the highest deleted ID.
-    pub(super) has_stream_counters: bool,
-}
-
 pub(super) struct Draft {
     pub(super) name: Bytes,
     kind: Type,
@@ -44,6 +37,8 @@ pub(super) struct Draft {
     /// The number of elements in the transactions so far.
     pub(super) length: u64,
     is_started: bool,
+    /// The consumer groups so far.
+    groups: Vec<Group>,
 }
 
 impl Draft {
@@ -54,15 +49,41 @@ impl Draft {
         let suffix = format!("~haystack-draft-{id:016x}{{{}}}", TAGS[usize::from(slot.0)]);
         let long = [name, suffix.as_bytes()].concat();
         let name = if slot_of(&long) == slot { long.into() } else { suffix.into() };
-        Self { name, kind, features, length: 0, is_started: false }
+        Self { name, kind, features, length: 0, is_started: false, groups: Vec::new() }
     }
 
     fn command(&self, verb: &str, arguments: &[&str]) -> Cmd {
         command(verb, &self.name, arguments)
     }
 
-    /// The transaction that adds a part. Its last reply is the draft's length.
-    pub(super) fn add(&mut self, part: &Part) -> Vec<Cmd> {
+    fn with(&self, verb: &str, arguments: impl ToRedisArgs) -> Cmd {
+        let mut command = self.command(verb, &[]);
+        command.arg(arguments);
+        command
+    }
+
+    /// The transactions that add a part. The last reply of each is the draft's length.
+    pub(super) fn add(&mut self, part: &Part) -> Vec<Vec<Cmd>> {
+        let mut transactions = vec![self.insertions(part)];
+        if self.kind == Type::Stream && part.is_last {
+            // The insertions cannot be repeated once the counters are set, unless they begin a new draft.
+            transactions.extend((!part.is_whole()).then(Vec::new));
+            transactions.last_mut().into_iter().for_each(|last| last.extend(self.set_counters(part)));
+        }
+        let length = match self.kind {
+            Type::Hash => "HLEN",
+            Type::List => "LLEN",
+            Type::Set => "SCARD",
+            Type::SortedSet => "ZCARD",
+            Type::Stream => "XLEN",
+        };
+        for commands in &mut transactions {
+            commands.extend([self.command("PEXPIRE", &[DRAFT_TTL_MS]), self.command(length, &[])]);
+        }
+        transactions
+    }
+
+    fn insertions(&mut self, part: &Part) -> Vec<Cmd> {
         let mut commands = Vec::new();
         if !std::mem::replace(&mut self.is_started, true) {
             commands.push(self.command("UNLINK", &[]));
@@ -75,21 +96,17 @@ impl Draft {
             // This undoes an earlier run of the same transaction.
             commands.push(self.command("LTRIM", &["0", &(self.length - 1).to_string()]));
         }
+        self.add_groups(part, &mut commands);
         let elements = elements_of(part);
         self.length += elements.len() as u64;
-        let [verb, length] = match self.kind {
-            Type::Hash => ["HSET", "HLEN"],
-            Type::List => ["RPUSH", "LLEN"],
-            Type::Set => ["SADD", "SCARD"],
-            Type::SortedSet => ["ZADD", "ZCARD"],
-            Type::Stream => ["XADD", "XLEN"],
+        let (verb, per_command) = match self.kind {
+            Type::Hash => ("HSET", usize::MAX),
+            Type::List => ("RPUSH", usize::MAX),
+            Type::Set => ("SADD", usize::MAX),
+            Type::SortedSet => ("ZADD", usize::MAX),
+            Type::Stream => ("XADD", 1),
         };
-        let per_command = if self.kind == Type::Stream { 1 } else { usize::MAX };
         commands.extend(elements.chunks(per_command).map(|elements| self.insert(verb, elements)));
-        if self.kind == Type::Stream && part.is_last {
-            commands.push(self.set_counters(Metadata::decode(&part.metadata)));
-        }
-        commands.extend([self.command("PEXPIRE", &[DRAFT_TTL_MS]), self.command(length, &[])]);
         commands
     }
 
@@ -104,12 +121,55 @@ impl Draft {
         command
     }
 
-    fn set_counters(&self, Metadata { last_id, max_deleted_id, entries_added }: Metadata) -> Cmd {
-        let mut command = self.command("XSETID", &[&last_id.to_string()]);
-        if self.features.has_stream_counters {
-            command.arg(("ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id.to_string()));
+    /// Adds the part's groups, consumers and pending entries, which precede all entries.
+    fn add_groups(&mut self, part: &Part, commands: &mut Vec<Cmd>) {
+        let mut pending = Vec::new();
+        for record in groups_of(part) {
+            match record {
+                Record::Group(group) => {
+                    commands.push(self.with("XGROUP CREATE", (&group.name[..], group.last_id.to_string())));
+                    self.groups.push(Group { name: group.name.to_vec().into(), ..group });
+                }
+                Record::Consumer(Consumer { group, name, .. }) if self.features.can_create_consumers => {
+                    commands.push(self.with("XGROUP CREATECONSUMER", (&group[..], &name[..])));
+                }
+                // A read of the consumer's history from the highest time delivers nothing.
+                Record::Consumer(Consumer { group, name, .. }) => {
+                    let arguments = ("GROUP", &group[..], &name[..], "STREAMS", &self.name[..], u64::MAX);
+                    commands.push(cmd("XREADGROUP").arg(arguments).clone());
+                }
+                Record::Pending(entry) => pending.push(entry),
+            }
         }
-        command
+        if pending.is_empty() {
+            return;
+        }
+        // `XCLAIM` needs an entry with the ID, which may have been deleted. Placeholders stand in, and are then trimmed:
+        // unlike `XDEL`, that lets the stream return to ID 0-0. The first reset undoes an earlier run.
+        let reset = [self.command("XTRIM", &["MAXLEN", "0"]), self.command("XSETID", &["0-0"])];
+        commands.extend(reset.clone());
+        let ids = BTreeSet::from_iter(pending.iter().map(|entry| entry.id));
+        commands.extend(ids.iter().map(|id| self.command("XADD", &[&id.to_string(), "", ""])));
+        for batch in pending.chunk_by(|a, b| *a == Pending { id: a.id, ..b.clone() }) {
+            let Pending { group, consumer, delivered_ms, deliveries, .. } = &batch[0];
+            let ids = Vec::from_iter(batch.iter().map(|entry| entry.id.to_string()));
+            let options = ("TIME", delivered_ms, "RETRYCOUNT", deliveries, "FORCE", "JUSTID");
+            commands.push(self.with("XCLAIM", (&group[..], &consumer[..], 0, ids, options)));
+        }
+        commands.extend(reset);
+    }
+
+    fn set_counters(&self, part: &Part) -> Vec<Cmd> {
+        let Metadata { last_id, max_deleted_id, entries_added } = Metadata::decode(&part.metadata);
+        let has_counters = self.features.has_stream_counters;
+        let counters = ("ENTRIESADDED", entries_added, "MAXDELETEDID", max_deleted_id.to_string());
+        let stream = self.with("XSETID", (last_id.to_string(), has_counters.then_some(counters)));
+        // Newer servers cap a group's count at the stream's, so that comes first.
+        let groups = self.groups.iter().filter_map(|Group { name, last_id, entries_read }| {
+            let read = entries_read.filter(|_| has_counters)?;
+            Some(self.with("XGROUP SETID", (&name[..], last_id.to_string(), "ENTRIESREAD", read)))
+        });
+        [stream].into_iter().chain(groups).collect()
     }
 }
 
@@ -124,11 +184,10 @@ mod tests {
 
     #[test]
     fn a_draft_shares_the_slot_of_its_key_and_if_possible_its_prefix() {
-        let features = Features { has_absolute_expiry: true, has_stream_counters: true };
         for (name, keeps_prefix) in
             [("", true), ("app:q", true), ("{a}q", true), ("a{}b", false), ("a{", false)]
         {
-            let draft = Draft::new(name.as_bytes(), 7, Type::List, features).name;
+            let draft = Draft::new(name.as_bytes(), 7, Type::List, Features::ALL).name;
             assert_eq!(slot_of(&draft), slot_of(name.as_bytes()), "{name}");
             assert_eq!(draft.starts_with(name.as_bytes()), keeps_prefix, "{name}");
         }

@@ -3,7 +3,6 @@
 //! Two pipelines find the keys' types and sizes. Small keys are then read whole, many in one pipeline, and large ones
 //! in pages, so that neither this process nor the source buffers much.
 
-use std::collections::HashMap;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -15,11 +14,13 @@ use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::client::KEY_LIMIT;
 use haystack_wire::message::data::TTL_MAX_MS;
 use haystack_wire::message::rows::Type;
-use redis::{Cmd, FromRedisValue, Value};
+use redis::{Cmd, FromRedisValue as _, Value};
 
+use super::groups::Groups;
+use super::reply::{Facts, decode};
 use super::report::{Cause, Problem};
-use super::server::{Server, command, error_text};
-use crate::clock::now;
+use super::server::{Features, Server, command};
+use crate::clock::{now, unix_ms};
 use crate::failure::Failure;
 use crate::lines::Record;
 
@@ -37,11 +38,18 @@ pub(super) struct Batch {
     pub(super) problems: Vec<(Bytes, Problem)>,
 }
 
+/// What the cluster can hold.
+#[derive(Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) value_bytes: usize,
+    pub(super) allows_groups: bool,
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct Reader {
     /// The database that gets the keys.
     pub(super) database: Database,
-    pub(super) value_limit: usize,
+    pub(super) limits: Limits,
     pub(super) origin: Instant,
 }
 
@@ -58,11 +66,14 @@ struct Reading {
     /// The number of elements per page, or `None` if one command reads them all.
     page: Option<u64>,
     /// The number of elements read so far.
+    read: u64,
+    /// The number of rows in the parts so far, which includes those of consumer groups.
     offset: u64,
     /// Where the next page of a hash, set or stream begins.
     cursor: Option<String>,
     stream: Metadata,
-    has_groups: bool,
+    /// The consumer groups of a stream, which are read before its entries.
+    groups: Option<Groups>,
 }
 
 impl Reader {
@@ -117,9 +128,13 @@ impl Reader {
             }
         }
         let mut replies = server.run(keys.iter().flat_map(Reading::size_commands))?.into_iter();
+        let features = server.features();
         keys.retain_mut(|key| {
             let (length, memory) = (replies.next(), key.kind.and_then(|_| replies.next()));
-            let sized = key.set_size(length.unwrap_or(Value::Nil), memory);
+            let sized = key.set_size(length.unwrap_or(Value::Nil), memory, features);
+            if !self.limits.allows_groups && key.groups.take().is_some() {
+                batch.problems.push((self.database.key(&key.name), Cause::ConsumerGroups.into()));
+            }
             let sized = sized.and_then(|()| self.check_size(key.kind.map_or(key.bytes as usize, |_| 0)));
             sized.map_err(|problem| batch.problems.push((self.database.key(&key.name), problem))).is_ok()
         });
@@ -150,7 +165,7 @@ impl Reader {
     }
 
     fn check_size(&self, bytes: usize) -> Result<(), Problem> {
-        let limit = self.value_limit;
+        let limit = self.limits.value_bytes;
         if bytes <= limit {
             Ok(())
         } else {
@@ -200,20 +215,34 @@ impl Reader {
             batch.records.push(Record { ttl_ms, ..Record::string(key, value.into()) });
             return Ok(false);
         };
-        let (elements, is_last) = reading.elements(kind, page)?;
+        let (elements, is_last) = match reading.groups.as_mut().filter(|groups| !groups.is_complete()) {
+            None => reading.elements(kind, page)?,
+            Some(groups) => match groups.handle(page, unix_ms()) {
+                Ok(()) if groups.has_part() => (Vec::new(), false),
+                Ok(()) => return Ok(true),
+                Err(problem) if problem.is_copied() => {
+                    batch.problems.push((key, problem));
+                    reading.groups = None;
+                    return Ok(true);
+                }
+                Err(problem) => return Err(problem),
+            },
+        };
+        let groups = reading.groups.as_mut().map(|it| std::mem::take(&mut it.records)).unwrap_or_default();
         elements.iter().try_for_each(|element| self.check_size(element.longest()))?;
         if is_last {
             batch.problems.extend(reading.shortfall(elements.len()).map(|problem| (key.clone(), problem)));
         }
-        if elements.is_empty() && !(is_last && (reading.offset > 0 || kind == Type::Stream)) {
+        if elements.is_empty()
+            && groups.is_empty()
+            && !(is_last && (reading.offset > 0 || kind == Type::Stream))
+        {
             return Ok(!is_last);
         }
-        let part = part_of(kind, reading.offset, elements, reading.stream, is_last)
+        reading.read += elements.len() as u64;
+        let part = part_of(kind, reading.offset, &groups, elements, reading.stream, is_last)
             .map_err(|why| Cause::TooLarge.with(why))?;
         reading.offset = part.end();
-        if reading.has_groups {
-            batch.problems.push((key.clone(), Cause::ConsumerGroups.into()));
-        }
         batch.records.push(Record { key, value: Bytes::new(), ttl_ms, part: Some(part.into()) });
         Ok(!is_last)
     }
@@ -236,28 +265,35 @@ impl Reading {
             .map(|verb| command(verb, &self.name, &[]))
     }
 
-    fn set_size(&mut self, mut length: Value, memory: Option<Value>) -> Result<(), Problem> {
+    fn set_size(
+        &mut self,
+        mut length: Value,
+        memory: Option<Value>,
+        features: Features,
+    ) -> Result<(), Problem> {
         if self.kind == Some(Type::Stream) {
-            let mut facts: HashMap<String, Value> = decode(length)?;
-            let mut fact = |name| facts.remove(name).unwrap_or(Value::Nil);
+            let mut facts = Facts::new(length)?;
             // Servers before Redis 7 report only the first of these three.
             let [last_id, max_deleted_id] = ["last-generated-id", "max-deleted-entry-id"]
-                .map(|name| parse_id(&decode::<String>(fact(name)).unwrap_or_default()).unwrap_or_default());
-            self.stream = Metadata {
-                last_id,
-                max_deleted_id,
-                entries_added: decode(fact("entries-added")).unwrap_or(0),
-            };
-            self.has_groups = matches!(fact("groups"), Value::Int(1..));
-            length = fact("length");
+                .map(|name| parse_id(&facts.take::<String>(name).unwrap_or_default()).unwrap_or_default());
+            self.stream =
+                Metadata { last_id, max_deleted_id, entries_added: facts.take("entries-added").unwrap_or(0) };
+            let has_groups = matches!(facts.take("groups")?, Value::Int(1..));
+            self.groups = has_groups.then(|| Groups::new(features.has_delivery_times));
+            length = facts.take("length")?;
         }
         let length = u64::from(decode::<u32>(length)?);
         (self.length, self.bytes) = (length, length);
         if let Some(memory) = memory {
-            let element = decode(memory).map_or(ELEMENT_BYTES_GUESS, |bytes: u64| bytes / length.max(1))
-                + ELEMENT_OVERHEAD;
+            let memory = decode::<u64>(memory).ok();
+            let element =
+                memory.map_or(ELEMENT_BYTES_GUESS, |bytes| bytes / length.max(1)) + ELEMENT_OVERHEAD;
             let page = (2 * PART_BYTES_MAX as u64 / element).clamp(1, PART_ROWS_MAX as u64);
             (self.page, self.bytes) = ((length > page).then_some(page), length.min(page) * element);
+            if self.groups.is_some() {
+                // A decoded reply takes several times the memory that Redis needs for a pending entry.
+                self.bytes += memory.unwrap_or(u64::MAX).min(PART_BYTES_MAX as u64) * 4;
+            }
         }
         Ok(())
     }
@@ -265,7 +301,7 @@ impl Reading {
     /// The problem if the key ends early with a last page of this length. Comparing two reads cannot find a source that
     /// truncates its replies.
     fn shortfall(&self, page: usize) -> Option<Problem> {
-        let (read, length) = (self.offset + page as u64, self.length);
+        let (read, length) = (self.read + page as u64, self.length);
         (read < length)
             .then(|| Cause::Changed.with(format!("its length was {length}, but Redis returned {read}")))
     }
@@ -273,6 +309,9 @@ impl Reading {
     fn page_command(&self) -> Cmd {
         let (key, cursor) = (&self.name, self.cursor.as_deref().unwrap_or("0"));
         let Some(kind) = self.kind else { return command("GET", key, &[]) };
+        if let Some(command) = self.groups.as_ref().and_then(|groups| groups.command(key)) {
+            return command;
+        }
         let first = self.offset.to_string();
         let last = self.page.map_or(-1, |page| (self.offset + page - 1) as i64).to_string();
         // Entries that are added during the read are left out, so the metadata fits and the read ends.
@@ -352,25 +391,14 @@ fn find_field_expiry(server: &mut Server, Batch { records, problems }: &mut Batc
     Ok(())
 }
 
-fn decode<T: FromRedisValue>(reply: Value) -> Result<T, Problem> {
-    match reply {
-        Value::ServerError(error)
-            if error.code() == "WRONGTYPE" || error.details() == Some("no such key") =>
-        {
-            Err(Cause::Changed.into())
-        }
-        Value::ServerError(error) => Err(Cause::Unreadable.with(error_text(&error))),
-        reply => T::from_redis_value(reply).map_err(|_| Cause::Unreadable.with("unexpected reply")),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_module_type_is_reported_by_its_name() {
-        let reader = Reader { database: Database::default(), value_limit: 1, origin: now() };
+        let limits = Limits { value_bytes: 1, allows_groups: true };
+        let reader = Reader { database: Database::default(), limits, origin: now() };
         let problem = reader.classify(&"key".into(), Value::SimpleString("ReJSON-RL".into())).err();
         assert_eq!(problem, Some(Cause::Module.with("ReJSON-RL")));
     }

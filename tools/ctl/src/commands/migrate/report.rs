@@ -104,7 +104,8 @@ impl Cause {
             ),
             Self::ConsumerGroups => (
                 "consumer_groups",
-                "copied WITHOUT consumer groups, which are not supported. Finish the pending entries, and read with XREAD",
+                "copied WITHOUT consumer groups. Shorten any name above 1000 bytes, or run `haystackctl upgrade finalize` \
+                 if the feature level is below 5. Then import again with --overwrite",
             ),
             Self::FieldExpiry => (
                 "field_expiry",
@@ -122,9 +123,13 @@ pub(super) struct Problem {
 }
 
 impl Problem {
+    pub(super) const fn is_copied(&self) -> bool {
+        self.cause.is_copied()
+    }
+
     /// Whether Redis's key holds something that the cluster cannot.
     pub(super) const fn is_about_contents(&self) -> bool {
-        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::FieldExpiry)
+        matches!(self.cause, Cause::TooLarge | Cause::Module | Cause::FieldExpiry | Cause::ConsumerGroups)
     }
 }
 

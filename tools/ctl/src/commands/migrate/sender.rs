@@ -9,8 +9,8 @@ use bytes::Bytes;
 use haystack_wire::database::Database;
 use redis::{Cmd, InfoDict, ServerError, Value, cmd};
 
-use super::encode::{Draft, Features, is_repetition};
-use super::server::{Server, command, error_text};
+use super::encode::{Draft, is_repetition};
+use super::server::{Features, Server, command, error_text};
 use crate::clock::{now, unix_ms};
 use crate::collections::random;
 use crate::collections::writer::Mode;
@@ -68,14 +68,10 @@ impl Sender {
         let elapsed = (before - origin) + (now() - before) / 2;
         let time = redis::from_redis_value::<(u64, u64)>(reply);
         let micros = time.map_or_else(|_| unix_ms() * 1000, |(seconds, micros)| seconds * 1_000_000 + micros);
-        let features = Features {
-            has_absolute_expiry: !server.predates([6, 2]),
-            has_stream_counters: !server.predates([7, 0]),
-        };
         Ok(Self {
+            features: server.features(),
             server,
             mode,
-            features,
             origin,
             origin_unix_ms: micros.saturating_sub(elapsed.as_micros() as u64).div_ceil(1000),
             next_id: random().map_err(|error| Failure::usage(error.to_string()))?,
@@ -97,14 +93,14 @@ impl Sender {
         self.check_room(record.memory())?;
         let mut key = self.open.take().unwrap_or_else(|| self.key(&record));
         key.deadline_ms = record.ttl_ms;
-        // Each part has its own pipeline, so that only the latest one can be repeated.
-        let result = match &mut key.draft {
-            Some(draft) if key.failure.is_none() => {
-                let transaction = draft.add(part);
-                self.transact(vec![transaction]).map(|mut replies| key.check(replies.remove(0)))
+        let transactions = key.draft.as_mut().map(|draft| draft.add(part)).unwrap_or_default();
+        // Each transaction has its own pipeline, so that only the latest one can be repeated.
+        let result = transactions.into_iter().try_for_each(|transaction| {
+            if key.failure.is_none() {
+                key.check(self.transact(vec![transaction])?.remove(0));
             }
-            _ => Ok(()),
-        };
+            Ok(())
+        });
         if result.is_ok() && (part.is_last || matches!(key.failure, Some(Sent::Failed(_)))) {
             return self.publish(vec![key]);
         }
@@ -119,7 +115,7 @@ impl Sender {
         let mut keys = Vec::from_iter(records.iter().map(|record| self.key(record)));
         let transactions =
             keys.iter_mut().zip(&records).map(|(key, record)| match (&mut key.draft, &record.part) {
-                (Some(draft), Some(part)) => draft.add(part),
+                (Some(draft), Some(part)) => draft.add(part).remove(0),
                 _ => vec![self.set(key, &record.value)],
             });
         let transactions = transactions.collect();

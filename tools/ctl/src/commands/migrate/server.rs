@@ -34,6 +34,29 @@ pub(super) enum Presence {
     Unknown,
 }
 
+/// What depends on the server's version.
+#[derive(Clone, Copy)]
+pub(super) struct Features {
+    /// `XINFO STREAM FULL`, which shows when pending entries were delivered.
+    pub(super) has_delivery_times: bool,
+    /// `XGROUP CREATECONSUMER`.
+    pub(super) can_create_consumers: bool,
+    /// `SET` with `PXAT`.
+    pub(super) has_absolute_expiry: bool,
+    /// The numbers of entries added and read, and the highest deleted ID.
+    pub(super) has_stream_counters: bool,
+}
+
+#[cfg(test)]
+impl Features {
+    pub(super) const ALL: Self = Self {
+        has_delivery_times: true,
+        can_create_consumers: true,
+        has_absolute_expiry: true,
+        has_stream_counters: true,
+    };
+}
+
 /// What the sessions with one address share.
 pub(super) struct Endpoint {
     pub(super) address: Address,
@@ -134,10 +157,20 @@ impl Server {
         self.fact::<String>(name).is_some_and(|found| found == value)
     }
 
-    /// Whether the server states a Redis version below this major and minor one.
-    pub(super) fn predates(&self, version: [u32; 2]) -> bool {
-        let own = self.fact::<String>("redis_version");
-        own.is_some_and(|own| own.split('.').map_while(|number| number.parse::<u32>().ok()).lt(version))
+    /// A server that states no version is taken for a recent one.
+    pub(super) fn features(&self) -> Features {
+        let version = self.fact::<String>("redis_version");
+        let is_at_least = |wanted: [u32; 2]| {
+            version
+                .as_ref()
+                .is_none_or(|own| own.split('.').map_while(|it| it.parse::<u32>().ok()).ge(wanted))
+        };
+        Features {
+            has_delivery_times: is_at_least([6, 0]),
+            can_create_consumers: is_at_least([6, 2]),
+            has_absolute_expiry: is_at_least([6, 2]),
+            has_stream_counters: is_at_least([7, 0]),
+        }
     }
 
     pub(super) const fn is_connected(&self) -> bool {

@@ -15,7 +15,7 @@ use haystack_wire::database::Database;
 use super::super::meter::Meter;
 use super::digest::{Digest, difference};
 use super::direction::Direction;
-use super::keys::{Batch, Reader};
+use super::keys::{Batch, Limits, Reader};
 use super::remote::Shard;
 use super::report::{Cause, Report};
 use super::server::{Presence, Server};
@@ -45,7 +45,7 @@ pub(super) struct Transfer<'a> {
     /// Lists and deletes the cluster's keys.
     client: BlockingClient,
     writer: Writer,
-    value_limit: usize,
+    limits: Limits,
     start: Instant,
     meter: Meter,
     /// The bytes that were read, which show progress within a large collection.
@@ -57,7 +57,7 @@ impl<'a> Transfer<'a> {
     pub(super) fn new(
         direction: Direction,
         asked: &'a Migration,
-        value_limit: usize,
+        limits: Limits,
         context: &'a Context,
     ) -> Result<Self, Failure> {
         let mode = if asked.overwrite || asked.mirror { Mode::Overwrite } else { Mode::Keep };
@@ -70,7 +70,7 @@ impl<'a> Transfer<'a> {
             connection: context.open()?,
             client: context.client()?,
             writer: Writer::new(mode),
-            value_limit,
+            limits,
             start: now(),
             meter: Meter::new(),
             read_bytes: 0,
@@ -108,7 +108,7 @@ impl<'a> Transfer<'a> {
     }
 
     const fn reader(&self, database: Database) -> Reader {
-        Reader { database, value_limit: self.value_limit, origin: self.start }
+        Reader { database, limits: self.limits, origin: self.start }
     }
 
     /// Pairs Redis's databases with the cluster's, where there is one.
@@ -203,7 +203,7 @@ impl<'a> Transfer<'a> {
             Ok(())
         });
         read.map_err(|error| error.failure(self.context))?;
-        let (now_ms, has_counters) = (redis.elapsed_ms(), !server.predates([7, 0]));
+        let (now_ms, features) = (redis.elapsed_ms(), server.features());
         let [originals, copies] = self.direction.pick([&theirs, &ours], [&ours, &theirs]);
         for key in &keys {
             match difference(
@@ -211,7 +211,7 @@ impl<'a> Transfer<'a> {
                 copies.get(key),
                 now_ms,
                 EXPIRY_TOLERANCE_MS + now_ms - begun_ms,
-                has_counters,
+                features,
             ) {
                 Some(detail) => self.report.add(database, key, cause.with(detail)),
                 None => equal += u64::from(originals.contains_key(key) && copies.contains_key(key)),

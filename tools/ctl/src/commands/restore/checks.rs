@@ -38,6 +38,7 @@ pub(super) struct Sizes {
     pub(super) long_lived: u64,
     /// Whether the backup has collections, or keys outside database 0.
     pub(super) is_typed: bool,
+    pub(super) has_groups: bool,
 }
 
 impl Sizes {
@@ -48,6 +49,7 @@ impl Sizes {
             expiring: 0,
             long_lived: 0,
             is_typed: false,
+            has_groups: false,
         }
     }
 
@@ -64,6 +66,7 @@ impl Sizes {
             store(key.len() + value.len());
             part.iter().for_each(|part| store(key.len() + part.metadata.len()));
         }
+        self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
         for row in part.iter().flat_map(|part| part.stored_rows()) {
             store(ROW_PREFIX_BYTES + row.subkey.len() + row.value.map_or(0, |value| value.len()));
         }

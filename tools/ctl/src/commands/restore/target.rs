@@ -11,6 +11,7 @@ use haystack_client::{
 };
 use haystack_wire::history::{LEVEL_TIMED, TIMED_MIN, counted_at, covering, first_of};
 use haystack_wire::ids::HistoryId;
+use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
 use haystack_wire::message::admin::ReplicaReport;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::{LEVEL_DATA, LEVEL_LIMITS, LEVEL_RESTORE};
@@ -89,6 +90,7 @@ impl<'a> Target<'a> {
             };
             let is_below = |status: &Status, level| Levels::current(status) < Some(level);
             let (keys, detail, level) = match sizes.long_lived {
+                keys if sizes.has_groups => (keys, "", LEVEL_GROUPS),
                 keys if sizes.is_typed => (keys, "", LEVEL_COLLECTIONS),
                 0 => (sizes.expiring, "", LEVEL_DATA),
                 keys => (keys, " over 10 years", LEVEL_LIMITS),

@@ -31,9 +31,11 @@ fn a_write_whose_reply_is_lost_is_applied_once() {
     let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
     from.run("SELECT 1; SET text v; RPUSH short a a");
     from.fill(2100);
-    assert_eq!(counts(&import(&cluster, &format!("{}/1", lossy(&from)), 0)), [7, 0, 7]);
-    assert_eq!(counts(&export(&cluster, &format!("{}/1", lossy(&to)), 0)), [7, 0, 7]);
-    assert_eq!(to.digest(), from.digest());
+    from.fill_groups();
+    assert_eq!(counts(&import(&cluster, &format!("{}/1", lossy(&from)), 0)), [10, 0, 10]);
+    assert_eq!(counts(&export(&cluster, &format!("{}/1", lossy(&to)), 0)), [10, 0, 10]);
+    to.run("SELECT 1");
+    assert!(to.digest() == from.digest() && to.groups() == from.groups());
 }
 
 /// Starts a proxy that pretends a restart at the first command `verb`, and runs `meanwhile`.
