@@ -189,7 +189,7 @@ impl Bench<'_> {
         let least = BACKLOG_MIN * u64::from(clients);
         let backlog = self.backlogs.entry((system.layout.name.clone(), workload)).or_insert(least);
         loop {
-            workload.prepare(|zone| system.connect(zone, workload), *backlog)?;
+            workload.prepare(|zone| system.connect(zone, workload), clients, *backlog)?;
             if workload == Workload::BullMq {
                 self.bullmq.run(&load, *backlog, outcome)?;
             } else {

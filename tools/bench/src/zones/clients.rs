@@ -105,9 +105,13 @@ impl Load<'_> {
             poll.poll(&mut events, Some(if running > 0 { left } else { Duration::ZERO }))?;
             for Token(index) in events.iter().map(|event| event.token()) {
                 ready.push(index);
-                if let Some(sender) = all[index].receive(outcome)? {
+                let Some(replies) = all[index].receive(outcome)? else { continue };
+                // A worker's job names the client that sent it.
+                if let Some(sender) = replies.split('@').nth(1).and_then(|name| name.parse::<usize>().ok()) {
                     all[sender].awaits_worker = false;
                     ready.push(sender);
+                } else if let Some(next) = self.workload.follow_up(index, &replies)? {
+                    all[index].send(&(next + wait))?;
                 }
             }
         }
@@ -148,8 +152,8 @@ impl Client {
         Ok(self.stream.write_all(&out)?)
     }
 
-    /// Reads replies. Once they are complete and contain a job, returns the client that sent it.
-    fn receive(&mut self, outcome: &mut Outcome) -> Fallible<Option<usize>> {
+    /// Reads replies, and returns them once they are complete, unless one of them is an error.
+    fn receive(&mut self, outcome: &mut Outcome) -> Fallible<Option<String>> {
         match self.stream.read_to_end(&mut self.inbound) {
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
             Err(error) => return Err(error.into()),
@@ -163,10 +167,10 @@ impl Client {
             self.has_failed = true;
             outcome.fail(error);
         }
-        let sender = text.split('@').nth(1).and_then(|sender| sender.parse().ok());
+        let replies = (!self.has_failed).then(|| text.to_owned());
         self.replies = 0;
         self.inbound.clear();
-        Ok(sender)
+        Ok(replies)
     }
 }
 

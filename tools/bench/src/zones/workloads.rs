@@ -19,6 +19,8 @@ static SCRIPTS: LazyLock<[Script; 2]> = LazyLock::new(|| [LIMIT, CHAIN].map(Scri
 const TASKS: u32 = 500;
 /// Members per command that fills a sorted set.
 const FILL: u32 = 2000;
+/// The line of XREADGROUP's reply that holds the first entry's ID.
+const ID_LINE: usize = 7;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Workload {
@@ -28,6 +30,10 @@ pub(super) enum Workload {
     Zadd,
     Zpopmin,
     Xadd,
+    /// XADD, XREADGROUP and XACK in turn, on a stream that all clients share.
+    Group,
+    /// The same, with a stream for each client.
+    OwnGroup,
     Multi,
     Limit,
     Chain,
@@ -37,13 +43,15 @@ pub(super) enum Workload {
 }
 
 /// Every workload, with its name on the command line.
-pub(super) const WORKLOADS: [(&str, Workload); 12] = [
+pub(super) const WORKLOADS: [(&str, Workload); 14] = [
     ("get", Workload::Get),
     ("set", Workload::Set),
     ("hset", Workload::Hset),
     ("zadd", Workload::Zadd),
     ("zpopmin", Workload::Zpopmin),
     ("xadd", Workload::Xadd),
+    ("group", Workload::Group),
+    ("own-group", Workload::OwnGroup),
     ("rq-multi", Workload::Multi),
     ("rate-limit", Workload::Limit),
     ("dependent-reads", Workload::Chain),
@@ -63,6 +71,7 @@ impl Workload {
             Self::Zadd => format!("ZADD zset {unique} {unique}"),
             Self::Zpopmin => "ZPOPMIN due".to_owned(),
             Self::Xadd => format!("XADD stream * field {value}"),
+            Self::Group | Self::OwnGroup => format!("XADD {} * field {value}", self.stream(client)),
             Self::Multi => format!(
                 "MULTI\nSADD rq:queues rq:queue:default\nHSET rq:job:{unique} status queued\n\
                  HSET rq:job:{unique} origin default data {value}\nRPUSH rq:queue:default {unique}\nEXEC"
@@ -77,8 +86,33 @@ impl Workload {
         }
     }
 
+    /// The command with which an operation continues after the successful `reply`, if any.
+    pub(super) fn follow_up(self, client: usize, reply: &str) -> Fallible<Option<String>> {
+        if !matches!(self, Self::Group | Self::OwnGroup) || reply.starts_with(":1\r") {
+            return Ok(None);
+        }
+        let stream = self.stream(client);
+        if reply.starts_with('$') {
+            // Every client adds an entry before it reads one, so the read does not have to wait.
+            return Ok(Some(format!(
+                "XREADGROUP GROUP workers {client} COUNT 1 BLOCK 1000 STREAMS {stream} >"
+            )));
+        }
+        let id = reply.lines().nth(ID_LINE).ok_or_else(|| format!("unexpected reply {reply:?}"))?;
+        Ok(Some(format!("XACK {stream} workers {id}")))
+    }
+
+    fn stream(self, client: usize) -> String {
+        if self == Self::OwnGroup { format!("jobs:{client}") } else { "jobs".to_owned() }
+    }
+
     /// Stores what the commands read. `connect` opens a connection in a zone.
-    pub(super) fn prepare(self, connect: impl Fn(u16) -> Fallible<Connection>, backlog: u64) -> Fallible<()> {
+    pub(super) fn prepare(
+        self,
+        connect: impl Fn(u16) -> Fallible<Connection>,
+        clients: u16,
+        backlog: u64,
+    ) -> Fallible<()> {
         if matches!(self, Self::Limit | Self::Chain) {
             for zone in 0..HOSTS {
                 SCRIPTS[usize::from(self == Self::Chain)].load(&mut connect(zone)?)?;
@@ -93,6 +127,19 @@ impl Workload {
                     let members: Vec<_> =
                         (0..FILL).map(|score| (score, format!("{prefix:x}:{score}"))).collect();
                     cmd("ZADD").arg("due").arg(members).exec(connection)?;
+                }
+            }
+            Self::Group | Self::OwnGroup => {
+                for stream in (0..usize::from(clients)).map(|client| self.stream(client)) {
+                    if !cmd("EXISTS").arg(&stream).query::<bool>(connection)? {
+                        cmd("XGROUP")
+                            .arg("CREATE")
+                            .arg(&stream)
+                            .arg("workers")
+                            .arg(0)
+                            .arg("MKSTREAM")
+                            .exec(connection)?;
+                    }
                 }
             }
             Self::Chain if !cmd("EXISTS").arg("tasks").query::<bool>(connection)? => {
