@@ -301,6 +301,10 @@ mutations! {
         PopRepeated,
         /// A claim is cleared as soon as its pop is committed.
         ClaimClearedEarly,
+        /// A commit moves a consumer group past an entry without making the entry pending.
+        DeliveryNotPending,
+        /// A commit omits the removal of a consumer group's pending entries.
+        AcknowledgedEntryKept,
         /// A job that has taken a turn commits without checking the versions that it read.
         TurnReplacesValidation,
         /// A job posts its messages separately, before it knows whether its commit succeeds.

@@ -115,6 +115,8 @@ impl Schedule {
         TurnNotTaken => over_seeds(progress::a_contended_bank),
         TurnNotTaken => over_seeds(progress::a_hot_key),
         GuessCommitted => in_both_modes(progress::collections_in_a_healthy_cluster),
+        DeliveryNotPending => with_seed_0(progress::collections_in_a_healthy_cluster),
+        AcknowledgedEntryKept => with_seed_0(progress::collections_in_a_healthy_cluster),
         SupplyOmitsWrites => over_seeds(scripts::reads_on_demand),
         SupplyMixesVersions => over_seeds(scripts::reads_on_demand),
         SupplyUnvalidated => over_seeds(scripts::reads_on_demand),

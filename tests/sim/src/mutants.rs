@@ -62,6 +62,7 @@ fn redis_workload_for(mutation: Mutation) -> &'static str {
         Mutation::GuessCommitted => "models",
         Mutation::DiscoveredKeyUnchecked | Mutation::TurnReplacesValidation => "dependencies",
         Mutation::PopRepeated | Mutation::ClaimClearedEarly => "queues",
+        Mutation::DeliveryNotPending | Mutation::AcknowledgedEntryKept => "groups",
         Mutation::WaitIgnoresState => "wakeups",
         Mutation::PublishBeforeCommit => "messages",
         _ if Mutation::ROWS.contains(&mutation) => "models",

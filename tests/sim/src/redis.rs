@@ -5,6 +5,7 @@ pub(crate) mod connection;
 mod dependencies;
 mod driver;
 pub(crate) mod events;
+mod groups;
 mod interpreters;
 mod ledger;
 mod messages;

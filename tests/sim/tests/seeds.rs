@@ -81,6 +81,8 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "model_large_reads",
         "dependent_units",
         "jobs_delivered",
+        "entries_delivered",
+        "entries_redelivered",
         "waiters_woken",
         "messages_received",
         "bulk_units",

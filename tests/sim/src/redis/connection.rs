@@ -44,7 +44,8 @@ pub(crate) struct Connection {
 
 /// Whether a command may wait for longer than the gateway's timeout.
 pub(super) fn may_block(command: &[String]) -> bool {
-    ["BL", "BR", "BZ", "XREAD"].iter().any(|start| command[0].starts_with(start))
+    ["BL", "BR", "BZ"].iter().any(|start| command[0].starts_with(start))
+        || command.iter().any(|word| word == "BLOCK")
 }
 
 /// Splits a line into a command's arguments.
@@ -155,8 +156,9 @@ impl Connection {
             }
         }
         if let Some((nanos, commands)) = bound {
-            let (took, error) =
-                (self.now() - start, replies.iter().find(|reply| matches!(reply, Reply::Error(_))));
+            let has_failed =
+                |reply: &&Reply| matches!(reply, Reply::Error(text) if !text.starts_with("BUSYGROUP"));
+            let (took, error) = (self.now() - start, replies.iter().find(has_failed));
             ensure!(error.is_none(), Progress, "{error:?} in a healthy cluster, for {commands:?}");
             ensure!(blocks || took <= nanos, Progress, "{took} ns in a healthy cluster, for {commands:?}");
         }

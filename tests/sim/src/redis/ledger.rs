@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{dependencies, messages, models, queues, wakeups};
+use super::{dependencies, groups, messages, models, queues, wakeups};
 use crate::check::{Check, ensure};
 use crate::coverage::Coverage;
 
@@ -72,6 +72,7 @@ pub(crate) struct Ledger {
     pub(super) models: models::History,
     pub(super) dependencies: dependencies::History,
     pub(super) queues: queues::History,
+    pub(super) groups: groups::History,
     pub(crate) waiters: wakeups::Waiters,
     pub(crate) messages: messages::History,
     counts: BTreeMap<&'static str, u64>,

@@ -3,7 +3,7 @@
 use std::pin::Pin;
 
 use super::connection::Connection;
-use super::{Gateways, dependencies, messages, models, queues, wakeups, workloads};
+use super::{Gateways, dependencies, groups, messages, models, queues, wakeups, workloads};
 use crate::check::Check;
 use crate::scenario::gateways::Workload;
 
@@ -26,6 +26,9 @@ pub(super) fn clients(settings: &Gateways) -> impl Iterator<Item = Role> + use<>
         Workload::Queues => {
             roles![queues::consume, queues::produce, queues::consume].repeat(connections.div_ceil(4))
         }
+        Workload::Groups => {
+            roles![groups::consume, groups::produce, groups::consume].repeat(connections.div_ceil(4))
+        }
         Workload::Wakeups => roles![wakeups::wait, wakeups::wake],
         Workload::Messages => roles![messages::subscribe, messages::publish],
     })
@@ -38,6 +41,7 @@ pub(super) fn audits(settings: &Gateways, is_first: bool) -> impl Iterator<Item 
         Workload::Models if is_first => roles![models::audit],
         Workload::Dependencies if is_first => roles![dependencies::audit],
         Workload::Queues if is_first => roles![queues::audit],
+        Workload::Groups if is_first => roles![groups::audit],
         Workload::Messages if is_first => roles![messages::audit],
         _ => Vec::new(),
     })

@@ -87,7 +87,10 @@ pub(super) async fn run(
         transaction(lines.iter().cloned())
     } else {
         let has_key = |line: &&String| !line.starts_with("SELECT") && !line.starts_with("PUBLISH");
-        let keys = lines.iter().filter(has_key).filter_map(|line| line.split(' ').nth(1));
+        let keys = lines
+            .iter()
+            .filter(has_key)
+            .filter_map(|line| line.split(' ').find(|word| word.contains('/')).or(line.split(' ').nth(1)));
         let declared: Vec<String> = keys.filter(|_| io.dice.coin()).map(str::to_owned).collect();
         vec![[script("EVAL", RUN_ALL, &declared.len().to_string()), declared, lines.to_vec()].concat()]
     };

@@ -21,17 +21,19 @@ pub(crate) enum Workload {
     Queues,
     Wakeups,
     Messages,
+    Groups,
 }
 
 impl Workload {
     /// All workloads, with the names that `--without` takes.
-    pub(crate) const ALL: [(Self, &str); 6] = [
+    pub(crate) const ALL: [(Self, &str); 7] = [
         (Self::Strings, "strings"),
         (Self::Models, "models"),
         (Self::Dependencies, "dependencies"),
         (Self::Queues, "queues"),
         (Self::Wakeups, "wakeups"),
         (Self::Messages, "messages"),
+        (Self::Groups, "groups"),
     ];
 }
 
@@ -155,7 +157,7 @@ fn tiny_bulk(seed: u64) -> Option<Bulk> {
 fn choose_workloads(dice: &mut Dice, scenario: &mut Scenario, enabled: &impl Fn(&str) -> bool) {
     let (Some(gateways), Some(mix)) = (&mut scenario.redis, &mut scenario.operations) else { return };
     // A full store can delay pushes, and the return of popped elements, for ever.
-    let needs_room = |workload| matches!(workload, Workload::Queues | Workload::Wakeups);
+    let needs_room = |workload| matches!(workload, Workload::Queues | Workload::Wakeups | Workload::Groups);
     let is_drawn = Workload::ALL.map(|(workload, name)| {
         let is_drawn = dice.chance(600_000) || workload == Workload::Strings;
         (is_drawn, enabled(name) && !(needs_room(workload) && scenario.memory_limit.is_some()))

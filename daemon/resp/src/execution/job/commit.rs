@@ -46,7 +46,8 @@ impl Job {
         if !self.write_reports(cx) {
             return Ok(self.abandon());
         }
-        let then = self.changes();
+        let mut then = self.changes();
+        cx.backend.mutation.omit_rows(&mut then);
         // Without a commit, no leader would report claims.
         if (self.searches_claims || then.is_empty()) && self.fated_keys().next().is_some() {
             return self.search_claims(cx);
