@@ -81,6 +81,8 @@ pub(crate) struct Definition {
     pub(crate) name: &'static str,
     /// The exact number of words in a request. If negative, its absolute value is the minimum number.
     pub(crate) arity: i32,
+    /// The same for each subcommand.
+    pub(super) subcommands: &'static [(&'static str, i32)],
     pub(crate) access: Access,
     pub(crate) keys: Keys,
     pub(crate) prefetch: Prefetch,
@@ -121,7 +123,7 @@ pub(super) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
 impl Definition {
     const fn new(name: &'static str, arity: i32, access: Access, form: Form) -> Self {
         let (keys, prefetch) = (Keys::Between(1, 1), Prefetch::Head);
-        Self { name, arity, access, keys, prefetch, form, needs_level_4: true, event: None }
+        Self { name, arity, subcommands: &[], access, keys, prefetch, form, needs_level_4: true, event: None }
     }
 
     pub(super) const fn at_level_3(self) -> Self {
@@ -130,6 +132,11 @@ impl Definition {
 
     pub(super) const fn notifies(self, class: u8, name: &'static str) -> Self {
         Self { event: Some((class, name)), ..self }
+    }
+
+    /// Makes the first argument a subcommand, and the second its key.
+    pub(super) const fn with_subcommands(self, subcommands: &'static [(&'static str, i32)]) -> Self {
+        Self { subcommands, keys: Keys::Found(|words| 2..words.len().min(3)), ..self }
     }
 
     pub(crate) const fn with_keys(self, keys: Keys) -> Self {

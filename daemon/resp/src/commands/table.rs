@@ -261,9 +261,21 @@ impl Command {
     pub(crate) fn of(words: &[Bytes]) -> Result<&'static Self, Reply> {
         let command =
             Self::named(&words[0]).ok_or_else(|| unsupported(&words[0]).unwrap_or_else(|| unknown(words)))?;
-        let least = command.arity.unsigned_abs() as usize;
-        let fits = words.len() == least || command.arity < 0 && words.len() > least;
-        if fits { Ok(command) } else { Err(wrong_arity(command.name)) }
+        let fits = |arity: i32| {
+            let least = arity.unsigned_abs() as usize;
+            words.len() == least || arity < 0 && words.len() > least
+        };
+        if !fits(command.arity) {
+            return Err(wrong_arity(command.name));
+        }
+        if let Kind::Data(Definition { subcommands, .. }) = command.kind
+            && let Some((name, arity)) =
+                subcommands.iter().find(|it| words[1].eq_ignore_ascii_case(it.0.as_bytes()))
+            && !fits(*arity)
+        {
+            return Err(wrong_arity(&format!("{}|{name}", command.name)));
+        }
+        Ok(command)
     }
 
     pub(crate) const fn publishes(&self) -> bool {

@@ -11,6 +11,7 @@ mod contention;
 mod databases;
 mod differential;
 mod forwarding;
+mod groups;
 mod library;
 mod limits;
 mod monitoring;

@@ -26,16 +26,15 @@ use crate::protocol::words::lowercase;
 use ids::NewId;
 use trim::Trim;
 
-const AFTER_SUBCOMMAND: Keys = Keys::Found(|words| 2..words.len().min(3));
-
 pub(super) static COMMANDS: &[Definition] = &[
     command("xack", -4, Write, Rows(pending::prefetch_acknowledged), pending::xack),
     command("xadd", -5, Write, Head, xadd),
     command("xautoclaim", -6, ReadWrite, Rows(claim::prefetch_member), claim::xautoclaim),
     command("xclaim", -6, ReadWrite, Rows(claim::prefetch_claimed), claim::xclaim),
     command("xdel", -3, Write, Rows(prefetch_entries), xdel).notifies(STREAM, "xdel"),
-    command("xgroup", -2, Write, Rows(manage::prefetch), manage::xgroup).with_keys(AFTER_SUBCOMMAND),
-    command("xinfo", -2, Read, Preview, info::xinfo).with_keys(AFTER_SUBCOMMAND),
+    command("xgroup", -2, Write, Rows(manage::prefetch), manage::xgroup)
+        .with_subcommands(manage::SUBCOMMANDS),
+    command("xinfo", -2, Read, Preview, info::xinfo).with_subcommands(info::SUBCOMMANDS),
     command("xlen", 2, Read, Head, xlen),
     command("xpending", -3, Read, Rows(pending::prefetch_group), pending::xpending),
     command("xrange", -4, Read, Preview, |request, view| xrange(request, view, End::Front)),

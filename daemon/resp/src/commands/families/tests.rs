@@ -1,5 +1,6 @@
 //! The commands on partial views. The end-to-end tests compare their options and errors with Redis.
 
+mod groups;
 mod model;
 mod server;
 

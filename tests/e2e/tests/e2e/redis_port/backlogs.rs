@@ -46,6 +46,27 @@ fn large_collections_are_trimmed_merged_and_renamed() {
 }
 
 #[test]
+fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
+    let (_cluster, connect) = start(1, "--durable=false");
+    let redis = &mut connect();
+    check_script(redis, "for n = 1, 30000 do redis.call('xadd', 'jobs', n, 'n', n) end", "$-1");
+    check(redis, "XGROUP CREATE jobs g 0; XGROUP CREATE jobs h 0", "+OK");
+    for (read, count) in [
+        ("GROUP g a BLOCK 0 STREAMS jobs >", 30_000),
+        ("GROUP g a STREAMS jobs 10000", 20_000),
+        ("GROUP h a STREAMS jobs >", 30_000),
+    ] {
+        assert_eq!(run(redis, &format!("XREADGROUP {read}")).items[0].items[1].items.len(), count, "{read}");
+    }
+    assert_eq!(run(redis, "XAUTOCLAIM jobs g b 0 20001 COUNT 20000 JUSTID").items[1].items.len(), 10_000);
+    check(redis, "XCLAIM jobs g c 0 30000 IDLE 5000000; XPENDING jobs g IDLE 4000000 - 29999 5", "*0");
+    assert_eq!(run(redis, "XPENDING jobs g IDLE 4000000 - + 5").items.len(), 1);
+    check(redis, "XTRIM jobs MAXLEN 0; XGROUP DESTROY jobs h; XGROUP DELCONSUMER jobs g a", ":20000");
+    check(redis, "XPENDING jobs g", "*4 :10000 $7 20001-0 $7 30000-0 *2 *2 $1 b $4 9999 *2 $1 c $1 1");
+    check(redis, "XGROUP CREATE jobs h 0; XPENDING jobs h - + 1", "*0");
+}
+
+#[test]
 fn large_collections_and_values_are_read_whole() {
     with_each_layout("--durable=false", |redis| {
         check(redis, &format!("SADD ids {}", each(250_000, "#")), ":250000");

@@ -10,7 +10,7 @@ use super::{PATIENT, Store};
 
 const REDELIVER: &[&str] = &["--resp-redeliver", "true"];
 
-fn read(redis: &mut Raw) -> String {
+pub(super) fn read(redis: &mut Raw) -> String {
     redis.next().expect("the connection was closed").to_string()
 }
 
@@ -35,7 +35,7 @@ fn await_blocked(redis: &mut Raw, count: usize) {
 }
 
 /// Opens a connection to the first daemon, and waits until these commands have blocked it.
-fn block(store: &Store, lines: &str) -> Raw {
+pub(super) fn block(store: &Store, lines: &str) -> Raw {
     let (mut redis, mut observer) = (store.raw(0), store.raw(0));
     let before = blocked_clients(&mut observer);
     send(&mut redis, lines);
@@ -65,6 +65,11 @@ fn every_kind_of_write_on_any_daemon_wakes_a_blocked_client() {
                 "XREAD BLOCK 0 STREAMS a s 0 $",
                 "SET a text;XADD s 2 f v",
                 "*1 *2 $1 s *1 *2 $3 2-0 *2 $1 f $1 v",
+            ),
+            (
+                "XREAD BLOCK 0 STREAMS a +",
+                "MULTI;XADD a 2 f v;XDEL a 2;XADD a 3 f v;EXEC",
+                "*1 *2 $1 a *1 *2 $3 3-0 *2 $1 f $1 v",
             ),
         ] {
             assert_eq!(ask(&mut writer, "DEL a b s;XADD s 1 old entry"), "$3 1-0");

@@ -104,8 +104,13 @@ fn consumers_can_drain_a_full_store() {
         load(redis, "RPUSH l", &padding, 5000);
         load(redis, "ZADD z", "# #", 5000);
         check(redis, &format!("HSET h {}; SADD s {}", each(200, "# 1"), each(200, "#")), ":200");
+        check(
+            redis,
+            &format!("XGROUP CREATE x g 0 MKSTREAM; {} XLEN x", each(500, "XADD x 1-* f v;")),
+            ":500",
+        );
         fill(redis, 0);
-        for command in ["HSET h new", "LPUSH l", "SADD s", "ZADD z 1"] {
+        for command in ["XADD x * f", "HSET h new", "LPUSH l", "SADD s", "ZADD z 1"] {
             check_refused(redis, &format!("{command} {}", padding.repeat(1000)), "OOM");
         }
         let cases = [
@@ -116,6 +121,9 @@ fn consumers_can_drain_a_full_store() {
             ("SREM s 0; SPOP s 9; SCARD s", ":190"),
             ("ZPOPMIN z; ZREM z 1; ZCARD z", ":4998"),
             ("ZREMRANGEBYSCORE z 0 (4000", ":3998"),
+            ("XREADGROUP GROUP g a COUNT 200 STREAMS x >; XACK x g 1-0 1-199", ":2"),
+            ("XREADGROUP GROUP g b BLOCK 0 STREAMS x >; XCLAIM x g newcomer 0 1-499 JUSTID", "*1 $5 1-499"),
+            ("MULTI; XACK x g 1-499; XDEL x 1-499; EXEC", "*2 :1 :1"),
             ("LTRIM l 0 999", "+OK"),
         ];
         for (round, (commands, expected)) in (1..).zip(cases) {

@@ -221,6 +221,10 @@ fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
     for previous in [THIRD.level, LEVEL_MAX] {
         cluster.stop("n1");
         cluster.start_all();
+        if previous == THIRD.level {
+            let refusal = connect(port).pipeline("XGROUP CREATE jobs g 0 MKSTREAM; EXISTS jobs");
+            assert!(refusal.contains("need feature level 5") && refusal.ends_with(":0"), "{refusal}");
+        }
         let raised = Ctl::new(binary("haystackctl"), &cluster).json("upgrade finalize");
         assert!(raised["previous_level"] == previous && raised["level"] == LEVEL_MAX, "{raised}");
         assert_eq!(contents(&mut connect(port)), expected);

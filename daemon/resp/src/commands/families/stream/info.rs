@@ -12,11 +12,13 @@ use super::{Page, bad_options, entry_reply, help, id_reply, last_row, open_exist
 use crate::commands::context::integer;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, View};
-use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{Reply, unknown_subcommand};
 use crate::protocol::words::lowercase;
 
 /// The number of entries that `XINFO STREAM key FULL` returns by default.
 const DEFAULT_COUNT: u64 = 10;
+pub(super) const SUBCOMMANDS: &[(&str, i32)] =
+    &[("consumers", 4), ("groups", 3), ("help", 2), ("stream", -3)];
 const USAGE: &[&str] = &["CONSUMERS <key> <group>", "GROUPS <key>", "STREAM <key> [FULL [COUNT <count>]]"];
 
 pub(super) fn xinfo(request: &Request, view: &mut View) -> Result<Reply, Reply> {
@@ -32,9 +34,6 @@ pub(super) fn xinfo(request: &Request, view: &mut View) -> Result<Reply, Reply> 
                 .map(Reply::Array)
         }
         (b"help", []) => Ok(help("XINFO", USAGE)),
-        (name @ (b"stream" | b"groups" | b"consumers" | b"help"), _) => {
-            Err(wrong_arity(&format!("xinfo|{}", echoed(name))))
-        }
         _ => Err(unknown_subcommand(words, "CONSUMERS, GROUPS or STREAM")),
     }
 }

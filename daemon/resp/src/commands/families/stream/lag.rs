@@ -40,7 +40,8 @@ impl Counters {
     /// Moves a group past the entry that has this ID and rank.
     pub(super) fn advance(&self, group: &mut Group, id: Id, rank: u64) {
         group.entries_read = match group.entries_read {
-            Some(read) if !self.has_hole_from(id) => {
+            // Before the first entry, a trim may have removed others that the group has not read.
+            Some(read) if rank > 0 && !self.has_hole_from(group.last_id) => {
                 Some(read.saturating_add(1).min(i64::MAX.unsigned_abs()))
             }
             read if self.metadata.entries_added == 0 => read,
@@ -51,15 +52,15 @@ impl Counters {
 
     /// The number of entries that a group has yet to read, or nil.
     pub(super) fn lag(&self, stream: &mut Collection<'_>, group: &Group) -> Result<Reply, Reply> {
-        let added = self.metadata.entries_added;
+        let (id, added) = (group.last_id, self.metadata.entries_added);
+        let (below, kept) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
+        let below = below?;
         let read = match group.entries_read {
-            Some(read) if added > 0 && !self.has_hole_from(group.last_id) => Some(read),
-            _ => {
-                let id = group.last_id;
-                let (below, kept) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
-                // An ID after the first entry has no known position.
-                self.added_until(id, kept + below?)
-            }
+            _ if added == 0 => return Ok(Reply::Integer(0)),
+            _ if kept == 0 && !self.has_holes => return Ok(Reply::count(self.len)),
+            Some(read) if !self.has_hole_from(id) => Some(read),
+            // An ID after the first entry has no known position.
+            _ => self.added_until(id, kept + below),
         };
         Ok(read.map_or(Reply::Nil, |read| Reply::Integer(added.wrapping_sub(read).cast_signed())))
     }

@@ -11,9 +11,11 @@ use crate::commands::context::integer;
 use crate::commands::event_classes::STREAM;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, Need, View};
-use crate::protocol::reply::{OK, Reply, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{OK, Reply, unknown_subcommand};
 use crate::protocol::words::lowercase;
 
+pub(super) const SUBCOMMANDS: &[(&str, i32)] =
+    &[("create", -5), ("createconsumer", 5), ("delconsumer", 5), ("destroy", 4), ("help", 2), ("setid", -5)];
 const USAGE: &[&str] = &[
     "CREATE <key> <group> <id|$> [MKSTREAM] [ENTRIESREAD <count>]",
     "CREATECONSUMER <key> <group> <consumer>",
@@ -61,16 +63,13 @@ pub(super) fn prefetch(words: &[Bytes], need: &mut Need) {
 
 pub(super) fn xgroup(request: &Request, view: &mut View) -> Result<Reply, Reply> {
     let words = &request.words;
-    let (subcommand, event) = match (&*lowercase(&words[1]), words.len()) {
-        (b"create", 5..) => (Subcommand::Create, (STREAM, "xgroup-create")),
-        (b"setid", 5..) => (Subcommand::SetId, (STREAM, "xgroup-setid")),
-        (b"destroy", 4) => (Subcommand::Destroy, (STREAM, "xgroup-destroy")),
-        (b"createconsumer", 5) => (Subcommand::CreateConsumer, CONSUMER_CREATED),
-        (b"delconsumer", 5) => (Subcommand::DeleteConsumer, (STREAM, "xgroup-delconsumer")),
-        (b"help", 2) => return Ok(help("XGROUP", USAGE)),
-        (name @ (b"create" | b"setid" | b"destroy" | b"createconsumer" | b"delconsumer" | b"help"), _) => {
-            return Err(wrong_arity(&format!("xgroup|{}", echoed(name))));
-        }
+    let (subcommand, event) = match &*lowercase(&words[1]) {
+        b"create" => (Subcommand::Create, (STREAM, "xgroup-create")),
+        b"setid" => (Subcommand::SetId, (STREAM, "xgroup-setid")),
+        b"destroy" => (Subcommand::Destroy, (STREAM, "xgroup-destroy")),
+        b"createconsumer" => (Subcommand::CreateConsumer, CONSUMER_CREATED),
+        b"delconsumer" => (Subcommand::DeleteConsumer, (STREAM, "xgroup-delconsumer")),
+        b"help" => return Ok(help("XGROUP", USAGE)),
         _ => return Err(unknown_subcommand(words, "CREATE, CREATECONSUMER, DELCONSUMER, DESTROY or SETID")),
     };
     let Options { creates_stream, entries_read } = parse_options(words, subcommand)?;

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use haystack_wire::layout::stream::Id;
+use haystack_wire::layout::stream::{Id, Metadata};
 use haystack_wire::message::rows::{End, Index, Row};
 
 use super::{ids, rank};
@@ -112,7 +112,9 @@ impl Trim {
         };
         // Removing all entries reads none, so it need not wait for a full step.
         let step = ((len - due) / 2).clamp(STEP_MIN, STEP);
-        let rounded = if due == len { due } else { due - due % step };
+        // Steps count from the first entry ever added, as Redis's nodes do.
+        let gone = Metadata::decode(stream.metadata()).entries_added.saturating_sub(stream.len());
+        let rounded = if due == len { due } else { due.saturating_sub((gone % step + due) % step) };
         Ok(match self.limit {
             _ if !self.is_approximate => due,
             _ if due < ((len - due) / SLACK_SHARE).min(SLACK_MAX) => 0,

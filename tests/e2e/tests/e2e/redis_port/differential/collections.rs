@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use haystack_wire::rng::Rng;
 
-use super::super::raw::{Frame, encode};
+use super::super::raw::{Frame, Raw, encode};
 use super::{DATA, Generator, JUNK, Pair, WRAPPERS, Words, lines, seeds};
 
 const TEMPLATES: &str = include_str!("templates.txt");
@@ -25,22 +25,69 @@ fn is_key(word: &str) -> bool {
     word.starts_with('@') || word == "lex"
 }
 
+fn name_of(command: &Words) -> &[u8] {
+    &command[if command[0].starts_with(b"eval") { 3 } else { 0 }]
+}
+
+/// Edits the fields of a part of a reply to XINFO, if it has any, and sorts them, since Lua reorders them.
+fn edit_fields(frame: &mut Frame, mut keeps: impl FnMut(&str, &mut Frame) -> bool) {
+    if frame.items.iter().step_by(2).any(|item| ["length", "name"].contains(&&*item.body)) {
+        let mut fields = Vec::from_iter(frame.items.chunks(2).map(|it| [it[0].clone(), it[1].clone()]));
+        fields.retain_mut(|[name, value]| keeps(&name.body, value));
+        fields.sort();
+        (frame.line, frame.items) = (frame.line[..1].to_owned(), fields.concat());
+    }
+}
+
+/// Rounds times to what a test cannot take, and removes the size of the radix tree, which is only estimated.
+fn normalize_stream_info(frame: &mut Frame, is_pending: bool) {
+    let round = |time: &mut Frame, unit: i64| {
+        if let Ok(ms) = time.line[1..].parse::<i64>() {
+            time.line = format!("~{}", ms.div_euclid(unit).min(10));
+        }
+    };
+    if frame.line.starts_with(':') && frame.line.len() == ":1700000000000".len() {
+        round(frame, 1);
+    } else if is_pending && frame.items.len() == 4 && frame.items[2].line.starts_with(':') {
+        round(&mut frame.items[2], 100_000);
+    }
+    edit_fields(frame, |name, value| {
+        if let "idle" | "inactive" = name {
+            round(value, 100_000);
+        }
+        !name.starts_with("radix")
+    });
+}
+
+/// Also removes what Redis 7.2 has changed: it records a consumer's activity, creates one that gets no entries, and
+/// corrects a group's counters after a trim.
+fn normalize_before_7_2(command: &Words, frame: &mut Frame) {
+    fn remove_consumers(frame: &mut Frame) {
+        frame.items.iter_mut().for_each(remove_consumers);
+        edit_fields(frame, |name, _| !["consumers", "entries-read", "lag"].contains(&name));
+    }
+    normalize(command, frame);
+    let has = |word: &str| command.iter().any(|it| it == word.as_bytes());
+    if (has("consumers") || has("createconsumer")) && !frame.line.starts_with('-') && frame.line != "+QUEUED"
+    {
+        (frame.line, frame.items) = Default::default();
+    } else if name_of(command) == b"xinfo" {
+        remove_consumers(frame);
+    }
+}
+
 /// Removes what may differ between correct servers: the order of unordered replies, and the digits of scores.
 fn normalize(command: &Words, frame: &mut Frame) {
     frame.items.iter_mut().for_each(|item| normalize(command, item));
-    let name = &command[if command[0].starts_with(b"eval") { 3 } else { 0 }][..];
+    let name = name_of(command);
     if let [b'z', ..] | [b'b', b'z', ..] = name
         && let Ok(score) = frame.line.strip_prefix(',').unwrap_or(&frame.body).parse::<f64>()
     {
         frame.line.truncate(1);
         frame.body = (score + 0.0).to_string();
     }
-    if name == b"xinfo" && frame.items.iter().any(|item| item.body == "length") {
-        // The size of the radix tree is only estimated, and Lua reorders the fields.
-        let mut fields: Vec<_> =
-            frame.items.chunks(2).filter(|field| !field[0].body.starts_with("radix")).collect();
-        fields.sort();
-        frame.items = fields.concat();
+    if let b"xinfo" | b"xpending" = name {
+        normalize_stream_info(frame, name == b"xpending");
     }
     let is_flat = frame.items.iter().all(|item| !item.line.starts_with('*'));
     let has_pairs = is_flat && command.iter().any(|word| word.starts_with(b"with"));
@@ -58,7 +105,8 @@ fn normalize(command: &Words, frame: &mut Frame) {
 
 fn start() -> Pair {
     let mut pair = Pair::start();
-    pair.normalize = normalize;
+    let is_old = Raw::connect(pair.server.1).ask(&["info", "server"]).contains("redis_version:7.0");
+    pair.normalize = if is_old { normalize_before_7_2 } else { normalize };
     pair
 }
 
@@ -128,7 +176,7 @@ impl Grammar {
         let at = 1 + self.random.rng.below(parts.len() as u64 - 1) as usize;
         match self.random.rng.below(30) {
             0..3 if parts[at].starts_with('@') => parts[at] = "@K",
-            _ if template.starts_with('!') => {}
+            _ if template.starts_with('!') || parts[..=at] == ["xgroup", parts[at]] => {}
             0..4 if !is_key(parts[at]) => parts[at] = self.random.one_of(JUNK),
             4 => drop(parts.pop()),
             5 => parts.push(self.random.one_of(JUNK)),
@@ -154,6 +202,11 @@ impl Grammar {
     fn run(&mut self, pair: &mut Pair, len: usize) -> Result<(), String> {
         compare(pair, 0, &[words("mset w1 30 w2 -2.5 wa 7")])?;
         compare(pair, 0, &(1..=len).map(|id| words(&format!("xadd x1 {id} n {id}"))).collect::<Vec<_>>())?;
+        compare(
+            pair,
+            0,
+            &["xgroup create x1 g 0", "xreadgroup group g c1 count 150 streams x1 >"].map(words),
+        )?;
         for round in 0..40 {
             let at = self.random.pick(&[0, 1]);
             if round % 20 == 0 {
@@ -188,10 +241,21 @@ impl Grammar {
 
 #[test]
 fn random_commands_on_collections_get_the_replies_of_a_real_server() {
+    compare_random_commands(16, |_| true);
+}
+
+#[test]
+fn random_commands_on_streams_get_the_replies_of_a_real_server() {
+    compare_random_commands(8, |template| template.trim_start_matches('!').starts_with('x'));
+}
+
+fn compare_random_commands(count: u64, is_chosen: fn(&&str) -> bool) {
     let (mut pair, mut differences) = (start(), Vec::new());
-    for seed in seeds(16) {
+    for seed in seeds(count) {
         pair.reset(if seed % 2 == 0 { "2" } else { "3" });
-        if let Err(difference) = Grammar::new(seed).run(&mut pair, if seed % 4 < 2 { 4 } else { LARGE }) {
+        let mut grammar = Grammar::new(seed);
+        grammar.templates.retain(is_chosen);
+        if let Err(difference) = grammar.run(&mut pair, if seed % 4 < 2 { 4 } else { LARGE }) {
             println!("seed {seed}:\n{}", pair.history.join("\n"));
             differences.push(format!("seed {seed}, {difference}"));
         }
