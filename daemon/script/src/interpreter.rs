@@ -153,14 +153,14 @@ impl Interpreter {
         let shared = Rc::clone(&supplier);
         let call = move |lua: &Lua, arguments: Variadic<Value>| redis_call(lua, &arguments, &*shared);
         native.set("call", lua.create_function(call)?)?;
-        for (name, functions) in [
-            ("bit", bit::FUNCTIONS),
-            ("cjson", json::FUNCTIONS),
-            ("cmsgpack", msgpack::FUNCTIONS),
-            ("struct", structs::FUNCTIONS),
-        ] {
-            native.set(name, library::create(&lua, functions)?)?;
+        for (name, functions) in
+            [("bit", bit::FUNCTIONS), ("cmsgpack", msgpack::FUNCTIONS), ("struct", structs::FUNCTIONS)]
+        {
+            native.set(name, library::create(&lua, functions, false)?)?;
         }
+        native.set("cjson", library::create(&lua, json::FUNCTIONS, true)?)?;
+        let settings = |lua: &Lua, ()| lua.create_any_userdata(json::Settings::DEFAULT);
+        native.set("new_json_settings", lua.create_function(settings)?)?;
         native.set(
             "hash",
             lua.create_function(|_, text: LuaString| Ok(Hash::of(&text.as_bytes()).to_string()))?,

@@ -9,13 +9,16 @@ mod settings;
 
 use crate::library::Functions;
 pub(crate) use settings::Settings;
-use settings::{INTEGER_MAX, PRECISION_MAX, change, flag, integer};
+use settings::{INTEGER_MAX, PRECISION_MAX, change, flag, integer, invalid_numbers};
 
 pub(crate) static FUNCTIONS: Functions = &[
-    ("decode", |call| call.results(decode::document(call.lua, &call.string(1)?.as_bytes())?)),
+    ("decode", |call| {
+        call.results(decode::document(call.lua, Settings::of(call)?, &call.string(1)?.as_bytes())?)
+    }),
+    ("decode_invalid_numbers", |call| change(call, |it| flag(call, &mut it.decodes_invalid_numbers))),
     ("decode_max_depth", |call| change(call, |it| integer(call, 1, 1..=INTEGER_MAX, &mut it.decode_depth))),
-    ("encode", |call| call.results(encode::document(call.lua, call.get(1))?)),
-    ("encode_invalid_numbers", |call| change(call, |it| flag(call, &mut it.encodes_invalid_numbers))),
+    ("encode", |call| call.results(encode::document(call.lua, Settings::of(call)?, call.get(1))?)),
+    ("encode_invalid_numbers", |call| change(call, |it| invalid_numbers(call, it))),
     ("encode_keep_buffer", |call| change(call, |it| flag(call, &mut it.keeps_buffer))),
     ("encode_max_depth", |call| change(call, |it| integer(call, 1, 1..=INTEGER_MAX, &mut it.encode_depth))),
     ("encode_number_precision", |call| {
@@ -39,7 +42,9 @@ mod tests {
 
     fn round_trip(text: &[u8]) -> Result<Vec<u8>, String> {
         let lua = Lua::new();
-        match decode::document(&lua, text).and_then(|value| encode::document(&lua, &value)) {
+        match decode::document(&lua, Settings::DEFAULT, text)
+            .and_then(|value| encode::document(&lua, Settings::DEFAULT, &value))
+        {
             Ok(Value::String(text)) => Ok(text.as_bytes().to_vec()),
             Err(Error::Invalid(message)) => Err(message),
             other => panic!("{other:?}"),
@@ -51,7 +56,7 @@ mod tests {
         let lua = Lua::new();
         for step in 0..10_000 {
             let text = lua.create_string(format!("1700000000.{:07}", step * 997)).unwrap();
-            let decoded = decode::document(&lua, &text.as_bytes()).unwrap();
+            let decoded = decode::document(&lua, Settings::DEFAULT, &text.as_bytes()).unwrap();
             assert_eq!(decoded.as_number(), lua.coerce_number(Value::String(text)).unwrap());
         }
     }
@@ -80,7 +85,7 @@ mod tests {
         let value =
             lua.load("local t = ('x'):rep(1e4) for i = 1, 99 do t = {t, t} end return t").eval().unwrap();
         assert!(
-            matches!(encode::document(&lua, &value), Err(Error::Lua(error)) if error.to_string().contains("longer than"))
+            matches!(encode::document(&lua, Settings::DEFAULT, &value), Err(Error::Lua(error)) if error.to_string().contains("longer than"))
         );
     }
 }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use haystack_resp::Limit;
 use haystack_resp::limits::Limits;
-use mlua::{IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
+use mlua::{AnyUserData, IntoLuaMulti, Lua, LuaString, MultiValue, Table, Value};
 
 /// The maximum nesting of decoded tables, as in Redis's `cjson`.
 pub(crate) const DEPTH_MAX: usize = 1000;
@@ -59,6 +59,8 @@ pub(crate) struct Arguments<'a> {
     pub(crate) lua: &'a Lua,
     function: &'static str,
     pub(crate) values: MultiValue,
+    /// The state of the library's instance, unless the function is that of the global library.
+    pub(crate) instance: Option<AnyUserData>,
 }
 
 impl Arguments<'_> {
@@ -103,14 +105,22 @@ pub(crate) type Results = Result<MultiValue, Error>;
 pub(crate) type Functions = &'static [(&'static str, fn(&Arguments<'_>) -> Results)];
 
 /// A table of functions that return a message or nil before their results. The prelude raises the message, so that the
-/// error is a string with the script's line.
-pub(crate) fn create(lua: &Lua, functions: Functions) -> mlua::Result<Table> {
+/// error is a string with the script's line. With `has_instances`, they take an instance or nil before their arguments.
+pub(crate) fn create(lua: &Lua, functions: Functions, has_instances: bool) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     for &(function, run) in functions {
-        let call = move |lua: &Lua, values| match run(&Arguments { lua, function, values }) {
-            Ok(results) => Ok((None, results)),
-            Err(Error::Invalid(message)) => Ok((Some(message), MultiValue::new())),
-            Err(Error::Lua(error)) => Err(*error),
+        let call = move |lua: &Lua, mut values: MultiValue| {
+            let instance = if has_instances { values.pop_front() } else { None };
+            match run(&Arguments {
+                lua,
+                function,
+                values,
+                instance: instance.and_then(|it| it.as_userdata().cloned()),
+            }) {
+                Ok(results) => Ok((None, results)),
+                Err(Error::Invalid(message)) => Ok((Some(message), MultiValue::new())),
+                Err(Error::Lua(error)) => Err(*error),
+            }
         };
         table.raw_set(function, lua.create_function(call)?)?;
     }

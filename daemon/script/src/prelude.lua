@@ -39,14 +39,29 @@ local function raise_problem(problem, ...)
   return ...
 end
 
--- Adds native functions to a library. Each returns a message or nil before its results.
-local function with_functions(library, functions)
+-- A library of native functions. Each returns a message or nil before its results.
+local function library_of(functions)
+  local library = {}
   for name, run in pairs(functions) do
     library[name] = function(...)
       return raise_problem(run(...))
     end
   end
   return frozen(library)
+end
+
+-- The functions of cjson, with an instance's settings, or with nil for those of the global library.
+local function json_library(settings)
+  local library = { null = native.null, _NAME = "cjson", _VERSION = "2.1.0" }
+  for name, run in pairs(native.cjson) do
+    library[name] = function(...)
+      return raise_problem(run(settings, ...))
+    end
+  end
+  function library.new()
+    return json_library(native.new_json_settings())
+  end
+  return library
 end
 
 local redis = {
@@ -143,8 +158,8 @@ local globals = {
   pairs = pairs, rawequal = rawequal, rawget = rawget, rawset = rawset, select = select, setmetatable = setmetatable,
   tonumber = tonumber, tostring = tostring, type = type, unpack = unpack,
   math = frozen(math), redis = frozen(redis), string = frozen(string), table = frozen(table),
-  bit = with_functions({}, native.bit), cjson = with_functions({ null = native.null }, native.cjson),
-  cmsgpack = with_functions({}, native.cmsgpack), struct = with_functions({}, native.struct),
+  bit = library_of(native.bit), cjson = frozen(json_library()),
+  cmsgpack = library_of(native.cmsgpack), struct = library_of(native.struct),
 }
 globals.server = globals.redis
 

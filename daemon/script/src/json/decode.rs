@@ -22,12 +22,11 @@ struct Decoder<'a> {
     error_at: usize,
     /// The unescaped bytes of the current string.
     buffer: Vec<u8>,
-    depth_max: usize,
+    settings: Settings,
 }
 
-pub(super) fn document(lua: &Lua, text: &[u8]) -> Result<Value, Error> {
-    let depth_max = Settings::of(lua).decode_depth;
-    let mut decoder = Decoder { lua, text, at: 0, error_at: 0, buffer: Vec::new(), depth_max };
+pub(super) fn document(lua: &Lua, settings: Settings, text: &[u8]) -> Result<Value, Error> {
+    let mut decoder = Decoder { lua, text, at: 0, error_at: 0, buffer: Vec::new(), settings };
     let first = decoder.token()?;
     let value = decoder.value(first, 0)?;
     match decoder.token()? {
@@ -70,7 +69,7 @@ impl Decoder<'_> {
     fn value(&mut self, first: Token, depth: usize) -> Result<Value, Error> {
         match first {
             Token::Scalar(value) => Ok(value),
-            Token::Mark(b'[' | b'{') if depth == self.depth_max => Err(Error::Invalid(format!(
+            Token::Mark(b'[' | b'{') if depth == self.settings.decode_depth => Err(Error::Invalid(format!(
                 "Found too many nested data structures ({}) at character {}",
                 depth + 1,
                 self.at
@@ -142,6 +141,12 @@ impl Decoder<'_> {
 
     fn number(&mut self, problem: &'static str) -> Result<Token, Error> {
         let rest = &self.text[self.at..];
+        if !self.settings.decodes_invalid_numbers
+            && let [b'+' | b'i' | b'I' | b'n' | b'N', ..] | [b'0', b'0'..=b'9' | b'x' | b'X', ..] =
+                rest.strip_prefix(b"-").unwrap_or(rest)
+        {
+            return Ok(Token::Invalid(if rest[0] == b'+' { "invalid token" } else { problem }));
+        }
         let len = rest
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'+' | b'-' | b'.'))

@@ -14,8 +14,8 @@ struct Encoder<'a> {
     settings: Settings,
 }
 
-pub(super) fn document(lua: &Lua, value: &Value) -> Result<Value, Error> {
-    let mut encoder = Encoder { lua, text: Vec::new(), settings: Settings::of(lua) };
+pub(super) fn document(lua: &Lua, settings: Settings, value: &Value) -> Result<Value, Error> {
+    let mut encoder = Encoder { lua, text: Vec::new(), settings };
     encoder.value(value, 0)?;
     Ok(Value::String(lua.create_string(encoder.text)?))
 }
@@ -73,6 +73,9 @@ impl Encoder<'_> {
 
     fn number(&mut self, number: &Value) -> Result<(), Error> {
         match number {
+            Value::Number(float) if !float.is_finite() && self.settings.encodes_invalid_as_null => {
+                self.put(b"null")
+            }
             Value::Number(float) if !float.is_finite() && !self.settings.encodes_invalid_numbers => {
                 Err(refusal("number", "must not be NaN or Inf"))
             }

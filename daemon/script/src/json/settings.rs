@@ -1,4 +1,5 @@
 //! The settings of `cjson`. Scripts of all users share the Lua state, so a change lasts only until its script ends.
+//! Each instance from `cjson.new` has its own settings.
 
 use std::ops::RangeInclusive;
 
@@ -21,24 +22,34 @@ pub(crate) struct Settings {
     pub(super) encode_depth: usize,
     pub(super) decode_depth: usize,
     pub(super) precision: usize,
+    /// Whether NaN and the infinities are written as they are, unless they are written as `null`.
     pub(super) encodes_invalid_numbers: bool,
+    pub(super) encodes_invalid_as_null: bool,
+    /// Whether numbers that JSON does not allow are accepted.
+    pub(super) decodes_invalid_numbers: bool,
     /// Scripts can set and read this, but it has no effect.
     pub(super) keeps_buffer: bool,
 }
 
 impl Settings {
-    pub(super) fn of(lua: &Lua) -> Self {
-        let default = Self {
-            converts_sparse: false,
-            sparse_ratio: 2,
-            sparse_safe: 10,
-            encode_depth: DEPTH_MAX,
-            decode_depth: DEPTH_MAX,
-            precision: PRECISION_MAX,
-            encodes_invalid_numbers: false,
-            keeps_buffer: true,
-        };
-        lua.app_data_ref::<Self>().map_or(default, |settings| *settings)
+    pub(crate) const DEFAULT: Self = Self {
+        converts_sparse: false,
+        sparse_ratio: 2,
+        sparse_safe: 10,
+        encode_depth: DEPTH_MAX,
+        decode_depth: DEPTH_MAX,
+        precision: PRECISION_MAX,
+        encodes_invalid_numbers: false,
+        encodes_invalid_as_null: false,
+        decodes_invalid_numbers: true,
+        keeps_buffer: true,
+    };
+
+    pub(super) fn of(call: &Arguments<'_>) -> Result<Self, Error> {
+        Ok(match &call.instance {
+            Some(instance) => *instance.borrow::<Self>()?,
+            None => call.lua.app_data_ref::<Self>().map_or(Self::DEFAULT, |settings| *settings),
+        })
     }
 
     pub(crate) fn reset(lua: &Lua) {
@@ -51,9 +62,12 @@ pub(super) fn change<T: IntoLuaMulti>(
     call: &Arguments<'_>,
     run: impl FnOnce(&mut Settings) -> Result<T, Error>,
 ) -> Results {
-    let mut settings = Settings::of(call.lua);
+    let mut settings = Settings::of(call)?;
     let values = run(&mut settings)?;
-    call.lua.set_app_data(settings);
+    match &call.instance {
+        Some(instance) => *instance.borrow_mut()? = settings,
+        None => _ = call.lua.set_app_data(settings),
+    }
     call.results(values)
 }
 
@@ -66,6 +80,18 @@ pub(super) fn flag(call: &Arguments<'_>, setting: &mut bool) -> Result<bool, Err
         _ => return Err(call.error(1, "expected a boolean, 'on' or 'off'")),
     }
     Ok(*setting)
+}
+
+/// Like [`flag`], for `encode_invalid_numbers`, which can also be `null`.
+pub(super) fn invalid_numbers(call: &Arguments<'_>, settings: &mut Settings) -> Result<Value, Error> {
+    if !call.get(1).is_nil() {
+        settings.encodes_invalid_as_null = call.get(1).as_string().is_some_and(|text| *text == "null");
+    }
+    Ok(if settings.encodes_invalid_as_null {
+        Value::String(call.lua.create_string("null")?)
+    } else {
+        Value::Boolean(flag(call, &mut settings.encodes_invalid_numbers)?)
+    })
 }
 
 /// Like [`flag`], for the integer at this position.
