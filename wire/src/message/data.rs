@@ -46,6 +46,12 @@ pub const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 /// The placeholder version that a transaction sees when it reads its own write. No stored value has this version.
 pub const UNCOMMITTED: Version = Version { group: GroupId::DIRECTORY, index: LogIndex::ZERO };
 
+/// The feature level of [`Expiry::At`].
+pub const LEVEL_DATES: u32 = 5;
+
+/// A time in milliseconds since the Unix epoch.
+pub type Date = std::num::NonZeroU64;
+
 /// A stored value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
@@ -55,6 +61,8 @@ pub struct Item {
     pub version: Version,
     /// The remaining time to live, rounded up; `None` if the key does not expire.
     pub ttl_ms: Option<u64>,
+    /// The date of an [`Expiry::At`]. Only a read with [`Selection::DATES`](super::rows::Selection::DATES) returns it.
+    pub date: Option<Date>,
 }
 
 /// Identifies a transaction across partitions by the session and sequence number of its [`Call::Execute`].
@@ -296,6 +304,19 @@ pub enum Call {
 }
 
 impl Call {
+    /// Whether the call has a date, which a replica below [`LEVEL_DATES`] could not decode.
+    pub fn has_date(&self) -> bool {
+        let is_dated = |expiry| matches!(expiry, Some(Expiry::At { .. }));
+        match self {
+            Self::Execute { transaction, remote, .. } | Self::ExecuteFor { transaction, remote, .. } => {
+                transaction.ops().any(|op| is_dated(op.action.expiry()))
+                    || remote.iter().flat_map(|remote| &remote.locked.item).any(|item| item.date.is_some())
+            }
+            Self::Finish { updates, .. } => updates.iter().any(|update| is_dated(update.change.expiry())),
+            _ => false,
+        }
+    }
+
     /// Whether the call has an operation, a list or a time to live that a replica of feature level 3 would not understand.
     pub fn exceeds_level_3(&self) -> bool {
         let is_long = |expiry| matches!(expiry, Some(Expiry::After(ms)) if ms > LEVEL_3_TTL_MAX_MS);

@@ -298,7 +298,7 @@ mod tests {
     fn items(lens: &[usize]) -> Outcome {
         let item = |len: &usize| {
             let value = (0..*len).map(|at| (at % 251) as u8).collect();
-            Some(Item { value, version: UNCOMMITTED, ttl_ms: None })
+            Some(Item { value, version: UNCOMMITTED, ttl_ms: None, date: None })
         };
         Response::Items { at: LogIndex(7), items: lens.iter().map(item).collect() }.into()
     }

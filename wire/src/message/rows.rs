@@ -208,6 +208,8 @@ pub enum Select {
         /// The value to find.
         value: Bytes,
     },
+    /// No rows. See [`Selection::DATES`].
+    Dates,
 }
 
 /// A [`Select`] for one of the keys of a read. It is ignored unless that key holds a collection.
@@ -219,6 +221,12 @@ pub struct Selection {
     pub select: Select,
     /// The most rows to read ahead.
     pub ahead: u32,
+}
+
+impl Selection {
+    /// As a read's last selection, asks for the [dates](super::data::Item::date) of all its keys, of any type. Needs
+    /// [`LEVEL_DATES`](super::data::LEVEL_DATES).
+    pub const DATES: Self = Self { key: 0, select: Select::Dates, ahead: 0 };
 }
 
 /// A fact about a collection's rows.
@@ -280,6 +288,7 @@ tagged!(Select {
     3 => Range { index: Plain, from: Plain, skip: Amount, count: Amount },
     4 => Preview,
     5 => Search { from: Plain, skip: Amount, value: SEARCHED },
+    6 => Dates,
 });
 
 tagged!(Found {

@@ -6,7 +6,10 @@ use haystack_wire::database::Database;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::backup::BackupReply;
 use haystack_wire::message::client::{Outcome, Pair, Refusal, Versioned};
-use haystack_wire::message::data::{Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted};
+use haystack_wire::message::data::{
+    Item, Listed, Observed, Response, TRANSACTION_BYTES_MAX, TypedEntry, Wanted,
+};
+use haystack_wire::message::rows::Selection;
 
 use super::fetches::Fetches;
 use super::reads::Target;
@@ -33,10 +36,25 @@ fn check_key(store: &Store, key: &Bytes, time: u64) -> Result<(), Unserved> {
     store.keys().obstacle(key, time).map_or(Ok(()), |obstacle| Err(Unserved::Blocked(obstacle)))
 }
 
-fn observe(store: &Store, keys: &[Wanted], time: u64) -> Result<Vec<Observed>, Unserved> {
+fn observe(
+    store: &Store,
+    keys: &[Wanted],
+    selections: &[Selection],
+    time: u64,
+) -> Result<Vec<Observed>, Unserved> {
     store.keys().prefetch_keys(keys.iter().map(|wanted| &wanted.key));
     keys.iter().try_for_each(|wanted| check_key(store, &wanted.key, time))?;
-    Ok(keys.iter().map(|wanted| store.keys().observe(&wanted.key, wanted.needs_value, time)).collect())
+    let observe = |Wanted { key, needs_value }: &Wanted| {
+        let mut observed = store.keys().observe(key, *needs_value, time);
+        // Clients of earlier releases could not decode a date, and never ask for one.
+        if let Observed::Present(Item { ttl_ms: Some(_), date, .. }) = &mut observed
+            && selections.last() == Some(&Selection::DATES)
+        {
+            *date = store.keys().date(key);
+        }
+        observed
+    };
+    Ok(keys.iter().map(observe).collect())
 }
 
 pub(super) fn evaluate(
@@ -73,10 +91,12 @@ pub(super) fn evaluate(
         }
         Target::Fetch(keys, selections) if store.keys().has_collections() => bounded(
             fetches
-                .answer(store, at, keys, observe(store, keys, time)?, selections, downloads)
+                .answer(store, at, keys, observe(store, keys, selections, time)?, selections, downloads)
                 .ok_or(Unserved::Busy)?,
         ),
-        Target::Fetch(keys, _) => bounded(Response::Observed { at, keys: observe(store, keys, time)? }),
+        Target::Fetch(keys, selections) => {
+            bounded(Response::Observed { at, keys: observe(store, keys, selections, time)? })
+        }
         Target::Leadership => BackupReply::Done.into(),
         Target::WaitTimeout => Response::Woken(Vec::new()).into(),
         Target::Turn(_) => unreachable!("the confirmation of a turn goes to the queue of turns"),

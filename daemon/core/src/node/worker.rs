@@ -38,7 +38,7 @@ use haystack_wire::message::PeerMessage;
 use haystack_wire::message::backup::BackupRequest;
 use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Reply, Request, RequestBody};
-use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, Pattern, Query};
+use haystack_wire::message::data::{Call, Kind, LEVEL_3_OPERATIONS_MAX, LEVEL_DATES, Pattern, Query};
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::election::{GroupHeartbeat, LeaderCheck};
 use haystack_wire::message::forward::{ForwardRequest, LEVEL_FORWARDING};
@@ -162,6 +162,13 @@ impl Worker {
             }
             if !self.level_allows(request.group, command) {
                 return self.refuse(to, request, Refusal::Malformed);
+            }
+            // The client has learned of the level before this leader, and repeats its call.
+            if self.mode.level < LEVEL_DATES
+                && self.groups.get(&request.group).is_some_and(Group::leads)
+                && has_date(command)
+            {
+                return self.refuse(to, request, Refusal::Overloaded);
             }
         }
         self.load.count(request);
@@ -584,6 +591,11 @@ fn exceeds_level(command: &Bytes, level: u32) -> bool {
     }
     let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
     level < LEVEL_LIMITS && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.exceeds_level_3())
+}
+
+fn has_date(command: &Bytes) -> bool {
+    let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
+    Kind::of(&call) == Kind::Call && decode_whole::<Call>(&call, "call").is_ok_and(|call| call.has_date())
 }
 
 /// The number of keys that an encoded query or turn request lists.

@@ -278,6 +278,7 @@ impl Backup {
                 value: buffer.value(&record),
                 version: record.version,
                 ttl_ms: deadline.map(|deadline| remaining_ms(deadline, self.time)),
+                date: None,
             });
             buffer.spent +=
                 key.len() + item.as_ref().map_or(BYTES_PER_SKIP, |item| PAIR_OVERHEAD + item.value.len());

@@ -1,6 +1,8 @@
 //! The keys' deadlines and the expiry schedule. Times are microseconds on the partition's clock.
+//!
+//! The row of a deadline that was given as a date has that date in eight more bytes.
 
-use haystack_wire::message::data::Expiry;
+use haystack_wire::message::data::{Date, Expiry};
 
 use super::rows::Rows;
 use super::tables::{Table, leading_number};
@@ -16,6 +18,10 @@ pub(super) struct Deadlines<'a>(pub(super) &'a Rows);
 impl Deadlines<'_> {
     pub(super) fn get(self, key: &[u8]) -> Option<u64> {
         self.0.row(Table::Deadlines, key).map(|row| leading_number(row.value))
+    }
+
+    pub(super) fn date(self, key: &[u8]) -> Option<Date> {
+        Date::new(leading_number(self.0.row(Table::Deadlines, key)?.value.get(8..)?))
     }
 
     /// Whether the key has expired, even if its record is not freed yet. A locked key does not expire.
@@ -38,14 +44,15 @@ impl Deadlines<'_> {
 
 /// Changes the deadline of an unlocked key.
 pub(super) fn set_expiry(rows: &mut Rows, key: &[u8], expiry: Expiry) {
-    let deadline = match expiry {
+    let (ms, date) = match expiry {
         Expiry::Keep => return,
         Expiry::Never if Deadlines(rows).get(key).is_none() => return,
-        Expiry::Never => None,
-        Expiry::After(ms) => Some((rows.clock + ms * 1000).to_be_bytes()),
+        _ => (expiry.new_ttl_ms(), expiry.date()),
     };
+    let row = ms.map(|ms| [rows.clock + ms * 1000, date.map_or(0, Date::get)].map(u64::to_be_bytes));
+    let numbers = 1 + usize::from(date.is_some());
     set_scheduled(rows, key, false);
-    rows.set_row(Table::Deadlines, key, deadline.as_ref().map(<[u8; 8]>::as_slice));
+    rows.set_row(Table::Deadlines, key, row.as_ref().map(|row| row[..numbers].as_flattened()));
     set_scheduled(rows, key, true);
 }
 

@@ -25,6 +25,8 @@ pub(crate) struct Context {
     pub(crate) has_collections: bool,
     /// Whether it allows values above [`VALUE_LIMIT`].
     pub(crate) has_large_values: bool,
+    /// Whether it allows deadlines to keep their dates.
+    pub(crate) has_dates: bool,
     /// Whether the client uses the cluster port, which has only database 0.
     pub(crate) is_cluster: bool,
 }

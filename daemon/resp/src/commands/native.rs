@@ -47,6 +47,16 @@ pub(crate) enum When {
     Equal(Box<Bytes>),
     /// The key exists, and its time to live lies within these inclusive bounds, in milliseconds.
     TtlBetween(i64, i64),
+    /// The key exists, and its expiry compares to a date like this. No expiry is later than any date.
+    Expires(Box<DateTest>),
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct DateTest {
+    pub(super) date_ms: i64,
+    pub(super) is_later: bool,
+    pub(super) needs_deadline: bool,
+    pub(super) now_ms: u64,
 }
 
 /// What a command replies. It refers to the keys as they were before the command.
@@ -66,9 +76,9 @@ pub(crate) enum Output {
     /// The bytes between two inclusive offsets, which count from the end if negative.
     Substring(Box<[i64; 2]>),
     Type,
-    /// The time to live plus `base_ms`.
+    /// The time to live, or with `now_ms` the Unix time at which it ends.
     Ttl {
-        base_ms: u64,
+        now_ms: Option<u64>,
         in_seconds: bool,
     },
     /// The fencing token, if the key has this value.
@@ -102,7 +112,7 @@ impl Change {
     const fn events(&self) -> &'static [Event] {
         match self {
             Self::None | Self::Delete => &[],
-            Self::Put(_, Expiry::After(_)) => &[(STRING, "set"), (GENERIC, "expire")],
+            Self::Put(_, Expiry::After(_) | Expiry::At { .. }) => &[(STRING, "set"), (GENERIC, "expire")],
             Self::Put(..) => &[(STRING, "set")],
             Self::Expire(Expiry::Never) => &[(GENERIC, "persist")],
             Self::Expire(_) => &[(GENERIC, "expire")],
@@ -136,7 +146,7 @@ impl When {
             Self::Absent => Some(Test::Absent),
             Self::Present => Some(Test::Present),
             Self::Equal(value) => Some(Test::Value(Bytes::clone(value))),
-            Self::TtlBetween(..) => None,
+            Self::TtlBetween(..) | Self::Expires(_) => None,
         }
     }
 
@@ -148,6 +158,10 @@ impl When {
             Self::TtlBetween(min, max) => {
                 (*min..=*max).contains(&entry.ttl_ms.map_or(FOREVER, u64::cast_signed))
             }
+            Self::Expires(test) => match entry.expires_at(test.now_ms).map(u64::cast_signed) {
+                None => test.is_later && !test.needs_deadline,
+                Some(at) => at != test.date_ms && (at > test.date_ms) == test.is_later,
+            },
         })
     }
 }
@@ -212,8 +226,9 @@ impl Native {
 
     pub(super) const fn plan(&self) -> Plan {
         match (&self.condition, &self.output) {
-            // A transaction neither tests deadlines nor tells types, and the writes in it have no token yet.
-            (Some(When::TtlBetween(..)), _) | (_, Output::Type | Output::Token(_)) => Plan::Optimistic,
+            // A transaction neither tests deadlines nor tells types and dates, and the writes in it have no token yet.
+            (Some(When::TtlBetween(..) | When::Expires(_)), _)
+            | (_, Output::Type | Output::Token(_) | Output::Ttl { now_ms: Some(_), .. }) => Plan::Optimistic,
             (Some(_), _) => Plan::Conditional,
             (None, _) => Plan::Unconditional,
         }
@@ -328,11 +343,10 @@ impl Native {
                 entry.map_or("none", |entry| entry.kind.map_or("string", |kind| kind.name())).into(),
             ),
             (Output::Ttl { .. }, None) => Reply::Integer(-2),
-            (Output::Ttl { base_ms, in_seconds }, Some(entry)) => {
+            (Output::Ttl { now_ms, in_seconds }, Some(entry)) => {
                 let unit = if *in_seconds { 1000 } else { 1 };
-                let rounded =
-                    |ms: u64| (base_ms.saturating_add(ms).saturating_add(unit / 2) / unit).cast_signed();
-                Reply::Integer(entry.ttl_ms.map_or(-1, rounded))
+                let ms = now_ms.map_or(entry.ttl_ms, |now_ms| entry.expires_at(now_ms));
+                Reply::Integer(ms.map_or(-1, |ms| (ms.saturating_add(unit / 2) / unit).cast_signed()))
             }
             (Output::Token(value), Some(entry)) if entry.value == **value => entry.token.map_or(
                 Reply::error(

@@ -428,6 +428,7 @@ mod tests {
             database: Database::default(),
             has_collections: true,
             has_large_values: true,
+            has_dates: true,
             is_cluster: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Action, Expiry, Item, Op, UNCOMMITTED};
+use haystack_wire::message::data::{Action, Date, Expiry, Item, Op, UNCOMMITTED};
 use haystack_wire::message::rows::{Base, Edit, Index, RowState, Select, Type};
 use haystack_wire::slot::slot_of;
 use serde::{Deserialize, Serialize};
@@ -49,6 +49,8 @@ pub(crate) struct Entry {
     /// The type of the collection, or `None` for a string.
     pub(crate) kind: Option<Type>,
     pub(crate) ttl_ms: Option<u64>,
+    /// The date at which the key expires, if a client gave one.
+    pub(crate) date: Option<Date>,
     /// The fencing token: the log position of the last write, or `None` if that write is not committed yet.
     pub(crate) token: Option<u64>,
 }
@@ -56,7 +58,14 @@ pub(crate) struct Entry {
 impl From<Item> for Entry {
     fn from(item: Item) -> Self {
         let token = (item.version != UNCOMMITTED).then_some(item.version.index.0);
-        Self { value: item.value, kind: None, ttl_ms: item.ttl_ms, token }
+        Self { value: item.value, kind: None, ttl_ms: item.ttl_ms, date: item.date, token }
+    }
+}
+
+impl Entry {
+    /// The Unix time at which the key expires. Without a date, it depends on the clock of the caller.
+    pub(super) fn expires_at(&self, now_ms: u64) -> Option<u64> {
+        self.ttl_ms.map(|ms| self.date.map_or(now_ms.saturating_add(ms), Date::get))
     }
 }
 
@@ -163,7 +172,7 @@ impl Cell {
 
     fn expire(&mut self, expiry: Expiry) {
         if let Some(entry) = self.entry.as_mut().filter(|_| expiry != Expiry::Keep) {
-            entry.ttl_ms = if let Expiry::After(ms) = expiry { Some(ms) } else { None };
+            (entry.ttl_ms, entry.date) = (expiry.new_ttl_ms(), expiry.date());
             self.has_new_deadline = true;
         }
     }
@@ -352,8 +361,8 @@ impl View {
     /// Replaces `to` with a copy of another key, including its expiry.
     pub(crate) fn copy(&mut self, from: &Bytes, to: &Bytes) -> Result<(), Reply> {
         self.require(from, true)?;
-        let Some(Entry { value, kind, ttl_ms, .. }) = self.get(from).cloned() else { return Ok(()) };
-        let expiry = ttl_ms.map_or(Expiry::Never, Expiry::After);
+        let Some(Entry { value, kind, ttl_ms, date, .. }) = self.get(from).cloned() else { return Ok(()) };
+        let expiry = Expiry::of(ttl_ms, date);
         let Some(kind) = kind else { return self.put(to, value, expiry) };
         let mut source = self.collection(from.clone(), kind)?;
         let groups = if kind == Type::Stream { source.rows(Index::Names) } else { 0 };
@@ -473,12 +482,9 @@ impl View {
         for (key, cell) in self.cells.iter().filter(|(_, cell)| cell.is_written) {
             let mut push = |action| ops.push(Op { key: key.clone(), action });
             match &cell.entry {
-                Some(Entry { value, ttl_ms, .. }) => {
-                    let expiry = if cell.has_new_deadline {
-                        ttl_ms.map_or(Expiry::Never, Expiry::After)
-                    } else {
-                        Expiry::Keep
-                    };
+                Some(Entry { value, ttl_ms, date, .. }) => {
+                    let expiry =
+                        if cell.has_new_deadline { Expiry::of(*ttl_ms, *date) } else { Expiry::Keep };
                     push(match &cell.draft {
                         Some(draft) => Action::Edit(Box::new(draft.edit(key, expiry))),
                         None => Action::Put { value: value.clone(), expiry },

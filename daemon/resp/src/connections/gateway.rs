@@ -15,6 +15,7 @@ use haystack_client::Error;
 use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
+use haystack_wire::message::data::LEVEL_DATES;
 use haystack_wire::message::forward::{Forwarded, LEVEL_FORWARDING};
 use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
@@ -234,6 +235,7 @@ impl Gateway {
         self.shared.node_level = level;
         self.shared.backend.has_collections = level >= LEVEL_COLLECTIONS;
         self.shared.backend.forwards = level >= LEVEL_FORWARDING;
+        self.shared.backend.has_dates = level >= LEVEL_DATES;
     }
 
     /// Sets the node of this daemon.

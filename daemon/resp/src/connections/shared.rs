@@ -137,6 +137,7 @@ impl Shared {
             database,
             has_collections: self.backend.has_collections,
             has_large_values: self.node_level >= LEVEL_LARGE,
+            has_dates: self.backend.has_dates,
             is_cluster: false,
         }
     }

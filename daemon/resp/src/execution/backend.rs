@@ -210,6 +210,8 @@ pub(crate) struct Backend {
     pub(crate) health: Health,
     /// Whether the feature level allows forwarding.
     pub(crate) forwards: bool,
+    /// Whether the feature level allows deadlines to keep their dates.
+    pub(crate) has_dates: bool,
     /// The node of this daemon.
     pub(crate) node: Option<NodeId>,
     /// Whether the cluster's feature level allows collections. Until then, leaders may lack turns and merged commits.
@@ -350,7 +352,7 @@ fn take_plain(request: &mut Request) -> Option<Operation> {
 /// Converts a plain PUT or GET answer to a transaction's answer. It lacks the PUT's previous version and the GET's time
 /// to live.
 fn from_plain(answer: core::Answer) -> Result<Answer, Error> {
-    let item = |Versioned { value, version }| Item { value, version, ttl_ms: None };
+    let item = |Versioned { value, version }| Item { value, version, ttl_ms: None, date: None };
     let result = match answer {
         core::Answer::Applied { .. } => OpResult::Done { previous: None },
         core::Answer::Read { found, .. } => OpResult::Got(found.map(item)),
@@ -369,6 +371,7 @@ impl Backend {
             background: 0,
             health: Health::default(),
             forwards: false,
+            has_dates: false,
             node: None,
             has_collections: true,
             redelivers: false,

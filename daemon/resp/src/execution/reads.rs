@@ -167,8 +167,12 @@ impl Reads {
         } else {
             for unit in units {
                 // Leaders refuse these reads below feature level 3, which proves that an empty value was a string.
-                let empty =
-                    OpResult::Got(Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None }));
+                let empty = OpResult::Got(Some(Item {
+                    value: Bytes::new(),
+                    version: UNCOMMITTED,
+                    ttl_ms: None,
+                    date: None,
+                }));
                 let is_string = !unit.is_pipeline && failure.is_level_too_low();
                 let done = if is_string { Ok(unit.replies(true, &[empty])) } else { Err(failure.clone()) };
                 self.ended.push_back((unit, Ended::Finished(done)));

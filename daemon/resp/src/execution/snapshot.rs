@@ -43,10 +43,15 @@ pub(super) struct Seen {
 impl Seen {
     /// Updates the item from a later transactional read. Such a read does not report removals, so `unset_from` is kept.
     ///
-    /// With `needs_type`, returns `None` if the key may have become or changed a collection, which such a read does not tell.
+    /// Nor does it tell types or dates. With `needs_type`, returns `None` if the key may have become or changed a collection,
+    /// or if it had a date and has changed.
     pub(super) fn refreshed(&self, item: Option<Item>, needs_type: bool) -> Option<Self> {
         let is_same = item.as_ref().map(|item| item.version) == self.version();
-        let is_known = is_same || !needs_type || item.as_ref().is_none_or(|item| !item.value.is_empty());
+        let date = self.item.as_ref().and_then(|item| item.date);
+        let is_known = is_same
+            || !needs_type
+            || item.as_ref().is_none_or(|item| !item.value.is_empty() && date.is_none());
+        let item = item.map(|item| Item { date: date.filter(|_| is_same), ..item });
         is_known.then(|| Self { item, collection: self.collection.clone().filter(|_| is_same), ..*self })
     }
 
@@ -233,7 +238,8 @@ impl Round {
             bytes += selection.encoded_len();
             bytes <= SELECTION_BYTES_MAX
         };
-        all.take(SELECTIONS_MAX).take_while(fits).collect()
+        // One place remains for `Selection::DATES`.
+        all.take(SELECTIONS_MAX - 1).take_while(fits).collect()
     }
 
     fn send(&mut self, now: Instant, backend: &mut Backend) {
@@ -253,8 +259,12 @@ impl Round {
         now: Instant,
         backend: &mut Backend,
         mode: Mode,
-        (part, selections): (Vec<usize>, Vec<Selection>),
+        (part, mut selections): (Vec<usize>, Vec<Selection>),
     ) {
+        // The bulk lane is not told the feature level, but exists only at one that has dates.
+        if backend.has_dates || backend.limits.is_bulk {
+            selections.push(Selection::DATES);
+        }
         let keys = part.iter().map(|at| self.keys[*at].clone()).collect();
         let request = match mode {
             Mode::Confirmed if !backend.has_collections => Request::Query(Query::Observe { keys }),

@@ -9,6 +9,7 @@ mod bulk;
 mod claims;
 mod contention;
 mod databases;
+mod dates;
 mod differential;
 mod forwarding;
 mod groups;

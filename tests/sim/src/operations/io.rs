@@ -243,7 +243,12 @@ impl Io {
 
 fn outcome(reply: Result<Reply, Error>, is_read: bool) -> Result<Outcome, Violation> {
     let got = |found: Option<Versioned>| {
-        vec![OpResult::Got(found.map(|Versioned { value, version }| Item { value, version, ttl_ms: None }))]
+        vec![OpResult::Got(found.map(|Versioned { value, version }| Item {
+            value,
+            version,
+            ttl_ms: None,
+            date: None,
+        }))]
     };
     Ok(match reply {
         Ok(Reply::Data(data::Answer::Executed { verdict, .. })) => Outcome::Done(verdict),

@@ -62,7 +62,7 @@ pub(super) fn check_data(
                 |_| false,
                 |key| {
                     let found = model.get(key, at.index.0)?;
-                    Some(Item { value: found.value, version: found.version, ttl_ms: None })
+                    Some(Item { value: found.value, version: found.version, ttl_ms: None, date: None })
                 },
             );
             ensure!(

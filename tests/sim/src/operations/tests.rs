@@ -13,7 +13,7 @@ fn call((start, end): (u64, u64), steps: &[&'static str]) -> Call {
         if &step[1..2] == "+" {
             return (op(&key, calls::put(list)), OpResult::Done { previous: None });
         }
-        let item = Item { value: list.into(), version: UNCOMMITTED, ttl_ms: None };
+        let item = Item { value: list.into(), version: UNCOMMITTED, ttl_ms: None, date: None };
         (op(&key, Action::Get), OpResult::Got(Some(item)))
     };
     let (ops, results): (Vec<_>, Vec<_>) = steps.iter().map(step).unzip();

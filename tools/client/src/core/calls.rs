@@ -308,6 +308,7 @@ fn verdict_of(effect: &Effect) -> Verdict {
                 value: detached(&found.value),
                 version: found.version,
                 ttl_ms: None,
+                date: None,
             };
             Verdict::Otherwise(vec![OpResult::Got(actual.as_ref().map(item))])
         }

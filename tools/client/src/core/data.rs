@@ -263,7 +263,7 @@ pub(super) fn check_items(transaction: &Transaction, limits: &Limits) -> Result<
         if let Action::Put { value, .. } = &op.action {
             check_value(value)?;
         }
-        if let Some(Expiry::After(ms)) = op.action.expiry()
+        if let Some(ms) = op.action.expiry().and_then(Expiry::new_ttl_ms)
             && !(1..=TTL_MAX_MS).contains(&ms)
         {
             return Err(Invalid::Ttl { ms, min_ms: 1 });

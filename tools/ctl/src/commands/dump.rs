@@ -92,7 +92,7 @@ fn dump_prefix(prefix: &[u8], context: &Context) -> Result<Exit, Failure> {
         let Entry { key, value, version, ttl, collection: kind, .. } =
             entry.map_err(|error| stopped(context.client_failure(&error, false), tally))?;
         bytes += size_of::<Record>() + key.len() + value.len();
-        let item = Item { value, version, ttl_ms: output::millis(ttl) };
+        let item = Item { value, version, ttl_ms: output::millis(ttl), date: None };
         // A page must be sorted.
         let is_continued = matches!(entries.peek(), Some(Ok(next)) if next.key > key);
         page.push(TypedEntry { listed: Listed { key, item }, kind });

@@ -3,15 +3,15 @@
 use bytes::{BufMut, Bytes};
 
 use super::{
-    Action, AwaitedKey, Call, Change, Condition, Decision, Event, EventKind, Expiry, Failure, Feed, Item,
-    KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response,
+    Action, AwaitedKey, Call, Change, Condition, Date, Decision, Event, EventKind, Expiry, Failure, Feed,
+    Item, KEYS_MAX, Listed, Locked, OPERATIONS_MAX, Observed, Op, OpResult, Pattern, Query, Remote, Response,
     TTL_MAX_MS, Test, Transaction, TransactionId, TypedEntry, Update, Verdict, WAIT_KEYS_MAX, Wanted,
 };
-use crate::codec::{Decode as _, DecodeError, Reader, decode_whole, put_varint};
+use crate::codec::{Decode, DecodeError, Encode, Reader, decode_whole, put_varint};
 use crate::ids::SessionId;
 use crate::message::client::{KEY_LIMIT, VALUE_LIMIT};
 use crate::message::format::{
-    Amount, Blob, Boxed, Counter, Flag, Format, Many, Maybe, Plain, record, tagged,
+    Amount, Blob, Boxed, Counter, Fixed, Flag, Format, Many, Maybe, Plain, record, tagged,
 };
 use crate::message::forward::{RECEIPTS, Receipt};
 use crate::message::{COUNTER_LIMIT, MESSAGE_LIMIT};
@@ -96,6 +96,46 @@ impl Format<u64> for Ttl {
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
         let ms = reader.varint(field)?;
         if (1..=TTL_MAX_MS).contains(&ms) { Ok(ms) } else { Err(DecodeError::Invalid(field)) }
+    }
+}
+
+impl Format<Date> for Fixed {
+    fn len(&self, _: &Date) -> usize {
+        8
+    }
+    fn put<B: BufMut>(&self, value: &Date, out: &mut B) {
+        out.put_u64(value.get());
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<Date, DecodeError> {
+        Date::new(reader.u64(field)?).ok_or(DecodeError::Invalid(field))
+    }
+}
+
+/// A byte counts which of the time to live and the date follow, so an item without a date has the bytes of earlier releases.
+impl Encode for Item {
+    fn encode<B: BufMut>(&self, out: &mut B) {
+        VALUE.put(&self.value, out);
+        self.version.encode(out);
+        let Some(ms) = self.ttl_ms else { return out.put_u8(0) };
+        out.put_u8(1 + u8::from(self.date.is_some()));
+        Amount.put(&ms, out);
+        self.date.iter().for_each(|date| Fixed.put(date, out));
+    }
+
+    fn encoded_len(&self) -> usize {
+        let expiry =
+            self.ttl_ms.map_or(0, |ms| Amount.len(&ms) + self.date.map_or(0, |date| Fixed.len(&date)));
+        VALUE.len(&self.value) + self.version.encoded_len() + 1 + expiry
+    }
+}
+
+impl Decode for Item {
+    fn decode(reader: &mut Reader<'_>) -> Result<Self, DecodeError> {
+        let (value, version) = (VALUE.get(reader, "Item.value")?, Plain.get(reader, "Item.version")?);
+        let count @ ..=2 = reader.u8("Item.ttl_ms")? else { return Err(DecodeError::Invalid("Item.ttl_ms")) };
+        let ttl_ms = (count > 0).then(|| Amount.get(reader, "Item.ttl_ms")).transpose()?;
+        let date = (count > 1).then(|| Fixed.get(reader, "Item.date")).transpose()?;
+        Ok(Self { value, version, ttl_ms, date })
     }
 }
 
@@ -242,7 +282,7 @@ tagged!(Change {
     5 => Touch(expiry: Plain),
 });
 
-tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl) });
+tagged!(Expiry { 1 => Keep, 2 => Never, 3 => After(ms: Ttl), 4 => At { ttl_ms: Ttl, date: Fixed } });
 tagged!(OpResult { 1 => Got(item: Maybe(Plain)), 2 => Done { previous: Maybe(Plain) }, 3 => Number(number: Signed) });
 tagged!(Verdict { 1 => Then(results: LIST), 2 => Otherwise(results: LIST), 3 => Failed(failure: Plain) });
 tagged!(Failure { 1 => NotANumber(key: KEY), 2 => Overflow(key: KEY), 3 => TooLarge, 4 => Empty });
@@ -254,7 +294,6 @@ tagged!(EventKind { 1 => Put(value: VALUE), 2 => Deleted, 3 => Expired });
 record!(Transaction { conditions: LIST, then: LIST, otherwise: LIST });
 record!(Condition { key: KEY, test: Plain });
 record!(Op { key: KEY, action: Plain });
-record!(Item { value: VALUE, version: Plain, ttl_ms: Maybe(Amount) });
 record!(TransactionId { session: Plain, seq: Counter, home: Plain });
 record!(Wanted { key: KEY, needs_value: Flag });
 record!(AwaitedKey { key: KEY, seen: Maybe(Plain) });

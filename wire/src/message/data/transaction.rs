@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{Feed, Item, KEYS_MAX, UNCOMMITTED};
+use super::{Date, Feed, Item, KEYS_MAX, UNCOMMITTED};
 use crate::ids::{Slot, Version};
 use crate::message::client::{Expect, Write};
 use crate::message::rows::{Base, Edit};
@@ -107,6 +107,13 @@ pub enum Expiry {
     Never,
     /// The key expires after this many milliseconds, from 1 to [`TTL_MAX_MS`](super::TTL_MAX_MS).
     After(u64),
+    /// Like [`Self::After`], for an expiry that a client gave as a date. Needs [`LEVEL_DATES`](super::LEVEL_DATES).
+    At {
+        /// The time until the date, by the sender's clock.
+        ttl_ms: u64,
+        /// The replicas only store this, so that readers get it back exactly.
+        date: Date,
+    },
 }
 
 /// The net effect of a transaction on one key.
@@ -236,12 +243,31 @@ impl Action {
 }
 
 impl Expiry {
+    /// The expiry of a key that was read with this time to live and date.
+    pub const fn of(ttl_ms: Option<u64>, date: Option<Date>) -> Self {
+        match (ttl_ms, date) {
+            (None, _) => Self::Never,
+            (Some(ms), None) => Self::After(ms),
+            (Some(ttl_ms), Some(date)) => Self::At { ttl_ms, date },
+        }
+    }
+
+    /// The time to live that this sets, if any.
+    pub const fn new_ttl_ms(self) -> Option<u64> {
+        self.ttl_ms(None)
+    }
+
+    /// The date that this sets, if any.
+    pub const fn date(self) -> Option<Date> {
+        if let Self::At { date, .. } = self { Some(date) } else { None }
+    }
+
     /// The key's new time to live, given its previous one, `before`.
     const fn ttl_ms(self, before: Option<u64>) -> Option<u64> {
         match self {
             Self::Keep => before,
             Self::Never => None,
-            Self::After(ms) => Some(ms),
+            Self::After(ms) | Self::At { ttl_ms: ms, .. } => Some(ms),
         }
     }
 
@@ -280,12 +306,18 @@ impl Change {
     pub fn applied_to(&self, item: Option<Item>) -> Option<Item> {
         let before = item.as_ref().and_then(|item| item.ttl_ms);
         match self {
-            Self::Put { value, expiry } => {
-                Some(Item { value: value.clone(), version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before) })
-            }
-            Self::Edit(edit) => {
-                Some(Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: edit.expiry.ttl_ms(before) })
-            }
+            Self::Put { value, expiry } => Some(Item {
+                value: value.clone(),
+                version: UNCOMMITTED,
+                ttl_ms: expiry.ttl_ms(before),
+                date: None,
+            }),
+            Self::Edit(edit) => Some(Item {
+                value: Bytes::new(),
+                version: UNCOMMITTED,
+                ttl_ms: edit.expiry.ttl_ms(before),
+                date: None,
+            }),
             Self::Touch(expiry) => {
                 item.map(|item| Item { version: UNCOMMITTED, ttl_ms: expiry.ttl_ms(before), ..item })
             }
@@ -476,7 +508,7 @@ mod tests {
     use crate::rng::Rng;
 
     fn item(value: &'static str, ttl_ms: Option<u64>) -> Option<Item> {
-        Some(Item { value: value.into(), version: UNCOMMITTED, ttl_ms })
+        Some(Item { value: value.into(), version: UNCOMMITTED, ttl_ms, date: None })
     }
 
     #[test]

@@ -292,7 +292,7 @@ impl Admitter<'_> {
         match action {
             Action::Increment(_) if old.is_some() => 0,
             Action::Put { .. } if old.is_some_and(|old| is_number(old.value)) && is_number(value) => 0,
-            Action::Put { expiry: Expiry::After(_), .. } if old.is_none() => {
+            Action::Put { expiry: Expiry::After(_) | Expiry::At { .. }, .. } if old.is_none() => {
                 record_bytes(key, value) + row_bytes(key)
             }
             _ => record_bytes(key, value).saturating_sub(old.map_or(0, |_| self.held_by(key))),

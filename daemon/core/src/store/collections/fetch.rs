@@ -110,6 +110,7 @@ impl Reading<'_> {
                 ahead(Span { index, from, skip: skip.saturating_add(count), count: further });
             }
             Select::Search { from, skip, ref value } => self.search(from, skip, value, budget),
+            Select::Dates => {}
             Select::Preview => {
                 let (head, rows) = (&self.collection.head, self.collection.rows());
                 if rows <= PREVIEW_ROWS_MAX && head.bytes <= PREVIEW_BYTES_MAX && head.kind != Type::Stream {
@@ -244,7 +245,7 @@ impl Collections<'_> {
                 Select::Row { index, subkey } | Select::Rank { index, subkey } => {
                     Some(readings[position(readings, selection.key)?].collection.id.row_key(*index, subkey))
                 }
-                Select::Range { .. } | Select::Search { .. } | Select::Preview => None,
+                Select::Range { .. } | Select::Search { .. } | Select::Preview | Select::Dates => None,
             });
             self.prefetch_rows(&keys.collect::<Vec<_>>());
             for selection in selections {

@@ -174,7 +174,7 @@ impl Keyspace {
         for (key, change) in changes {
             self.free_if_expired(key);
             self.change(key, change);
-            deadlines += usize::from(matches!(change.expiry(), Some(Expiry::After(_))));
+            deadlines += usize::from(change.expiry().and_then(Expiry::new_ttl_ms).is_some());
         }
         self.free_due(deadlines * FREED_PER_DEADLINE);
         encode_whole(decision)

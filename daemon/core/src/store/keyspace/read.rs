@@ -10,7 +10,7 @@ use crate::store::tree::Record;
 use bytes::{Bytes, BytesMut};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::client::{Pair, Versioned};
-use haystack_wire::message::data::{Item, Listed, Observed};
+use haystack_wire::message::data::{Date, Item, Listed, Observed};
 
 /// Why a linearizable read must wait.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Keyspace {
             return None;
         }
         let value = if needs_value { record.share() } else { Bytes::new() };
-        Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time) })
+        Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time), date: None })
     }
 
     /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.
@@ -81,6 +81,11 @@ impl Keyspace {
             Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
         };
         self.item(key, needs_value, time).map_or_else(absent, Observed::Present)
+    }
+
+    /// The date of a key's deadline, if it was given as one.
+    pub fn date(&self, key: &[u8]) -> Option<Date> {
+        self.deadlines().date(key)
     }
 
     fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {
@@ -198,7 +203,7 @@ impl Keyspace {
                 (true, _) => (own(record.key), own(record.value)),
             };
             let ttl_ms = self.ttl_ms(self.deadlines().get(record.key), time);
-            Listed { key, item: Item { value, version: record.version, ttl_ms } }
+            Listed { key, item: Item { value, version: record.version, ttl_ms, date: None } }
         });
         (entries.collect(), end)
     }

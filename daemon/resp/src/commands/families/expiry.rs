@@ -1,12 +1,12 @@
 //! The commands on deadlines, and the time arguments that string commands share with them.
 
 use bytes::Bytes;
-use haystack_wire::message::data::{Expiry, TTL_MAX_MS};
+use haystack_wire::message::data::{Date, Expiry, TTL_MAX_MS};
 
 use crate::commands::context::integer;
 use crate::commands::family::Access::{Read, Write};
 use crate::commands::family::{Arguments, Definition, native};
-use crate::commands::native::{Change, FOREVER, Native, Output, When};
+use crate::commands::native::{Change, DateTest, FOREVER, Native, Output, When};
 use crate::protocol::reply::{Reply, SYNTAX, echoed};
 use crate::protocol::words::lowercase;
 use Time::{Millis, Seconds, UnixMillis, UnixSeconds};
@@ -74,24 +74,29 @@ impl Time {
         matches!(self, UnixSeconds | UnixMillis)
     }
 
-    /// Converts an argument of at least `min` to milliseconds from now, which may be negative.
-    fn ttl_ms(self, args: &Arguments<'_>, word: &[u8], min: i64) -> Result<i64, Reply> {
+    /// Converts an argument of at least `min` to milliseconds from now, which may be negative, and to its date.
+    fn parse(self, args: &Arguments<'_>, word: &[u8], min: i64) -> Result<(i64, Option<i64>), Reply> {
         let (number, now) = (integer(word)?, args.context.unix_ms.cast_signed());
         let ms = number
             .checked_mul(if self.in_seconds() { 1000 } else { 1 })
             .filter(|ms| number >= min && (self.is_absolute() || ms.checked_add(now).is_some()))
             .ok_or_else(|| Reply::error(format!("ERR invalid expire time in '{}' command", args.name)))?;
-        Ok(TTL_MAX_MS.cast_signed().min(if self.is_absolute() { ms.saturating_sub(now) } else { ms }))
+        let ttl_ms = if self.is_absolute() { ms.saturating_sub(now) } else { ms };
+        Ok((
+            ttl_ms.min(TTL_MAX_MS.cast_signed()),
+            (self.is_absolute() && args.context.has_dates).then_some(ms),
+        ))
     }
 
     /// Parses a positive argument. `None` means that the time has passed.
     pub(super) fn expiry(self, args: &Arguments<'_>, word: &[u8]) -> Result<Option<Expiry>, Reply> {
-        self.ttl_ms(args, word, 1).map(after)
+        self.parse(args, word, 1).map(|(ms, date)| after(ms, date))
     }
 }
 
-fn after(ms: i64) -> Option<Expiry> {
-    (ms > 0).then_some(Expiry::After(ms.unsigned_abs()))
+fn after(ms: i64, date: Option<i64>) -> Option<Expiry> {
+    (ms > 0)
+        .then(|| Expiry::of(Some(ms.unsigned_abs()), date.and_then(|date| Date::new(date.unsigned_abs()))))
 }
 
 fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
@@ -111,16 +116,21 @@ fn expire(args: &Arguments<'_>, time: Time) -> Result<Native, Reply> {
     if gt && lt {
         return Err(Reply::error("ERR GT and LT options at the same time are not compatible"));
     }
-    let ms = time.ttl_ms(args, &args.words[2], i64::MIN)?;
+    let (ms, date) = time.parse(args, &args.words[2], i64::MIN)?;
     let condition = match (nx, gt, lt) {
         (true, ..) => Some(When::TtlBetween(FOREVER, FOREVER)),
+        // Times to live would make two equal dates differ.
+        _ if let Some(date_ms) = date.filter(|_| gt || lt) => {
+            let test = DateTest { date_ms, is_later: lt, needs_deadline: xx, now_ms: args.context.unix_ms };
+            Some(When::Expires(test.into()))
+        }
         (_, true, _) => Some(When::TtlBetween(0, ms.saturating_sub(1))),
         (.., true) => Some(When::TtlBetween(ms + 1, FOREVER - i64::from(xx))),
         _ if xx => Some(When::TtlBetween(0, FOREVER - 1)),
         // Deleting an absent key would discard the claims on an emptied queue.
         _ => (ms <= 0).then_some(When::Present),
     };
-    Ok(args.change(after(ms).map_or(Change::Delete, Change::Expire), Output::Count).when(condition))
+    Ok(args.change(after(ms, date).map_or(Change::Delete, Change::Expire), Output::Count).when(condition))
 }
 
 /// A key without a deadline is not written, which `WATCH` would notice.
@@ -129,6 +139,6 @@ pub(super) fn persist(args: &Arguments<'_>, output: Output) -> Native {
 }
 
 fn ttl(args: &Arguments<'_>, time: Time) -> Native {
-    let base_ms = if time.is_absolute() { args.context.unix_ms } else { 0 };
-    args.read(Output::Ttl { base_ms, in_seconds: time.in_seconds() })
+    let now_ms = time.is_absolute().then_some(args.context.unix_ms);
+    args.read(Output::Ttl { now_ms, in_seconds: time.in_seconds() })
 }

@@ -142,7 +142,7 @@ impl Draft {
             Select::Search { from, skip, value } => parts(from, skip, 1)
                 .map(|(skip, _)| Select::Search { from, skip, value: value.clone() })
                 .collect(),
-            Select::Row { .. } | Select::Rank { .. } | Select::Preview => vec![select],
+            Select::Row { .. } | Select::Rank { .. } | Select::Preview | Select::Dates => vec![select],
         }
     }
 }

@@ -135,7 +135,7 @@ impl Stored {
                 let Range { start, end } = stored.range(&ranks).is_none().then(|| stored.unknown(&ranks))?;
                 Some(Select::Range { index, from: End::Front, skip: start, count: end - start })
             }
-            Select::Preview | Select::Search { .. } => None,
+            Select::Preview | Select::Search { .. } | Select::Dates => None,
         }
     }
 

@@ -23,7 +23,12 @@ const PAGE_BYTES: u32 = 64 << 10;
 /// element returns while it exists, and whatever removes it is checked.
 pub(in crate::execution) fn removed_keys(transaction: &Transaction) -> KeyFilter {
     let removals = transaction.then.iter().filter(|op| {
-        matches!(op.action, Action::Delete | Action::Touch(_) | Action::Put { expiry: Expiry::After(_), .. })
+        matches!(
+            op.action,
+            Action::Delete
+                | Action::Touch(_)
+                | Action::Put { expiry: Expiry::After(_) | Expiry::At { .. }, .. }
+        )
     });
     removals.fold(KeyFilter::default(), |filter, op| filter.with(&op.key))
 }

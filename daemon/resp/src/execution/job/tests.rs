@@ -12,7 +12,12 @@ use crate::execution::unit::Step;
 use crate::limits::TIMEOUT;
 
 fn item(value: &'static str, index: u64) -> Item {
-    Item { value: value.into(), version: Version { index: LogIndex(index), ..UNCOMMITTED }, ttl_ms: None }
+    Item {
+        value: value.into(),
+        version: Version { index: LogIndex(index), ..UNCOMMITTED },
+        ttl_ms: None,
+        date: None,
+    }
 }
 
 /// Runs a read whose key changes before each request. Returns whether a locking read that finds `value` ends the job.

@@ -47,7 +47,7 @@ impl Store {
             self.requests += 1;
             let rest = &self.keys[self.keys.partition_point(|key| Some(key) <= after.as_ref())..];
             let count = (limit as usize / 16).max(1);
-            let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+            let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
             let page = rest.iter().take(count).map(|key| Listed { key: key.clone(), item: item.clone() });
             walk.on_page(page.map(Into::into).collect(), rest.len() > count);
             walk.cut_short();
@@ -140,7 +140,7 @@ fn walk_across_splits(goal: Goal, keys: &[Bytes], split_after: usize) -> Walk {
             Some(Request::Query(Query::List { slots, prefix, after, .. })) => {
                 let mut rest =
                     keys_in(slots).filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
-                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
                 let page = Vec::from_iter(rest.next().map(|key| Listed { key: key.clone(), item }.into()));
                 walk.on_page(page, rest.next().is_some());
             }
@@ -168,7 +168,7 @@ fn walk_at_level(walk: &mut Walk, is_level_4: bool, keys: &mut BTreeSet<Bytes>) 
         requests += 1;
         let response = match request {
             Request::Query(Query::List { prefix, after, .. }) => {
-                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+                let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
                 let mut rest =
                     keys.iter().filter(|key| key.starts_with(&prefix) && Some(*key) > after.as_ref());
                 let entries = rest

@@ -119,6 +119,7 @@ impl Model {
                 value: found.value,
                 version: found.version,
                 ttl_ms: self.deadlines.get(key).map(|deadline| (deadline - self.clock).div_ceil(1000)),
+                date: None,
             }),
         });
         let (mut updates, mut local) = (Vec::new(), Vec::new());
@@ -176,7 +177,9 @@ impl Model {
         match expiry {
             Expiry::Keep => {}
             Expiry::Never => _ = self.deadlines.remove(key),
-            Expiry::After(ms) => _ = self.deadlines.insert(key.clone(), self.clock + 1000 * ms),
+            Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => {
+                _ = self.deadlines.insert(key.clone(), self.clock + 1000 * ms)
+            }
         }
     }
 

@@ -22,7 +22,7 @@ struct Draft {
 impl Draft {
     fn put(&mut self, value: Bytes, expiry: Expiry) {
         let ttl_ms = self.item.as_ref().and_then(|item| item.ttl_ms);
-        self.item = Some(Item { value, version: UNCOMMITTED, ttl_ms });
+        self.item = Some(Item { value, version: UNCOMMITTED, ttl_ms, date: None });
         self.expire(expiry);
     }
 
@@ -32,7 +32,9 @@ impl Draft {
         match expiry {
             Expiry::Keep => {}
             Expiry::Never => (self.expiry, item.ttl_ms) = (expiry, None),
-            Expiry::After(ms) => (self.expiry, item.ttl_ms) = (expiry, Some(ms)),
+            Expiry::After(ms) | Expiry::At { ttl_ms: ms, .. } => {
+                (self.expiry, item.ttl_ms) = (expiry, Some(ms))
+            }
         }
     }
 

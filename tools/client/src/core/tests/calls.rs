@@ -18,6 +18,7 @@ impl GroupState {
             value: found.value.clone(),
             version: found.version,
             ttl_ms: None,
+            date: None,
         })
     }
 

@@ -253,7 +253,7 @@ fn applied(index: u64) -> Result<Answer, Error> {
 }
 
 fn found(owner: &'static str, ttl_ms: Option<u64>) -> Result<Answer, Error> {
-    let item = Item { value: owner.into(), version: version(7), ttl_ms };
+    let item = Item { value: owner.into(), version: version(7), ttl_ms, date: None };
     Ok(Answer::Executed { at: version(50), verdict: Verdict::Otherwise(vec![OpResult::Got(Some(item))]) })
 }
 

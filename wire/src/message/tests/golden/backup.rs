@@ -45,7 +45,7 @@ fn requests_match_golden_bytes_and_are_invalid_queries_to_older_releases() {
 fn replies_match_golden_bytes() {
     let listed = |key, value| Listed {
         key: text(key),
-        item: Item { value: text(value), version: VERSION, ttl_ms: None },
+        item: Item { value: text(value), version: VERSION, ttl_ms: None, date: None },
     };
     let rows = vec![Row { subkey: text("s"), value: text("v") }];
     let rows = RowPage { kind: Type::List, metadata: text("m"), rows, next: None };

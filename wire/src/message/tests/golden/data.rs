@@ -11,7 +11,7 @@ const ID: TransactionId = TransactionId { session: SESSION, seq: 7, home: Slot(0
 
 /// Encodes as `01 'v' 05 09 01 43e8`.
 fn item() -> Item {
-    Item { value: text("v"), version: VERSION, ttl_ms: Some(1000) }
+    Item { value: text("v"), version: VERSION, ttl_ms: Some(1000), date: None }
 }
 
 /// Encodes as `01 01 'k' 01`.
@@ -40,6 +40,7 @@ fn execute() -> (Call, String) {
         (Action::Get, "01"),
         (Action::Inspect, "02"),
         (Action::Put { value: text("v"), expiry: Expiry::After(1000) }, "03 01 'v' 03 43e8"),
+        (Action::Touch(Expiry::of(Some(1000), Date::new(0x0102))), "07 04 43e8 0000000000000102"),
         (Action::Delete, "04"),
         (Action::Increment(-2), "05 ff*7 fe"),
         (Action::Expire(Expiry::Never), "06 02"),
@@ -256,5 +257,16 @@ fn posts_and_feeds_match_golden_bytes() {
 fn a_time_to_live_outside_its_range_is_invalid() {
     for ms in [0, TTL_MAX_MS + 1, u64::MAX] {
         assert!(read::<Expiry>(&encode_whole(&Expiry::After(ms))).is_err());
+    }
+}
+
+#[test]
+fn an_item_with_a_date_extends_one_without() {
+    let (plain, dated) = (encode_whole(&item()), Item { date: Date::new(7), ..item() });
+    let start = plain.strip_suffix(b"\x01\x43\xe8").unwrap();
+    assert_eq!(encode_whole(&dated), [start, b"\x02\x43\xe8", &7_u64.to_be_bytes()].concat());
+    assert_eq!(read::<Item>(&encode_whole(&dated)), Ok(dated));
+    for end in [&b"\x02\x43\xe8\0\0\0\0\0\0\0\0"[..], b"\x03\x43\xe8"] {
+        assert!(read::<Item>(&[start, end].concat().into()).is_err());
     }
 }

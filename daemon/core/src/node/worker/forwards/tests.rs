@@ -1,7 +1,9 @@
 //! The checks and limits of a worker that leads one partition and has an executor.
 
 use haystack_wire::ids::LogIndex;
-use haystack_wire::message::data::{Action, Call, Transaction};
+use haystack_wire::message::data::{
+    Action, Call, Change, Date, Expiry, LEVEL_DATES, Transaction, TransactionId, UNCOMMITTED, Update,
+};
 use haystack_wire::message::large::{LEVEL_LARGE, LargeCall};
 use haystack_wire::message::turn::{CommitOptions, Envelope};
 use haystack_wire::slot::slot_of;
@@ -71,6 +73,20 @@ fn large_commits_need_level_5() {
         worker.mode.level = level;
         let expected = (level < LEVEL_LARGE).then_some(Outcome::Refused(Refusal::Malformed));
         assert_eq!(send(&mut worker, now, Rights::ALL, &open), expected);
+    }
+}
+
+#[test]
+fn a_call_with_a_date_is_put_off_until_level_5() {
+    let change = Change::Expire(Expiry::of(Some(1000), Date::new(7)));
+    let updates = vec![Update { key: "k".into(), lock: UNCOMMITTED, change }];
+    let id = TransactionId { session: SESSION, seq: 1, home: slot_of(b"k") };
+    let call = haystack_wire::codec::encode_whole(&Call::Finish { id, updates, unchanged: Vec::new() });
+    let (mut worker, now) = start();
+    for level in [LEVEL_DATES - 1, LEVEL_DATES] {
+        worker.mode.level = level;
+        let expected = (level < LEVEL_DATES).then_some(Outcome::Refused(Refusal::Overloaded));
+        assert_eq!(send(&mut worker, now, Rights::ALL, &call), expected);
     }
 }
 

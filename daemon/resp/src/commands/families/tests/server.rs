@@ -66,7 +66,7 @@ impl Rows {
                         },
                     }
                 }
-                Select::Preview => continue,
+                Select::Preview | Select::Dates => continue,
             });
         }
         let facts =
@@ -109,6 +109,7 @@ fn parse(command: &str) -> Result<Op, Reply> {
         database: Database::default(),
         has_collections: true,
         has_large_values: true,
+        has_dates: true,
         is_cluster: false,
     };
     Op::parse(definition, &words, context)

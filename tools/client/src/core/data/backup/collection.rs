@@ -83,7 +83,7 @@ mod tests {
         });
         let edit =
             Edit { kind: Type::List, base, metadata: "new".into(), expiry: Expiry::Keep, rows: rows.into() };
-        let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None };
+        let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
         Collection::edited(Listed { key: "key".into(), item }, &edit)
     }
 
