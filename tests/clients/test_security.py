@@ -74,6 +74,12 @@ def test_rights_and_prefixes(tmp_path, user):
             with pytest.raises(redis.ResponseError, match="permissions"):
                 client.eval("return redis.call('incr', KEYS[1] or ARGV[1])", declared, key)
         assert web.eval("return redis.call('incr', KEYS[1])", 1, "web/a") == 2
+        with pytest.raises(NoPermissionError):
+            default.pipeline().flushdb().execute()
+        with pytest.raises(redis.ResponseError, match="permissions"):
+            default.eval("return redis.call('flushdb')", 0)
+        assert default.pfadd("seen", 1, 2) and reader.pfcount("seen") == 2
+        assert default.getrange("seen", 15, 15) == b"\x80", "a reader must not update the cached estimate"
         assert list(web.scan_iter()) == web.keys() == [b"web/a"] and web.dbsize() == 1 and web.keys("s*") == []
         assert web.flushdb() and default.mget("web/a", "secret") == [None, b"1"]
 

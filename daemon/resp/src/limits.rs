@@ -40,6 +40,8 @@ pub const RETURNED_BYTES_MAX: usize = 64 << 20;
 pub const COMMANDS_MAX: usize = 2 * KEYS_MAX;
 /// The most bytes in a glob pattern. Matching time grows with the pattern's length times the key's.
 pub const PATTERN_BYTES_MAX: usize = 512;
+/// A longer HyperLogLog counter gets the dense encoding. This is the default of Redis's `hll-sparse-max-bytes`.
+pub(crate) const SPARSE_COUNTER_BYTES_MAX: usize = 3000;
 /// The most bytes in a connection's name.
 pub const NAME_BYTES_MAX: usize = 1024;
 /// The capacity in bytes of each cache: of scripts, of cursors, and of right and of wrong passwords.

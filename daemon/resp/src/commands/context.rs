@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::database::Database;
 use haystack_wire::message::client::{VALUE_LIMIT, value_limit_below_level_5};
 use haystack_wire::message::data::parse_number;
@@ -12,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::float::parse_double;
 use crate::limits::PATTERN_BYTES_MAX;
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{NOT_AN_INTEGER, Reply};
+use crate::protocol::reply::{NOT_AN_INTEGER, Reply, SYNTAX};
+use crate::protocol::words::lowercase;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[cfg_attr(test, derive(Default))]
@@ -27,6 +29,8 @@ pub(crate) struct Context {
     pub(crate) has_large_values: bool,
     /// Whether it allows deadlines to keep their dates.
     pub(crate) has_dates: bool,
+    /// Whether the caller may write, which lets a read update a cache in its key.
+    pub(crate) may_write: bool,
     /// Whether the client uses the cluster port, which has only database 0.
     pub(crate) is_cluster: bool,
 }
@@ -77,6 +81,12 @@ impl Context {
 
 pub(crate) fn integer(word: &[u8]) -> Result<i64, Reply> {
     parse_number(word).ok_or(NOT_AN_INTEGER)
+}
+
+/// `ASYNC` and `SYNC` mean the same here.
+pub(crate) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
+    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
+    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
 
 /// Parses the timeout of a blocking command, which is given in seconds. `None` means no limit.

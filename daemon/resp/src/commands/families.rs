@@ -7,6 +7,7 @@ mod bits;
 mod cursor;
 mod expiry;
 mod hash;
+mod hyperloglog;
 mod keys;
 mod list;
 mod ranks;
@@ -25,6 +26,7 @@ pub(super) static FAMILIES: &[&[Definition]] = &[
     bits::COMMANDS,
     expiry::COMMANDS,
     hash::COMMANDS,
+    hyperloglog::COMMANDS,
     keys::COMMANDS,
     list::COMMANDS,
     set::COMMANDS,

@@ -88,6 +88,8 @@ pub(crate) struct Definition {
     pub(crate) prefetch: Prefetch,
     pub(crate) form: Form,
     pub(super) needs_level_4: bool,
+    /// Whether a read of a single key may store its result there, if the caller may write.
+    pub(super) is_caching: bool,
     /// The notification for each key that the function has changed and not [reported](View::report) itself.
     event: Option<Event>,
 }
@@ -123,11 +125,26 @@ pub(super) const fn publish(name: &'static str, kind: TopicKind) -> Definition {
 impl Definition {
     const fn new(name: &'static str, arity: i32, access: Access, form: Form) -> Self {
         let (keys, prefetch) = (Keys::Between(1, 1), Prefetch::Head);
-        Self { name, arity, subcommands: &[], access, keys, prefetch, form, needs_level_4: true, event: None }
+        Self {
+            name,
+            arity,
+            subcommands: &[],
+            access,
+            keys,
+            prefetch,
+            form,
+            needs_level_4: true,
+            is_caching: false,
+            event: None,
+        }
     }
 
     pub(super) const fn at_level_3(self) -> Self {
         Self { needs_level_4: false, ..self }
+    }
+
+    pub(super) const fn caching(self) -> Self {
+        Self { is_caching: true, ..self }
     }
 
     pub(super) const fn notifies(self, class: u8, name: &'static str) -> Self {
@@ -236,6 +253,12 @@ impl Request {
     /// The request's internal step, if it has this type.
     pub(crate) fn step<T: Internal>(&self) -> Option<&T> {
         (self.internal.as_deref()? as &dyn std::any::Any).downcast_ref()
+    }
+
+    /// Whether the command may change a key.
+    pub(crate) fn writes(&self) -> bool {
+        self.definition.access != Access::Read
+            || self.definition.is_caching && self.context.may_write && self.keys.len() == 1
     }
 
     /// The stored key that the word at this position names.

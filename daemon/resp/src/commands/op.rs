@@ -9,11 +9,12 @@ use haystack_wire::database::Database;
 use haystack_wire::message::data::{OpResult, Transaction};
 use serde::{Deserialize, Serialize};
 
-use super::context::Context;
+use super::context::{Context, check_flush_mode};
 use super::family::{Access, Arguments, Definition, Form, Prefetch, Request};
 use super::native::{Native, Plan};
 use super::pubsub::{Message, Topic};
 use super::view::{Listing, View};
+use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -32,6 +33,9 @@ pub(crate) enum Op {
     /// `KEYS`, `SCAN` or `DBSIZE` in a transaction or a script.
     #[serde(skip)]
     List(Box<Listing>),
+    /// `FLUSHDB` or `FLUSHALL` in a transaction or a script, with a listing for each database.
+    #[serde(skip)]
+    Flush(Vec<Listing>),
 }
 
 impl Op {
@@ -57,6 +61,20 @@ impl Op {
         }
     }
 
+    /// Parses `FLUSHDB` or `FLUSHALL` as a step, for a caller with these prefixes.
+    pub(crate) fn flush(words: &[Bytes], context: Context, prefixes: &[Bytes]) -> Result<Self, Reply> {
+        if context.is_cluster {
+            return Err(Limit::Unsupported.error(
+                "ERR on the cluster port, a flush covers only one daemon's slots; send it by itself, or use the `resp` port",
+            ));
+        }
+        check_flush_mode(&words[1..])?;
+        let is_all = context.has_collections && words[0].eq_ignore_ascii_case(b"flushall");
+        let listing =
+            |database| Listing { words: vec!["flushdb".into()], database, prefixes: prefixes.to_vec() };
+        Ok(Self::Flush(Database::all().filter(|it| is_all || *it == context.database).map(listing).collect()))
+    }
+
     /// Calls `visit` with each key, and whether [`Self::execute`] needs its value.
     pub(crate) fn for_each_key<'a>(&'a self, mut visit: impl FnMut(&'a Bytes, bool)) {
         match self {
@@ -72,7 +90,7 @@ impl Op {
                     );
                 }
             }
-            Self::List(_) | Self::Publish { .. } => {}
+            Self::List(_) | Self::Flush(_) | Self::Publish { .. } => {}
         }
     }
 
@@ -84,8 +102,8 @@ impl Op {
     pub(crate) fn writes(&self) -> bool {
         match self {
             Self::Native(native) => native.writes(),
-            Self::Family(request) => request.definition.access != Access::Read,
-            Self::Publish { .. } => true,
+            Self::Family(request) => request.writes(),
+            Self::Publish { .. } | Self::Flush(_) => true,
             Self::List(_) => false,
         }
     }
@@ -96,7 +114,7 @@ impl Op {
             Self::Native(native) => native.reads(),
             Self::Family(request) => request.definition.access != Access::Write,
             Self::Publish { .. } => false,
-            Self::List(_) => true,
+            Self::List(_) | Self::Flush(_) => true,
         }
     }
 
@@ -108,6 +126,7 @@ impl Op {
             Self::Family(request) => request.run(view),
             Self::Publish { database, message, .. } => view.publish(*database, message).map(Reply::count),
             Self::List(listing) => view.list(listing),
+            Self::Flush(listings) => view.flush(listings),
         };
         view.outbox.changed = None;
         view.end_command();
@@ -118,7 +137,7 @@ impl Op {
         match self {
             Self::Native(native) => native.plan(),
             Self::Publish { .. } => Plan::Unconditional,
-            Self::Family(_) | Self::List(_) => Plan::Optimistic,
+            Self::Family(_) | Self::List(_) | Self::Flush(_) => Plan::Optimistic,
         }
     }
 
@@ -134,7 +153,9 @@ impl Op {
         match self {
             Self::Native(native) => native.take_results(has_held, results),
             Self::Publish { receivers, .. } => Reply::count(*receivers),
-            Self::Family(_) | Self::List(_) => unreachable!("the command has no native form"),
+            Self::Family(_) | Self::List(_) | Self::Flush(_) => {
+                unreachable!("the command has no native form")
+            }
         }
     }
 }

@@ -22,7 +22,7 @@ use super::context::Context;
 use super::op::Op;
 use super::pubsub::{Publication, Topic, TopicKind};
 use super::stateless;
-use super::table::{Command, Kind, Local, unsupported};
+use super::table::{Alone, Command, Kind, Local, unsupported};
 pub use super::view::Supply;
 use super::view::{Effects, Listing, View};
 use crate::limits::{Limits, SCRIPT_STEP_BYTES, SCRIPT_STEP_INPUT_BYTES, SCRIPT_STEP_TIME, SCRIPT_STEPS_MAX};
@@ -163,6 +163,7 @@ pub struct Scope {
     refusal: Option<LimitError>,
     /// The caller's name and key prefixes.
     user: (String, Vec<Bytes>),
+    is_admin: bool,
     may_read: bool,
     pub(crate) may_write: bool,
     /// Whether the script was called, or has declared itself, as read-only.
@@ -282,6 +283,7 @@ impl Scope {
             guesser: Guesser::default(),
             refusal: None,
             user: (user.to_owned(), prefixes.to_vec()),
+            is_admin: rights.admin,
             may_read: rights.read,
             may_write: rights.write,
             is_read_only: false,
@@ -333,13 +335,13 @@ impl Scope {
             None => unsupported(name).unwrap_or(Reply::error("ERR Unknown Redis command called from script")),
         })?;
         let op = match command.kind {
-            Kind::Data(_)
-                if self.is_read_only
-                    && command.flags().iter().any(|flag| matches!(*flag, "write" | "pubsub")) =>
-            {
+            _ if self.is_read_only && command.may_replicate() => {
                 return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
             }
-            Kind::Data(definition) => Op::parse(definition, words, self.context)?,
+            Kind::Data(definition) => {
+                Op::parse(definition, words, Context { may_write: self.writes(), ..self.context })?
+            }
+            Kind::Alone(Alone::Flush) => Op::flush(words, self.context, &self.user.1)?,
             Kind::Alone(alone) if alone.is_listing() => {
                 let (database, prefixes) = (self.context.database, self.user.1.clone());
                 Op::List(Box::new(Listing { words: words.to_vec(), database, prefixes }))
@@ -361,7 +363,10 @@ impl Scope {
         };
         command.check_keys(words, |name| self.check_key(self.context.database, name))?;
         op.channel().map_or(Ok(()), |channel| self.check_channel(channel))?;
-        if op.writes() && !self.may_write || op.reads() && !self.may_read {
+        if op.writes() && !self.may_write
+            || op.reads() && !self.may_read
+            || matches!(op, Op::Flush(_)) && !self.is_admin
+        {
             return Err(Reply::error(format!(
                 "NOPERM this user has no permissions to run the '{}' command",
                 command.name
@@ -429,6 +434,7 @@ mod tests {
             has_collections: true,
             has_large_values: true,
             has_dates: true,
+            may_write: true,
             is_cluster: false,
         };
         let scope = Scope::new(context, "default", &[Bytes::new()], Rights::ALL);

@@ -35,7 +35,7 @@ pub(crate) enum Kind {
     },
     /// Answered by the gateway alone, also within a transaction.
     Local(Local),
-    /// Not allowed within a transaction or a script, unless it [lists keys](Alone::is_listing).
+    /// Not allowed within a transaction or a script, unless it [lists keys](Alone::is_listing) or flushes them.
     Alone(Alone),
     PubSub(PubSub),
     Multi,
@@ -172,7 +172,6 @@ const MODULES: &str = "modules";
 
 /// Features of Redis that are missing, and their commands. A name that ends with a dot is a prefix.
 const UNSUPPORTED: &[(&str, &str)] = &[
-    ("HyperLogLog", "pfadd pfcount pfdebug pfmerge pfselftest"),
     (
         "geospatial indexes",
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
@@ -280,6 +279,14 @@ impl Command {
 
     pub(crate) const fn publishes(&self) -> bool {
         matches!(self.kind, Kind::Data(Definition { form: Form::Publish(_), .. }))
+    }
+
+    /// Whether the command may write or publish, so that Redis refuses it in a read-only script.
+    pub(crate) fn may_replicate(&self) -> bool {
+        match self.kind {
+            Kind::Data(definition) => definition.access != Access::Read || definition.is_caching,
+            kind => kind == Kind::Alone(Alone::Flush),
+        }
     }
 
     /// Whether Redis lets scripts run the command.

@@ -10,11 +10,11 @@ use super::connection::Connection;
 use super::deferred::{self, check_op, deferrable};
 use super::loads::Loads;
 use super::pubsub::sets_event_classes;
-use super::scripts::{self, check_flush_mode};
+use super::scripts;
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
 use crate::commands::blocking::Blocking;
-use crate::commands::context::integer;
+use crate::commands::context::{check_flush_mode, integer};
 use crate::commands::native::{Native, Output};
 use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind, Local};
@@ -178,6 +178,7 @@ impl Connection {
         match command.kind {
             Kind::Alone(Alone::Script) if !scripts::is_flush(&words) => {}
             Kind::Alone(alone) if alone.is_listing() => drop(self.session.listing(command, &words)?),
+            Kind::Alone(Alone::Flush) => self.session.check_flush(command)?,
             Kind::Alone(_) => {
                 return Err(Limit::Unsupported.error("ERR Command not allowed inside a transaction"));
             }
@@ -314,10 +315,12 @@ impl Connection {
                 ))
             }
             Kind::Alone(Alone::Flush) => {
-                user.check_right(user.rights.admin && user.rights.write, command.name)?;
+                self.session.check_flush(command)?;
                 check_flush_mode(&words[1..])?;
                 let databases = if command.name == "flushall" { Keyspace::all } else { Keyspace::selected };
-                Walk::flush(databases(context, &user.prefixes), &shared.backend).map(Box::new).map(Work::Walk)
+                Walk::flush(Goal::Delete, databases(context, &user.prefixes), &shared.backend)
+                    .map(Box::new)
+                    .map(Work::Walk)
             }
             Kind::Alone(listing) => {
                 user.check_right(user.rights.read, command.name)?;
@@ -381,6 +384,7 @@ impl Connection {
                 Kind::Alone(alone) if alone.is_listing() => {
                     self.session.listing(command, words).map(|listing| Step::Op(Op::List(Box::new(listing))))
                 }
+                Kind::Alone(Alone::Flush) => self.session.flush(shared, command, words),
                 Kind::Eval { .. } => self.session.eval(shared, command, words, &mut loads, at),
                 _ => self.session.step(shared, command, words),
             };

@@ -10,6 +10,7 @@ use super::session::Session;
 use super::shared::{Port, Shared};
 use super::users::User;
 use crate::commands::context::Context;
+use crate::commands::op::Op;
 use crate::commands::table::{Alone, Command, Kind};
 use crate::commands::view::Listing;
 use crate::execution::unit::Step;
@@ -26,8 +27,10 @@ fn too_many_words(command: &Command) -> Reply {
 }
 
 impl Session {
-    pub(super) const fn context(&self, shared: &Shared) -> Context {
-        Context { is_cluster: matches!(self.port, Port::Cluster), ..shared.context(self.database) }
+    #[inline]
+    pub(super) fn context(&self, shared: &Shared) -> Context {
+        let may_write = self.user.as_ref().is_some_and(|user| user.rights.write);
+        Context { may_write, is_cluster: matches!(self.port, Port::Cluster), ..shared.context(self.database) }
     }
 
     pub(super) fn user(&self) -> Result<&Arc<User>, Reply> {
@@ -59,6 +62,17 @@ impl Session {
             return self.eval(shared, command, words, &mut Loads::default(), 0);
         };
         deferred::parse(self.user()?, definition, words, self.context(shared))
+    }
+
+    pub(super) fn check_flush(&self, command: &Command) -> Result<(), Reply> {
+        let user = self.user()?;
+        user.check_right(user.rights.admin && user.rights.write, command.name)
+    }
+
+    /// Parses `FLUSHDB` or `FLUSHALL` in a transaction.
+    pub(super) fn flush(&self, shared: &Shared, command: &Command, words: &[Bytes]) -> Result<Step, Reply> {
+        self.check_flush(command)?;
+        Op::flush(words, self.context(shared), &self.user()?.prefixes).map(Step::Op)
     }
 
     pub(super) fn listing(&self, command: &Command, words: &[Bytes]) -> Result<Listing, Reply> {

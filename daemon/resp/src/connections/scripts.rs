@@ -13,7 +13,7 @@ use crate::commands::script::{Call, Hash, Scope};
 use crate::commands::table::{Alone, Command, Kind, split_arguments};
 use crate::execution::unit::Step;
 use crate::protocol::limit::Limit;
-use crate::protocol::reply::{Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::reply::{Reply, echoed, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
 
 /// The script hashes among a command's arguments.
@@ -28,12 +28,6 @@ fn hashes<'a>(command: &Command, words: &'a [Bytes]) -> &'a [Bytes] {
 /// Whether the arguments of `SCRIPT` select `FLUSH`, which takes many requests and so cannot be part of a transaction.
 pub(super) fn is_flush(words: &[Bytes]) -> bool {
     words[1].eq_ignore_ascii_case(b"flush")
-}
-
-/// `ASYNC` and `SYNC` mean the same here.
-pub(super) fn check_flush_mode(options: &[Bytes]) -> Result<(), Reply> {
-    let is_mode = |word: &Bytes| matches!(&*lowercase(word), b"async" | b"sync");
-    if options.len() <= 1 && options.iter().all(is_mode) { Ok(()) } else { Err(SYNTAX) }
 }
 
 impl Session {

@@ -7,7 +7,7 @@ use super::session::Session;
 use super::shared::Shared;
 use crate::commands::context::integer;
 use crate::commands::glob;
-use crate::limits::PATTERN_BYTES_MAX;
+use crate::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, unknown_subcommand, wrong_arity};
 use crate::protocol::words::lowercase;
@@ -69,6 +69,7 @@ impl Session {
             ("appendfsync", if config.is_durable { "always" } else { "no" }.to_owned()),
             ("appendonly", if config.is_durable { "yes" } else { "no" }.to_owned()),
             ("databases", databases.to_string()),
+            ("hll-sparse-max-bytes", SPARSE_COUNTER_BYTES_MAX.to_string()),
             ("latency-monitor-threshold", "0".to_owned()),
             ("latency-tracking", "no".to_owned()),
             ("maxclients", config.connections.to_string()),

@@ -138,6 +138,7 @@ impl Shared {
             has_collections: self.backend.has_collections,
             has_large_values: self.node_level >= LEVEL_LARGE,
             has_dates: self.backend.has_dates,
+            may_write: false,
             is_cluster: false,
         }
     }

@@ -35,6 +35,7 @@ fn walk(Listing { words, database, prefixes }: &Listing, backend: &Backend) -> R
     let (name, arguments) = words.split_first().ok_or(SYNTAX)?;
     match (&*lowercase(name), arguments) {
         (b"dbsize", []) => Walk::new(Goal::Count, keyspace, None),
+        (b"flushdb", []) => Walk::flush(Goal::List, keyspace, backend),
         (b"keys", [pattern]) => Walk::new(Goal::List, keyspace, Some(pattern.clone())),
         (b"scan", [_, ..]) => {
             Ok(Walk::scan(words, keyspace, &backend.cursors.read())?.with_count_min(PAGE_KEYS_MIN))

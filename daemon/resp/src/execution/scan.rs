@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
 use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::Slot;
+use haystack_wire::internal::claimed_queue;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Action, Listed, Op, Query, Response, Transaction, TypedEntry};
 use haystack_wire::message::directory::{Partition, PartitionMap};
@@ -130,9 +131,9 @@ impl Walk {
         Self { bytes_max, ..self }
     }
 
-    /// A walk that deletes these keys, and the claims on them.
-    pub(crate) fn flush(keyspace: Keyspace, backend: &Backend) -> Result<Self, Reply> {
-        let mut walk = Self::new(Goal::Delete, keyspace, None)?;
+    /// A walk that deletes these keys and the claims on them, or lists the keys and the queues of those claims.
+    pub(crate) fn flush(goal: Goal, keyspace: Keyspace, backend: &Backend) -> Result<Self, Reply> {
+        let mut walk = Self::new(goal, keyspace, None)?;
         if backend.may_have_claims() {
             walk.keyspace.add_claims();
         }
@@ -410,7 +411,8 @@ impl Walk {
                 Goal::Scan(count) => *count -= 1,
                 Goal::List | Goal::Count | Goal::Delete | Goal::Random { .. } => {}
             }
-            let name = key.get(name_start..).unwrap_or_default();
+            let queue = self.keyspace.ranges[self.range].is_of_claims.then(|| claimed_queue(&key)).flatten();
+            let name = queue.unwrap_or(&key).get(name_start..).unwrap_or_default();
             let matches = self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, name))
                 && (!self.keyspace.ranges[self.range].is_of_claims || self.keyspace.covers_claims(&key));
             if counts_whole {

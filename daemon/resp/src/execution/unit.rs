@@ -190,7 +190,7 @@ impl Step {
 
     /// Whether the step can need data that its job has not read. A job may commit the steps before it without it.
     pub(crate) const fn may_miss(&self) -> bool {
-        matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_)))
+        matches!(self, Self::Script(_) | Self::Op(Op::Family(_) | Op::List(_) | Op::Flush(_)))
     }
 
     /// The step as a read of a single key.

@@ -100,6 +100,10 @@ impl Cells {
         })
     }
 
+    pub(super) const fn len(&self) -> usize {
+        self.cells.len()
+    }
+
     /// The cells in the order of their keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = (&Bytes, &Cell)> {
         self.merged(0, self.positions.iter())

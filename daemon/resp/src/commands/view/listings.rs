@@ -1,4 +1,4 @@
-//! `KEYS`, `SCAN` and `DBSIZE` in scripts and transactions (docs/internals/scripts.md#listings).
+//! `KEYS`, `SCAN`, `DBSIZE` and the flushes in scripts and transactions (docs/internals/scripts.md#listings).
 //!
 //! A listing is missed and read like a key. The view then corrects it for its own writes.
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Cell, View};
 use crate::commands::glob;
 use crate::protocol::limit::LimitError;
-use crate::protocol::reply::Reply;
+use crate::protocol::reply::{OK, Reply};
 use crate::protocol::words::{lowercase, size_of_words};
 
 /// Visiting a key costs as much as comparing this many bytes.
@@ -114,6 +114,32 @@ impl View {
                 Ok(Reply::Array(vec![Reply::Bulk(cursor.clone()), self.corrected(listing, names, created)?]))
             }
         }
+    }
+
+    /// Deletes the listed keys, and all others in their scope that the view has. The commands that follow thus find none
+    /// of their keys, even if another client has created one since the listing.
+    pub(crate) fn flush(&mut self, listings: &[Listing]) -> Result<Reply, Reply> {
+        let mut keys = BTreeSet::new();
+        for listing @ Listing { database, .. } in listings {
+            match self.listings.results.get(listing).map(|listed| &**listed) {
+                Some(Listed::Names(names)) => keys.extend(names.iter().map(|name| database.key(name))),
+                _ => self.misses.list(listing.clone()),
+            }
+            let prefix = database.key(&Bytes::new());
+            let present = self.cells.with_prefix(&prefix).filter(|(_, cell)| cell.entry.is_some());
+            keys.extend(
+                present.map(|(key, _)| key).filter(|key| listing.covers(&key[prefix.len()..])).cloned(),
+            );
+        }
+        self.spend((keys.len() + self.cells.len()) as u64, 0)?;
+        if !self.misses.listings.is_empty() {
+            return Err(self.interrupt());
+        }
+        for key in &keys {
+            self.require(key, false)?;
+            self.delete(key);
+        }
+        Ok(OK)
     }
 
     /// The names that the view's writes add to a listing, and the number of its keys that they delete.

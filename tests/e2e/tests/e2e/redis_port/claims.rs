@@ -78,6 +78,8 @@ fn the_jobs_of_a_removed_queue_do_not_return() {
         "SORT nothing STORE q",
         "FLUSHDB",
         "FLUSHALL",
+        "MULTI;FLUSHDB;INCR n;EXEC",
+        "EVAL \"redis.call('flushall')\" 0",
     ];
     let if_present = ["RENAME q other", "RENAME q {q}2", "MOVE q 5", "PEXPIRE q 1", "EXPIRE q 0"];
     let cases =

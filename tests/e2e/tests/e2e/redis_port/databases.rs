@@ -77,6 +77,11 @@ fn prefixes_of_a_user_apply_in_every_database() {
     }
     assert_eq!(web.pipeline("COPY web/c web/c DB 9; FLUSHALL"), ":1; +OK");
     assert_eq!(root.pipeline("KEYS *; SELECT 9; DBSIZE; SELECT 0; KEYS *"), "*1 $1 d; +OK; :0; +OK; *1 $1 b");
+    assert_eq!(
+        web.pipeline("SET web/e 1; MULTI; FLUSHALL; DBSIZE; EXEC"),
+        "+OK; +OK; +QUEUED; +QUEUED; *2 +OK :0"
+    );
+    assert_eq!(root.pipeline("KEYS *; SELECT 1; KEYS *; SELECT 0"), "*1 $1 b; +OK; *1 $1 d; +OK");
     assert!(root.pipeline("GET {haystack.db01.fa}d").contains("reserved"));
     assert_eq!(root.pipeline("KEYS {haystack.db01.fa}*"), "*0");
     assert!(root.pipeline("SWAPDB 0 1").contains("use MOVE"));
@@ -94,6 +99,7 @@ fn cluster_port_has_only_database_0() {
         assert!(cluster.pipeline(command).contains("only database 0"), "{command}");
     }
     assert!(!cluster.pipeline("INFO keyspace").contains("db1"));
+    assert!(cluster.pipeline("MULTI; FLUSHDB; EXEC").contains("send it by itself"));
     assert_eq!(cluster.pipeline("SELECT 0; DBSIZE; FLUSHALL; DBSIZE"), "+OK; :1; +OK; :0");
     assert_eq!(standalone.pipeline("GET a"), "$1 1");
 }

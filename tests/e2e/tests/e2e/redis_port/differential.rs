@@ -4,6 +4,7 @@
 //! number of random seeds.
 
 mod collections;
+mod counters;
 mod pubsub;
 mod watches;
 

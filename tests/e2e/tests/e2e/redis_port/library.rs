@@ -30,8 +30,9 @@ fn redis_rs_works_over_resp2_and_resp3() {
         let mut keys: Vec<String> = redis.scan().unwrap().map(Result::unwrap).collect();
         keys.sort();
         assert_eq!(keys, ["a", "b", "c"]);
-        let refusal = redis.pfadd::<_, _, ()>("h", 1).unwrap_err().to_string();
-        assert!(refusal.contains("does not support HyperLogLog"), "{refusal}");
+        assert_eq!((redis.pfadd("h", &[1, 2, 1]), redis.pfcount("h")), (Ok(true), Ok(2)));
+        let refusal = redis::cmd("LCS").arg(&["a", "b"]).exec(&mut redis).unwrap_err().to_string();
+        assert!(refusal.contains("does not support LCS"), "{refusal}");
     }
 }
 

@@ -66,6 +66,7 @@ fn a_full_store_lets_clients_free_release_and_renew() {
         let (redis, large) = (&mut connect(), "x".repeat(300_000));
         let small = each(100, "a# value b# value lock# owner n# 0");
         check(redis, &format!("MSET {small} {}", each(4, &format!("large# {large}"))), "+OK");
+        check(redis, &format!("PFADD seen {}", each(2000, "#")), ":1");
         fill(redis, 0);
         let unlock = redis.call(&["SCRIPT", "LOAD", UNLOCK]).body;
         let whole = format!("$300000 {large}");
@@ -80,6 +81,8 @@ fn a_full_store_lets_clients_free_release_and_renew() {
                 "MULTI; SCRIPT LOAD return; DECR n1; EXEC".into(),
                 "*2 $40 63143b6f8007b98c53ca2149822777b3566f9241 :-2".into(),
             ),
+            ("PFCOUNT seen; GETRANGE seen 15 15".into(), "$1 \\x00".into()),
+            ("PFADD seen new".into(), ":1".into()),
             (format!("DEL {}", each(100, "a#")), ":100".into()),
             (format!("WATCH n0; MULTI; UNLINK {}; DECR n0; EXEC", each(100, "b#")), "*2 :100 :-2".into()),
             ("GETEX large0 EX 900".into(), whole.clone()),
@@ -98,7 +101,7 @@ fn a_full_store_lets_clients_free_release_and_renew() {
         fill(redis, 99);
         let growing = run(redis, &format!("MSET {}", each(100, &format!("n# {large:.10000}"))));
         assert!(growing.line.starts_with("-OOM"), "{growing}");
-        check(redis, "FLUSHDB; DBSIZE", ":0");
+        check(redis, if partitions == 1 { "FLUSHDB; DBSIZE" } else { "MULTI; FLUSHDB; EXEC; DBSIZE" }, ":0");
     }
 }
 

@@ -110,6 +110,7 @@ fn parse(command: &str) -> Result<Op, Reply> {
         has_collections: true,
         has_large_values: true,
         has_dates: true,
+        may_write: true,
         is_cluster: false,
     };
     Op::parse(definition, &words, context)
