@@ -23,7 +23,7 @@ use haystack_elements::{BASE64, Typed};
 use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use haystack_wire::message::client::KEY_LIMIT;
-use haystack_wire::message::data::{Listed, TTL_MAX_MS};
+use haystack_wire::message::data::{Date, Listed, TTL_MAX_MS};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -46,19 +46,21 @@ pub(crate) struct Record {
     pub(crate) value: Bytes,
     /// The remaining time to live, if the key expires.
     pub(crate) ttl_ms: Option<u64>,
+    /// The Unix time at which Redis clients expect that to end, if they were told one. Files do not hold it.
+    pub(crate) date: Option<Date>,
     pub(crate) part: Option<Box<Part>>,
 }
 
 impl Record {
     /// A string without a time to live.
     pub(crate) const fn string(key: Bytes, value: Bytes) -> Self {
-        Self { key, value, ttl_ms: None, part: None }
+        Self { key, value, ttl_ms: None, date: None, part: None }
     }
 
     /// Builds a record from a stored key, clamping its time to live to the range that `load` accepts.
     pub(crate) fn stored(Listed { key, item }: Listed, part: Option<Part>) -> Self {
         let ttl_ms = item.ttl_ms.map(|ms| ms.clamp(1, TTL_MAX_MS));
-        Self { key, value: item.value, ttl_ms, part: part.map(Box::new) }
+        Self { key, value: item.value, ttl_ms, date: item.date, part: part.map(Box::new) }
     }
 
     /// Builds a record from the fields of a JSON object. `value` is `None` if the object has no such field.
@@ -343,7 +345,7 @@ pub(crate) fn write_json(record: &Record, version: Version, out: &mut Vec<u8>) {
 }
 
 fn write_fields(
-    Record { key, value, ttl_ms, part }: &Record,
+    Record { key, value, ttl_ms, part, .. }: &Record,
     plain_key: Option<&[u8]>,
     plain_value: Option<&[u8]>,
     version: Option<Version>,

@@ -18,7 +18,7 @@ const TYPES: [(u8, Type); 5] =
     [(1, Type::Hash), (2, Type::List), (3, Type::Set), (4, Type::SortedSet), (5, Type::Stream)];
 
 /// Appends a record.
-pub(crate) fn encode(Record { key, value, ttl_ms, part }: &Record, out: &mut Vec<u8>) {
+pub(crate) fn encode(Record { key, value, ttl_ms, part, .. }: &Record, out: &mut Vec<u8>) {
     let part = part.as_deref().map(encode_part);
     let value = part.as_deref().unwrap_or(value);
     out.put_u8(ttl_ms.map_or(0, |_| EXPIRES) | part.as_ref().map_or(0, |_| COLLECTION));
@@ -78,7 +78,7 @@ fn decode_record(flags: u8, payload: &mut Bytes) -> Option<Record> {
         0 => None,
         _ => Some(payload.try_get_u64_le().ok().filter(|ms| (1..=TTL_MAX_MS).contains(ms))?),
     };
-    Some(Record { key: key?, value: value?, ttl_ms, part: None })
+    Some(Record { ttl_ms, ..Record::string(key?, value?) })
 }
 
 fn decode_part(kind: Type, mut bytes: Bytes) -> Option<Part> {

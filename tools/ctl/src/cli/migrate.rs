@@ -10,9 +10,9 @@ use super::Options;
 use super::data::database;
 
 pub(super) const HELP: &str = "REDIS:
-    Redis or Valkey, also as a cluster, named by a URL of redis-py or by the flags of valkey-cli. The password comes from
-    --askpass, --password-file, --pass, the URL, $VALKEYCLI_AUTH or $REDISCLI_AUTH, in that order. Other users of this
-    host can see --pass and the URL. A lost connection is retried for 1min, or for --timeout
+    Redis or Valkey, also as a cluster, named by a URL of redis-py or by the flags of valkey-cli. The password
+    comes from --askpass, --password-file, --pass, the URL, $VALKEYCLI_AUTH or $REDISCLI_AUTH, in that order. Other
+    users of this host can see --pass and the URL. A lost connection is retried for 1min, or for --timeout
 
     The source is only read. Stop its writers first: later changes are reported, not copied
 

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use haystack_client::core::data::{Answer, BackupError, BackupOutput, Request};
 use haystack_client::{Connection, Error, Refusal, Usage, Version};
 use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part, copied_indexes, copied_subkey};
-use haystack_wire::message::data::{Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
+use haystack_wire::message::data::{Date, Item, Listed, Observed, Response, UNCOMMITTED, Wanted};
 use haystack_wire::message::rows::{End, Excerpt, Found, Head, Row, Select, Selection, Type};
 use haystack_wire::message::turn::TurnRequest;
 use haystack_wire::slot::slot_of;
@@ -110,6 +110,24 @@ pub(crate) fn absent(connection: &mut Connection, keys: &[Bytes]) -> Result<Vec<
     Ok(absent)
 }
 
+/// The dates of those keys whose expiry was set as one. This needs feature level 5.
+pub(crate) fn dates(connection: &mut Connection, keys: &[Bytes]) -> Result<HashMap<Bytes, Date>, Error> {
+    let mut dates = HashMap::new();
+    for keys in batches(keys, Bytes::len) {
+        let states = fetch_with(connection, keys.iter(), |positions| {
+            let keys =
+                positions.iter().map(|at| Wanted { key: keys[*at].clone(), needs_value: false }).collect();
+            Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: vec![Selection::DATES] })
+        })?;
+        for (key, state) in keys.iter().zip(states) {
+            if let State::String(item) | State::Collection(item, _) = state {
+                dates.extend(item.date.map(|date| (key.clone(), date)));
+            }
+        }
+    }
+    Ok(dates)
+}
+
 /// The type of the collection that a key holds now, or `None` if it holds none.
 pub(crate) fn type_of(connection: &mut Connection, key: &Bytes) -> Result<Option<Type>, Error> {
     match inspect(connection, key) {
@@ -188,15 +206,26 @@ fn whole(Excerpt { head, found, .. }: Excerpt) -> Option<Part> {
 
 /// Fetches keys from all their partitions in parallel, with the rows of those keys whose head is given.
 fn fetch(connection: &mut Connection, keys: &[(&Bytes, Option<&Head>)]) -> Result<Vec<State>, Error> {
+    fetch_with(connection, keys.iter().map(|(key, _)| *key), |positions| {
+        request(positions.iter().map(|at| keys[*at]))
+    })
+}
+
+/// Like [`fetch`], with the request that `request` makes for the positions of one partition's keys.
+fn fetch_with<'a>(
+    connection: &mut Connection,
+    keys: impl ExactSizeIterator<Item = &'a Bytes>,
+    request: impl Fn(&[usize]) -> Request,
+) -> Result<Vec<State>, Error> {
     let (map, mut partitions) = (connection.map()?, BTreeMap::<_, Vec<usize>>::new());
-    for (position, (key, _)) in keys.iter().enumerate() {
+    let mut all = vec![State::Unread; keys.len()];
+    for (position, key) in keys.enumerate() {
         partitions.entry(map.group_of(slot_of(key))).or_default().push(position);
     }
     let mut pending = HashMap::new();
     for positions in partitions.into_values() {
-        pending.insert(connection.submit_data(request(positions.iter().map(|at| keys[*at])))?, positions);
+        pending.insert(connection.submit_data(request(&positions))?, positions);
     }
-    let mut all = vec![State::Unread; keys.len()];
     while !pending.is_empty() {
         if let Some(done) = connection.data_completion(connection.timeout())?
             && let Some(positions) = pending.remove(&done.op)

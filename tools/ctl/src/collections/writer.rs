@@ -249,7 +249,7 @@ impl Batch<'_> {
             return Request::Turn(TurnRequest::Fetch { is_peek: false, keys, selections: Vec::new() });
         }
         let record @ Record { key, value, .. } = &self.records[flight.position];
-        let expiry = (self.ttl_ms)(record).map_or(Expiry::Never, Expiry::After);
+        let expiry = Expiry::of((self.ttl_ms)(record), record.date);
         let mut transaction = match (flight.parts.front(), &flight.draft) {
             (None, _) => Transaction::single(key.clone(), Action::Put { value: value.clone(), expiry }),
             (Some(part), None) => Transaction::single(key.clone(), draft::edit(part, Base::Empty, expiry)),

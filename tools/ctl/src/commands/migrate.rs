@@ -21,6 +21,7 @@ use haystack_client::AdminTarget;
 use haystack_wire::database::Database;
 use haystack_wire::layout::stream::groups::LEVEL_GROUPS;
 use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::LEVEL_DATES;
 use haystack_wire::message::rows::LEVEL_COLLECTIONS;
 
 use super::status::{Levels, counter};
@@ -67,6 +68,9 @@ pub(crate) fn migrate(direction: Direction, asked: &Migration, context: &Context
     };
     let report = transfer.finish(stop);
     say(&report.text(&remote.name));
+    if let Some(prefix) = asked.prefix.as_ref().filter(|_| report.copied + report.kept == 0) {
+        super::prefix::warn_of_glob(prefix.as_encoded_bytes());
+    }
     if context.json {
         output::json(&report.to_json(&remote.name))?;
     }
@@ -110,6 +114,7 @@ fn check_cluster(direction: Direction, remote: &Remote, context: &Context) -> Re
     }
     Ok(Limits {
         value_bytes: counter(&status, "limits.value_bytes").map_or(VALUE_LIMIT, |limit| limit as usize),
+        allows_dates: Levels::current(&status) >= Some(LEVEL_DATES),
         allows_groups: Levels::current(&status) >= Some(LEVEL_GROUPS),
     })
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use haystack_elements::{elements_of, groups_of};
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::layout::stream::groups::{self, Consumer, Group, Pending};
+use haystack_wire::message::data::Date;
 use haystack_wire::message::rows::Type;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -25,12 +26,13 @@ pub(super) struct Digest {
     counters: u64,
     /// When the key expires, in milliseconds since the start of the transfer.
     deadline_ms: Option<u64>,
+    date: Option<Date>,
 }
 
 impl Digest {
     /// Adds a record whose time to live counts from the start of the transfer.
     pub(super) fn add(&mut self, record: &Record) {
-        self.deadline_ms = record.ttl_ms;
+        (self.deadline_ms, self.date) = (record.ttl_ms, record.date);
         let Some(part) = &record.part else { return self.sum = xxh3_64(&record.value) };
         let elements = elements_of(part);
         (self.kind, self.length) = (Some(part.kind), self.length + elements.len() as u64);
@@ -91,6 +93,8 @@ pub(super) fn difference(
         (Some(a), Some(b)) if features.has_stream_counters && a.counters != b.counters => {
             Some("other stream counters")
         }
+        // Clocks that disagree give one date two times to live.
+        (Some(a), Some(b)) if a.date.is_some() && a.date == b.date => None,
         (Some(a), Some(b)) => (deadline(a).abs_diff(deadline(b)) > tolerance_ms).then_some("another expiry"),
     }
 }

@@ -12,7 +12,7 @@ use haystack_wire::layout::part::{PART_BYTES_MAX, PART_ROWS_MAX, Part};
 use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::layout::stream::Metadata;
 use haystack_wire::message::client::KEY_LIMIT;
-use haystack_wire::message::data::TTL_MAX_MS;
+use haystack_wire::message::data::{Date, TTL_MAX_MS};
 use haystack_wire::message::rows::Type;
 use redis::{Cmd, FromRedisValue as _, Value};
 
@@ -43,6 +43,7 @@ pub(super) struct Batch {
 pub(super) struct Limits {
     pub(super) value_bytes: usize,
     pub(super) allows_groups: bool,
+    pub(super) allows_dates: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -99,6 +100,9 @@ impl Reader {
             pending.extend(self.read_pages(server, keys, &mut batch)?);
             if has_field_expiry {
                 find_field_expiry(server, &mut batch)?;
+            }
+            if self.limits.allows_dates {
+                find_dates(server, &mut batch.records)?;
             }
             visit(std::mem::take(&mut batch))?;
             if pending.is_empty() {
@@ -243,7 +247,7 @@ impl Reader {
         let part = part_of(kind, reading.offset, &groups, elements, reading.stream, is_last)
             .map_err(|why| Cause::TooLarge.with(why))?;
         reading.offset = part.end();
-        batch.records.push(Record { key, value: Bytes::new(), ttl_ms, part: Some(part.into()) });
+        batch.records.push(Record { ttl_ms, part: Some(part.into()), ..Record::string(key, Bytes::new()) });
         Ok(!is_last)
     }
 }
@@ -371,6 +375,17 @@ fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
     Some(elements)
 }
 
+/// Gives the keys that expire their exact dates. Servers before Redis 7 do not tell them.
+fn find_dates(server: &mut Server, records: &mut [Record]) -> Result<(), Failure> {
+    let expiring = Vec::from_iter(records.iter_mut().filter(|it| it.ttl_ms.is_some() && it.is_last()));
+    let replies =
+        server.run(expiring.iter().map(|it| command("PEXPIRETIME", Database::split(&it.key).1, &[])))?;
+    for (record, reply) in expiring.into_iter().zip(replies) {
+        record.date = decode::<i64>(reply).ok().and_then(|ms| Date::new(ms.try_into().ok()?));
+    }
+    Ok(())
+}
+
 /// Reports the hashes of a batch that have fields with a time to live.
 fn find_field_expiry(server: &mut Server, Batch { records, problems }: &mut Batch) -> Result<(), Failure> {
     let parts = records.iter().filter_map(|record| Some((&record.key, record.part.as_deref()?)));
@@ -397,7 +412,7 @@ mod tests {
 
     #[test]
     fn a_module_type_is_reported_by_its_name() {
-        let limits = Limits { value_bytes: 1, allows_groups: true };
+        let limits = Limits { value_bytes: 1, allows_groups: true, allows_dates: true };
         let reader = Reader { database: Database::default(), limits, origin: now() };
         let problem = reader.classify(&"key".into(), Value::SimpleString("ReJSON-RL".into())).err();
         assert_eq!(problem, Some(Cause::Module.with("ReJSON-RL")));

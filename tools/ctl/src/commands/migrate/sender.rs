@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
+use haystack_wire::message::data::Date;
 use redis::{Cmd, InfoDict, ServerError, Value, cmd};
 
 use super::encode::{Draft, is_repetition};
@@ -35,7 +36,7 @@ pub(super) enum Sent {
 /// A key that is being written.
 struct Key {
     name: Bytes,
-    /// Since the origin.
+    /// In Unix time.
     deadline_ms: Option<u64>,
     /// `None` for a string.
     draft: Option<Draft>,
@@ -92,7 +93,7 @@ impl Sender {
         };
         self.check_room(record.memory())?;
         let mut key = self.open.take().unwrap_or_else(|| self.key(&record));
-        key.deadline_ms = record.ttl_ms;
+        key.deadline_ms = self.deadline_ms(&record);
         let transactions = key.draft.as_mut().map(|draft| draft.add(part)).unwrap_or_default();
         // Each transaction has its own pipeline, so that only the latest one can be repeated.
         let result = transactions.into_iter().try_for_each(|transaction| {
@@ -147,16 +148,23 @@ impl Sender {
         self.next_id = self.next_id.wrapping_add(1);
         let draft =
             record.part.as_ref().map(|part| Draft::new(&name, self.next_id, part.kind, self.features));
-        Key { name, deadline_ms: record.ttl_ms, draft, failure: None }
+        Key { name, deadline_ms: self.deadline_ms(record), draft, failure: None }
+    }
+
+    fn deadline_ms(&self, record: &Record) -> Option<u64> {
+        record.ttl_ms.map(|ms| record.date.map_or(self.origin_unix_ms + ms, Date::get))
     }
 
     fn set(&self, key: &Key, value: &[u8]) -> Cmd {
         let mut set = command("SET", &key.name, &[]);
         set.arg(value).arg((self.mode == Mode::Keep).then_some("NX")).arg(key.deadline_ms.map(|ms| {
             if self.features.has_absolute_expiry {
-                ("PXAT", self.origin_unix_ms + ms)
+                ("PXAT", ms)
             } else {
-                ("PX", ms.saturating_sub((now() - self.origin).as_millis() as u64).max(1))
+                (
+                    "PX",
+                    ms.saturating_sub(self.origin_unix_ms + (now() - self.origin).as_millis() as u64).max(1),
+                )
             }
         }));
         set
@@ -176,7 +184,7 @@ impl Sender {
                 command(if self.mode == Mode::Keep { "RENAMENX" } else { "RENAME" }, &draft, &[]);
             rename.arg(&name[..]);
             let expire = match deadline_ms {
-                Some(ms) => command("PEXPIREAT", &draft, &[&(self.origin_unix_ms + ms).to_string()]),
+                Some(ms) => command("PEXPIREAT", &draft, &[&ms.to_string()]),
                 None => command("PERSIST", &draft, &[]),
             };
             transactions.push(vec![expire, rename, command("UNLINK", &draft, &[])]);

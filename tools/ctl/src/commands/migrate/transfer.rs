@@ -20,8 +20,8 @@ use super::remote::Shard;
 use super::report::{Cause, Report};
 use super::server::{Presence, Server};
 use crate::cli::Migration;
-use crate::clock::now;
-use crate::collections::reader;
+use crate::clock::{now, unix_ms};
+use crate::collections::reader::{self, ReadError, Visit};
 use crate::collections::spool::Spool;
 use crate::collections::writer::{Mode, Writer};
 use crate::context::Context;
@@ -197,8 +197,7 @@ impl<'a> Transfer<'a> {
         })?;
         names.retain(|name| !self.report.has_failed(database, name));
         let keys: Vec<Bytes> = names.iter().map(|name| database.key(name)).collect();
-        let read = reader::read(&mut self.connection, &keys, &mut |mut record, _| {
-            record.ttl_ms = record.ttl_ms.map(|ms| ms + redis.elapsed_ms());
+        let read = read_timed(&redis, &mut self.connection, &keys, &mut |record, _| {
             ours.entry(record.key.to_vec().into()).or_default().add(&record);
             Ok(())
         });
@@ -232,6 +231,23 @@ impl<'a> Transfer<'a> {
         });
         if has_stop_signal() { Err(Failure::new(Exit::No, "interrupted")) } else { Ok(()) }
     }
+}
+
+/// Reads keys of the cluster with their dates, and with times to live that count from the same origin as `redis`'s.
+fn read_timed(
+    redis: &Reader,
+    connection: &mut Connection,
+    keys: &[Bytes],
+    visit: Visit<'_>,
+) -> Result<(), ReadError> {
+    let dates = reader::dates(connection, if redis.limits.allows_dates { keys } else { &[] })?;
+    reader::read(connection, keys, &mut |record, version| {
+        let date = record.ttl_ms.and_then(|_| dates.get(&record.key).copied());
+        // The cluster may keep a key beyond its date, but Redis will not.
+        let left_ms = date.map_or(u64::MAX, |date| date.get().saturating_sub(unix_ms()));
+        let ttl_ms = record.ttl_ms.map(|ms| ms.min(left_ms) + redis.elapsed_ms());
+        visit(Record { ttl_ms, date, ..record }, version)
+    })
 }
 
 /// A stored key without its database's prefix.

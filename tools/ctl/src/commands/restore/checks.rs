@@ -53,7 +53,7 @@ impl Sizes {
         }
     }
 
-    pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part }: &Record) {
+    pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part, .. }: &Record) {
         let slot = &mut self.slots[usize::from(slot_of(key).0)];
         let mut store = |bytes: usize| {
             slot.records += 1;

@@ -14,10 +14,12 @@ fn every_type_returns_to_redis_unchanged() {
     import(&cluster, &from.address, 0);
     assert_eq!(counts(&export(&cluster, &format!("writer:secret@{}", to.address), 0)), [13, 0, 13]);
     assert_eq!(to.digest(), from.digest());
-    to.run("SELECT 3");
-    for line in ["PEXPIRETIME list4096", "PEXPIRETIME set3"] {
-        let [before, after] = [&mut from, &mut to].map(|redis| call::<u64>(&mut redis.connection, line));
-        assert!(before.abs_diff(after) < 10_000, "{line}: {before}, {after}");
+    for (database, key) in [(0, "text"), (3, "list4096"), (3, "set3")] {
+        let [before, after] = [&mut from, &mut to].map(|redis| {
+            redis.run(&format!("SELECT {database}"));
+            call::<u64>(&mut redis.connection, &format!("PEXPIRETIME {key}"))
+        });
+        assert_eq!(before, after, "{key}");
     }
     assert_eq!(call::<String>(&mut to.connection, "XADD drained 7-* f v"), "7-8");
 }
@@ -25,7 +27,7 @@ fn every_type_returns_to_redis_unchanged() {
 #[test]
 fn existing_keys_are_replaced_or_deleted_only_on_request() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
-    for line in ["RPUSH app:list a", "MSET app:same v other v"] {
+    for line in ["RPUSH app:list a", "MSET app:same v other v", "EXPIRE other 900"] {
         call::<()>(&mut ours, line);
     }
     redis.run("MSET app:list mine app:same v app:extra v keep v; SELECT 4; SET foreign v; SELECT 0");
@@ -45,6 +47,8 @@ fn existing_keys_are_replaced_or_deleted_only_on_request() {
     assert_eq!(keys("*"), ("app:list app:same keep".into(), "list".into()));
 
     assert_eq!(counts(&export(&cluster, &format!("{address}/7 --db 0"), 0)), [3, 0, 3]);
+    redis.run("SELECT 7");
+    assert!((700..=905).contains(&call::<u64>(&mut redis.connection, "TTL other")));
     let report = import(&cluster, &format!("{address}/0 --db 2 --prefix app:s --mirror"), 0);
     assert_eq!((counts(&report), &*ok(&cluster, "list --db 2")), ([1, 0, 1], "app:same\n"));
 }

@@ -76,6 +76,34 @@ fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
 }
 
 #[test]
+fn groups_move_with_the_commands_of_redis_5() {
+    let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
+    redis::cmd("EVAL").arg((FILL_GROUPS, 1, "few", 5)).exec(&mut from.connection).unwrap();
+    let old = |redis: &Redis| {
+        let address = proxy(&redis.address, |words| match &*words[0] {
+            "INFO" => Some("$20\r\nredis_version:5.0.14\r\n"),
+            _ if ["FULL", "CREATECONSUMER", "ENTRIESADDED", "ENTRIESREAD"]
+                .iter()
+                .any(|it| words.contains(&(*it).into())) =>
+            {
+                Some("-ERR syntax error\r\n")
+            }
+            _ => None,
+        });
+        format!("{address}/0")
+    };
+    import(&cluster, &old(&from), 0);
+    export(&cluster, &old(&to), 0);
+    for line in ["XPENDING few z", "XPENDING few aa", "XGROUP CREATECONSUMER few unknown idle"] {
+        assert_eq!(
+            call::<redis::Value>(&mut to.connection, line),
+            call(&mut from.connection, line),
+            "{line}"
+        );
+    }
+}
+
+#[test]
 fn load_refuses_a_pending_entry_without_its_consumer() {
     let cluster = cluster();
     let pending = json!([{ "group": "g", "id": "1-1", "consumer": "c", "delivered_ms": 1, "deliveries": 1 }]);

@@ -11,8 +11,7 @@ use super::super::remote::{Remote, Shard};
 use super::super::report::Cause;
 use super::super::sender::{Sender, Sent};
 use super::super::server::Presence;
-use super::{Transfer, name_of};
-use crate::collections::reader;
+use super::{Transfer, name_of, read_timed};
 use crate::collections::spool::Spool;
 use crate::collections::writer::Mode;
 use crate::context::say;
@@ -99,8 +98,7 @@ impl Transfer<'_> {
         let existing = HashSet::from_iter(found.iter().filter(|it| exists(it)).map(|(name, _)| name));
         let keys = Vec::from_iter(found.iter().map(|(name, _)| database.key(name)));
         let mut stop = Ok(());
-        let read = reader::read(connection, &keys, &mut |mut record, _| {
-            record.ttl_ms = record.ttl_ms.map(|ms| ms + self.elapsed().as_millis() as u64);
+        let read = read_timed(&self.reader(database), connection, &keys, &mut |record, _| {
             let pushed = self.progress(std::slice::from_ref(&record)).and_then(|()| sender.push(record));
             stop = self.tally(sender, database, &existing, &mut kept).and(pushed);
             if stop.is_ok() { Ok(()) } else { Err(io::ErrorKind::Interrupted.into()) }
