@@ -317,7 +317,7 @@ impl Report {
         }
     }
 
-    /// The report as JSON (docs/reference/json.md#import).
+    /// The report as JSON (docs/reference/json.md#import-and-export).
     pub(super) fn to_json(&self, redis: &str) -> Value {
         let problem = |(cause, affected): (&Cause, &Affected)| {
             let (mut object, (kind, message)) = (affected.to_json(), cause.describe(self.direction));
