@@ -68,6 +68,13 @@ pub const BULK_ITEMS_MAX: usize = 1_000_000;
 pub const BULK_READ_ROWS_MAX: u64 = 2_000_000;
 /// The most bytes that such a unit sends or writes: 128 MiB of values, and room for names.
 pub const BULK_BYTES_MAX: usize = 136 << 20;
+/// The most entries that one command delivers to a consumer. It leaves the rest for the next call, since a refusal would
+/// stop the consumers of a backlog for good.
+pub const DELIVERED_ENTRIES_MAX: u64 = 100_000;
+/// The same on a full store, whose overdraft must hold their pending entries.
+pub const DELIVERED_ENTRIES_WHEN_FULL: u64 = 500;
+/// Such a command also stops once its reply has this many bytes.
+pub const DELIVERED_BYTES_MAX: u64 = 32 << 20;
 /// A reply or message of this size is not copied for each connection.
 pub const SHARED_BYTES_MIN: usize = 2 << 20;
 /// The most scripts that the bulk lane runs at once.
@@ -88,6 +95,8 @@ pub struct Limits {
     pub searched_rows: u64,
     /// The most rows that a unit changes. In the bulk lane, the two rows of a sorted set's member count as one.
     pub edited_rows: u64,
+    /// The most entries that one command delivers to a consumer.
+    pub delivered_entries: u64,
     /// The most bytes that a unit reads, and in its reply.
     pub result_bytes: usize,
     /// The most bytes that a unit writes.
@@ -118,6 +127,7 @@ impl Limits {
         read_rows: 200_000,
         searched_rows: 2_000_000,
         edited_rows: EDITED_ROWS_MAX as u64,
+        delivered_entries: DELIVERED_ENTRIES_MAX,
         result_bytes: RESULT_BYTES_MAX,
         commit_bytes: TRANSACTION_BYTES_MAX,
         message_bytes: VALUE_LIMIT,
@@ -150,6 +160,7 @@ impl Limits {
             read_rows: BULK_READ_ROWS_MAX,
             searched_rows: 20_000_000,
             edited_rows: BULK_ITEMS_MAX as u64,
+            delivered_entries: DELIVERED_ENTRIES_MAX,
             // 256 MiB of elements, and up to 64 bytes for the subkey and the framing of each.
             result_bytes: (256 + 128) << 20,
             commit_bytes: BULK_BYTES_MAX,

@@ -12,8 +12,9 @@ use super::admin::SlotRange;
 use super::client::KEY_LIMIT;
 use super::data::{Item, Listed, TransactionId, Update};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
-use super::rows::{METADATA_BYTES_MAX, Row, SUBKEY_BYTES_MAX, Type};
+use super::rows::{METADATA_BYTES_MAX, MarksGroups, Row, SUBKEY_BYTES_MAX, Type};
 use crate::ids::{LogIndex, NodeId, Version};
+use crate::layout::part::group_record;
 
 /// How long a leader may delay deciding log entries after a [`Step::Hold`].
 pub const HOLD_MAX: Duration = Duration::from_millis(150);
@@ -213,12 +214,16 @@ tagged!(BackupReply {
     3 => Page(page: Plain),
     4 => Updates(updates: PAGE),
     5 => Lost(loss: Plain),
-    6 => Rows(page: Maybe(Plain)),
+    6 => Rows(page: Maybe(ROWS)),
 });
 
 tagged!(Loss { 1 => Source, 2 => HoldExpired, 3 => Overrun });
 
 record!(BackupRequest { step: Plain, backup: Fixed, slots: Plain, source: Maybe(Plain) });
+/// The rows of groups come first.
+const ROWS: MarksGroups<RowPage> =
+    MarksGroups(|page| page.kind == Type::Stream && page.rows.first().and_then(group_record).is_some());
+
 record!(Source { node: Plain, index: Plain });
 record!(KeyLock { key: KEY, version: Plain });
 record!(LockedKey { transaction: Plain, lock: Plain, item: Maybe(Plain) });
@@ -228,5 +233,5 @@ record!(RowPage {
     rows: Many::of(MESSAGE_LIMIT / 2, 2, Plain),
     next: Maybe(SUBKEY)
 });
-record!(FrozenCollection { listed: Plain, rows: Plain });
+record!(FrozenCollection { listed: Plain, rows: ROWS });
 record!(FrozenPage { entries: PAGE, collections: PAGE, locked: PAGE, next: Maybe(KEY) });

@@ -2,12 +2,13 @@
 //!
 //! The replicas do not interpret rows or metadata. [`layout`](crate::layout) defines how each Redis type uses them.
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 
 use super::MESSAGE_LIMIT;
 use super::client::{KEY_LIMIT, VALUE_LIMIT};
 use super::data::Expiry;
-use super::format::{Amount, Blob, Many, Maybe, Plain, record, tagged};
+use super::format::{Amount, Blob, Format, Many, Maybe, Plain, record, tagged};
+use crate::codec::{Decode, DecodeError, Encode, Reader};
 
 /// The feature level of collections, databases and pub/sub.
 pub const LEVEL_COLLECTIONS: u32 = 4;
@@ -277,6 +278,31 @@ pub struct Excerpt {
     pub found: Vec<Found>,
 }
 
+/// The format of a value that starts with a [`Type`], and for which this function tells whether it has consumer groups. If
+/// so, an invalid type precedes it. Clients that would omit the groups, or take them for entries, then cannot read it.
+pub(super) struct MarksGroups<T>(pub(super) fn(&T) -> bool);
+
+const GROUPS_MARK: u8 = u8::MAX;
+
+impl<T: Encode + Decode> Format<T> for MarksGroups<T> {
+    fn len(&self, value: &T) -> usize {
+        usize::from(self.0(value)) + value.encoded_len()
+    }
+    fn put<B: BufMut>(&self, value: &T, out: &mut B) {
+        if self.0(value) {
+            out.put_u8(GROUPS_MARK);
+        }
+        value.encode(out);
+    }
+    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<T, DecodeError> {
+        let is_marked = reader.rest().first() == Some(&GROUPS_MARK);
+        reader.take(is_marked.into(), field)?;
+        T::decode(reader)
+    }
+}
+
+const HEAD: MarksGroups<Head> = MarksGroups(|head| head.kind == Type::Stream && head.names > 0);
+
 tagged!(Type { 1 => Hash, 2 => List, 3 => Set, 4 => SortedSet, 5 => Stream });
 tagged!(Index { 1 => Names, 2 => Order });
 tagged!(End { 1 => Front, 2 => Back });
@@ -309,4 +335,4 @@ record!(Edit {
     rows: Many::of(EDITED_ROWS_MAX, 3, Plain)
 });
 record!(Selection { key: Amount, select: Plain, ahead: Amount });
-record!(Excerpt { key: Amount, head: Plain, found: PAGE });
+record!(Excerpt { key: Amount, head: HEAD, found: PAGE });

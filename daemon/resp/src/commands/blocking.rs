@@ -254,7 +254,9 @@ impl Internal for Attempt {
         let Progress { is_cancelled, findings } = &mut *self.progress.write();
         *findings = if *is_cancelled { Findings::default() } else { self.evaluate(view) };
         for key in self.command.keys() {
-            let token = view.get(key).and_then(|entry| entry.token);
+            // No stored version is at position 0, so a query for it reports even a key that has been deleted since.
+            let token =
+                view.get(key).and_then(|entry| entry.token.or(self.command.group.as_ref().map(|_| 0)));
             let mut collection = view.collection(key.clone(), self.command.kind).ok();
             let len = match (&self.command.group, &mut collection) {
                 (None, collection) => collection.as_ref().map_or(0, |it| it.len()),

@@ -160,19 +160,21 @@ impl Inputs {
         if is_merged { self.seen.append(&mut seen.collect()) } else { self.seen.extend(seen) }
     }
 
-    /// Whether an operation deletes a collection, removes more of its rows than it sets, or adds only to a stream's
-    /// consumer groups, which must record an entry before they can acknowledge it.
+    /// Whether an operation adds only to a stream's consumer groups, which must record an entry before they can acknowledge it.
+    pub(super) fn is_of_groups(&self, Op { key, action }: &Op) -> bool {
+        let is_of_group = |row: &RowState| row.index == Index::Names || row.value.is_none();
+        matches!(action, Action::Edit(edit) if edit.kind == Type::Stream && edit.rows.iter().all(is_of_group))
+            && self.seen.get(key).is_some_and(|seen| seen.collection.is_some())
+    }
+
+    /// Whether an operation deletes a collection, or removes more of its rows than it sets.
     pub(super) fn is_drained_by(&self, Op { key, action }: &Op) -> bool {
         let stored = || self.seen.get(key).and_then(|seen| seen.collection.as_deref());
-        let is_of_group = |row: &RowState| row.index == Index::Names || row.value.is_none();
         match action {
             Action::Edit(edit) if edit.base == Base::Empty => stored().is_some_and(|stored| {
                 Index::ALL.into_iter().map(|index| stored.progress(index).0).sum::<u64>()
                     > 2 * edit.rows.len() as u64
             }),
-            Action::Edit(edit) if edit.kind == Type::Stream && edit.rows.iter().all(is_of_group) => {
-                stored().is_some()
-            }
             Action::Edit(edit) => {
                 2 * edit.rows.iter().filter(|row| row.value.is_none()).count() > edit.rows.len()
             }

@@ -20,9 +20,11 @@ use crate::commands::family::Access::{Read, ReadWrite, Write};
 use crate::commands::family::Prefetch::{self, Head, Preview, Rows};
 use crate::commands::family::{Definition, Keys, Request, command};
 use crate::commands::view::{Collection, Need, View, over_limit};
+use crate::limits::DELIVERED_BYTES_MAX;
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, wrong_arity};
 use crate::protocol::words::lowercase;
+use group::Member;
 use ids::NewId;
 use trim::Trim;
 
@@ -82,11 +84,13 @@ fn entry_reply(row: &Row) -> Reply {
 struct Page {
     bytes: usize,
     limit: usize,
+    /// How many more entries a consumer may get.
+    room: u64,
 }
 
 impl Page {
     const fn new(view: &View) -> Self {
-        Self { bytes: 0, limit: view.limits.result_bytes }
+        Self { bytes: 0, limit: view.limits.result_bytes, room: view.limits.delivered_entries }
     }
 
     fn entry(&mut self, row: &Row) -> Result<Reply, Reply> {
@@ -96,6 +100,21 @@ impl Page {
             return Err(over_limit(&format!("return more than {} bytes; use a lower COUNT", self.limit)));
         }
         Ok(entry)
+    }
+
+    /// The entry with this ID, if the stream has it.
+    fn find(&mut self, stream: &mut Collection<'_>, id: Id) -> Result<Option<Reply>, Reply> {
+        let subkey = id.subkey();
+        stream.known(Index::Order, &subkey)?.map(|value| self.entry(&Row { subkey, value })).transpose()
+    }
+
+    /// Counts one more entry for a consumer, unless the reply is full.
+    fn admits(&mut self, member: &Member) -> bool {
+        let has_room = self.room > 0 && (self.bytes as u64) < DELIVERED_BYTES_MAX;
+        self.room = if has_room { self.room - 1 } else { 0 };
+        // Both rows of a pending entry hold the names, which may be far longer than the entry.
+        self.bytes += if has_room { 2 * (member.new.group.len() + member.new.name.len()) } else { 0 };
+        has_room
     }
 
     fn entries<'a>(&mut self, rows: impl IntoIterator<Item = &'a Row>) -> Result<Vec<Reply>, Reply> {

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use haystack_wire::message::rows::{End, Index, Row, Select, Type};
 
 use super::pending::RowChange;
-use super::stored::FACT_OVERHEAD;
+use super::stored::{FACT_OVERHEAD, count_leading};
 use super::{Draft, Need, View, Write, key_work};
 use crate::protocol::limit::Limit;
 use crate::protocol::reply::Reply;
@@ -156,6 +156,29 @@ impl Collection<'_> {
     /// The rows with these ranks, in ascending order. Ranks beyond the last row are ignored.
     pub(crate) fn range(&mut self, index: Index, ranks: Range<u64>) -> Result<Vec<Row>, Reply> {
         self.read(index, ranks, 0)
+    }
+
+    /// The rows of [`Index::Order`] with these ranks, or only the first of them once those have `bytes`.
+    pub(crate) fn range_within(&mut self, ranks: Range<u64>, bytes: u64) -> Result<Vec<Row>, Reply> {
+        self.place(Index::Order)?;
+        if let Some(Draft { stored, pending, .. }) =
+            self.draft().filter(|it| it.stored.read_bytes as u64 >= bytes)
+        {
+            let first = |count: usize| {
+                let ranks = ranks.start..ranks.start + count as u64;
+                pending[Index::Order as usize].range(stored.index(Index::Order), &ranks)
+            };
+            let known = count_leading((ranks.end - ranks.start) as usize, |at| first(at + 1).is_ok());
+            if first(known).is_ok_and(|rows| row_bytes(&rows) >= bytes) {
+                return self.range(Index::Order, ranks.start..ranks.start + known as u64);
+            }
+        }
+        self.range(Index::Order, ranks)
+    }
+
+    /// Adds to the misses of an interrupted command what proves that no row has these subkeys, if that is so.
+    pub(crate) fn expect_none(&mut self, index: Index, subkeys: Range<Bytes>) {
+        drop(self.interrupt([subkeys.start, subkeys.end].map(|subkey| (Select::Rank { index, subkey }, 0))));
     }
 
     /// The row with this rank. `ahead` is a hint: the number of following rows that will be read next.

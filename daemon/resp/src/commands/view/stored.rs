@@ -1,6 +1,7 @@
 //! What the gateway has read of one version of a collection.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -261,7 +262,13 @@ impl StoredIndex {
 
     /// The state of a subkey, if it is known.
     pub(super) fn get(&self, subkey: &[u8]) -> Option<Option<&Bytes>> {
-        self.values.get(subkey).map(Option::as_ref).or_else(|| Some(self.locate(subkey)?.1))
+        let known = self.values.get(subkey).map(Option::as_ref).or_else(|| Some(self.locate(subkey)?.1));
+        known.or_else(|| {
+            // No row lies between two subkeys of equal rank.
+            let (_, below) = self.ranks.range::<[u8], _>((Unbounded, Included(subkey))).next_back()?;
+            let (_, above) = self.ranks.range::<[u8], _>((Excluded(subkey), Unbounded)).next()?;
+            (below == above).then_some(None)
+        })
     }
 
     /// The number of rows below a subkey, if it is known.

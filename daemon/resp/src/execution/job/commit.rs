@@ -12,6 +12,8 @@ use crate::commands::view::Need;
 use crate::execution::backend::{Failure, Owner, Reader, Rider};
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Done, Step};
+use crate::limits::DELIVERED_ENTRIES_WHEN_FULL;
+use crate::protocol::limit::Limit;
 
 impl Job {
     /// Ends a pass. Unless it has missed data, commits its writes, or validates its reads if it has no writes.
@@ -155,7 +157,10 @@ impl Job {
             is_merged: self.evaluation.writers.len() > 1,
             // A full store refuses a merged commit that grows. Its commands then run alone, and only consumers succeed.
             is_draining: self.evaluation.writers.len() == 1
-                && transaction.then.iter().any(|op| self.inputs.is_drained_by(op)),
+                && transaction
+                    .then
+                    .iter()
+                    .any(|op| self.inputs.is_drained_by(op) || self.inputs.is_of_groups(op)),
             unclaimed: if matches!(phase, Phase::Committing) {
                 self.assumed_unclaimed()
             } else {
@@ -198,6 +203,16 @@ impl Job {
         // A split has separated the keys of a move.
         if matches!(outcome, Err(Failure::Split)) && self.inputs.limits.allows_moves {
             return self.copy_instead(cx);
+        }
+        if matches!(&outcome, Err(Failure::Refused(error)) if error.limit == Limit::StoreFull)
+            && self.inputs.limits.delivered_entries > DELIVERED_ENTRIES_WHEN_FULL
+            && !self.is_merged()
+            && self.changes().iter().any(|op| self.inputs.is_of_groups(op))
+        {
+            // A refusal has no effect, so the commands can run again with shorter deliveries.
+            self.inputs.limits.delivered_entries = DELIVERED_ENTRIES_WHEN_FULL;
+            self.evaluation.repeat(&self.inputs, false);
+            return self.evaluate(cx);
         }
         match outcome? {
             // Leaders refuse a merged commit like a failed guard, which is unlikely during a turn.

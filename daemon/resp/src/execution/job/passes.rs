@@ -16,6 +16,7 @@ use crate::execution::inputs::Supplement;
 use crate::execution::lister::Lister;
 use crate::execution::snapshot::{Mode, Round, Seen};
 use crate::execution::unit::{Step, Unit};
+use crate::limits::DELIVERED_BYTES_MAX;
 use crate::protocol::limit::{Limit, LimitError};
 
 /// A job whose scripts have taken this long commits its finished commands, so that it does not outlast its turn.
@@ -280,7 +281,10 @@ impl Job {
             }
             Supplement::Extends => {
                 // An answer holds about 1 MiB of rows. A pass for each would take quadratic time.
+                // But a delivery needs no more than it can return, so there is one whenever the bytes have doubled.
+                let doublings = |bytes: usize| (bytes as u64 / DELIVERED_BYTES_MAX).checked_ilog2();
                 if self.inputs.limits.is_bulk
+                    && doublings(self.inputs.earlier_bytes) == doublings(self.read_bytes)
                     && let needs = self.inputs.unanswered(&misses.needs)
                     && !needs.is_empty()
                 {

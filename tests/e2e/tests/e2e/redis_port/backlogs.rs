@@ -117,6 +117,19 @@ fn scripts_loop_over_many_keys_and_elements() {
 }
 
 #[test]
+fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers() {
+    let (_cluster, connect) = start(1, "--memory-limit=16MiB");
+    let redis = &mut connect();
+    check_script(redis, "for n = 1, 20000 do redis.call('xadd', 'jobs', n, 'n', n) end", "$-1");
+    check(redis, "XGROUP CREATE jobs g 0", "+OK");
+    fill(redis, 0);
+    for read in ["XREADGROUP GROUP g a STREAMS jobs >", "XREADGROUP GROUP g b BLOCK 0 STREAMS jobs >"] {
+        assert_eq!(run(redis, read).items[0].items[1].items.len(), 500, "{read}");
+    }
+    check(redis, "XAUTOCLAIM jobs g newcomer 0 0 COUNT 1 JUSTID", "*3 $3 2-0 *1 $3 1-0 *0");
+}
+
+#[test]
 fn a_full_store_can_be_trimmed_and_drained_in_bulk() {
     with_each_layout("--memory-limit=16MiB", |redis| {
         load(redis, "ZADD {q}delayed", "# #", 30_000);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::blocking::{ask, block, read};
+use super::blocking::{ask, block, read, send};
 use super::{PATIENT, Store};
 
 const WAIT: &str = "XREADGROUP GROUP g # COUNT 1 BLOCK 0 STREAMS s >";
@@ -49,6 +49,18 @@ fn blocked_consumers_learn_of_any_change_to_their_group() {
                 assert!(reply.starts_with(expected), "{writes}: {reply}");
             }
         }
+    }
+}
+
+#[test]
+fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
+    let store = Store::start(PATIENT);
+    let (mut consumer, mut writer) = (store.raw(0), store.raw(1));
+    for _ in 0..30 {
+        assert_eq!(ask(&mut writer, "XGROUP CREATE s g $ MKSTREAM"), "+OK");
+        send(&mut consumer, WAIT);
+        assert_eq!(ask(&mut writer, "DEL s"), ":1");
+        assert!(read(&mut consumer).starts_with("-NOGROUP"));
     }
 }
 

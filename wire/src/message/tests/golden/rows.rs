@@ -63,6 +63,13 @@ fn selections_and_excerpts_match_golden_bytes() {
     )]);
 }
 
+#[test]
+fn a_stream_with_groups_has_a_type_that_older_clients_cannot_read() {
+    let head = |names| Head { kind: Type::Stream, metadata: text(""), names, order: 7, bytes: 8 };
+    let excerpt = |names| Excerpt { key: 3, head: head(names), found: Vec::new() };
+    check(&[(excerpt(0), "03 05 00 00 07 08 00"), (excerpt(1), "03 ff 05 00 01 07 08 00")]);
+}
+
 #[track_caller]
 fn assert_stored_as(bytes: &[u8], notation: &str) {
     assert_eq!(bytes, unhex(notation), "{bytes:02x?}");

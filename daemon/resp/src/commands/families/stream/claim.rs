@@ -4,7 +4,7 @@ use bytes::Bytes;
 use haystack_wire::layout::stream::Id;
 use haystack_wire::layout::stream::groups::{Group, Pending, Prefix};
 use haystack_wire::message::data::parse_number;
-use haystack_wire::message::rows::{End, Index, Row};
+use haystack_wire::message::rows::{End, Index};
 
 use super::group::{self, Member, gather};
 use super::{Page, id_reply, ids, open, rank};
@@ -79,31 +79,42 @@ impl Terms {
         self.now_ms.saturating_sub(pending.delivered_ms) >= self.idle_ms_min
     }
 
-    /// The stream's entry with this ID. Its fields are read only if the reply needs them, and are otherwise empty.
-    fn entry(&self, stream: &mut Collection<'_>, id: Id, may_claim: bool) -> Result<Option<Row>, Reply> {
-        let subkey = id.subkey();
-        if may_claim && !self.omits_fields {
-            return Ok(stream.known(Index::Order, &subkey)?.map(|value| Row { subkey, value }));
-        }
-        let (below, until) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
-        Ok((below? < until).then(|| Row { subkey, value: Bytes::new() }))
-    }
-
-    /// Gives an entry to the consumer, and returns its part of the reply.
-    fn claim(
+    /// An entry's part of the reply, if the stream has the entry. Its fields are read only if they may be needed.
+    fn entry(
         &self,
         stream: &mut Collection<'_>,
-        member: &mut Member,
-        (old, entry): (Option<&Pending>, &Row),
         page: &mut Page,
-    ) -> Result<Reply, Reply> {
-        let id = Id::from_subkey(&entry.subkey);
+        (id, may_claim): (Id, bool),
+    ) -> Result<Option<Reply>, Reply> {
+        if may_claim && !self.omits_fields {
+            return page.find(stream, id);
+        }
+        let (below, until) = (rank(stream, Some(id), 0), rank(stream, ids::next(id), 0)?);
+        Ok((below? < until).then(|| id_reply(id)))
+    }
+
+    /// Gives an entry to the consumer.
+    fn claim(&self, stream: &mut Collection<'_>, member: &mut Member, id: Id, old: Option<&Pending>) {
         let counted = old.map_or(1, |old| old.deliveries).saturating_add((!self.omits_fields).into());
         let mut new = member.delivery(id, self.deliveries.unwrap_or(counted));
         new.delivered_ms = self.delivered_ms.unwrap_or(u64::MAX).min(self.now_ms);
         group::set_pending(stream, old, &new);
-        if self.omits_fields { Ok(id_reply(id)) } else { page.entry(entry) }
     }
+
+    fn takes(&self, pending: Option<&Pending>) -> bool {
+        pending.map_or(self.is_forced, |pending| self.is_due(pending))
+    }
+}
+
+/// Reads the entries with these IDs, each with whether it may be claimed, until the reply is full.
+fn read_entries(
+    stream: &mut Collection<'_>,
+    terms: &Terms,
+    member: &Member,
+    page: &mut Page,
+    wanted: impl Iterator<Item = (Id, bool)>,
+) -> Result<Vec<Option<Reply>>, Reply> {
+    gather(wanted.map_while(|it| (!it.1 || page.admits(member)).then(|| terms.entry(stream, page, it))))
 }
 
 pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply> {
@@ -113,18 +124,17 @@ pub(super) fn xclaim(request: &Request, view: &mut View) -> Result<Reply, Reply>
     let mut terms = Terms::parse(request, "XCLAIM")?;
     let ids = Vec::from_iter(words[5..].iter().map_while(|word| ids::parse(word).ok()));
     terms.parse_xclaim_options(&words[5 + ids.len()..])?;
-    let member = Member::open(stream, &group, &words[3], terms.now_ms);
-    let read = |id: &Id| {
-        let (pending, entry) = (group::pending(stream, &group, *id), terms.entry(stream, *id, true));
-        pending.and(entry)
-    };
-    let (entries, mut member, mut claimed) = (gather(ids.iter().map(read))?, member?, Vec::new());
+    let mut member = Member::open(stream, &group, &words[3], terms.now_ms)?;
+    let pending = gather(ids.iter().map(|id| group::pending(stream, &group, *id)))?;
+    let wanted = ids.iter().zip(&pending).map(|(id, pending)| (*id, terms.takes(pending.as_ref())));
+    let (entries, mut claimed) = (read_entries(stream, &terms, &member, &mut page, wanted)?, Vec::new());
     for (id, entry) in ids.into_iter().zip(entries) {
         // An ID may be repeated, so the row is read again.
         match (group::pending(stream, &group, id)?, entry) {
             (Some(pending), None) => group::remove_pending(stream, &pending),
-            (old, Some(entry)) if old.as_ref().map_or(terms.is_forced, |old| terms.is_due(old)) => {
-                claimed.push(terms.claim(stream, &mut member, (old.as_ref(), &entry), &mut page)?);
+            (old, Some(entry)) if terms.takes(old.as_ref()) => {
+                terms.claim(stream, &mut member, id, old.as_ref());
+                claimed.push(entry);
             }
             _ => {}
         }
@@ -155,7 +165,7 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
     }
     let stream = &mut open(request, view, 1)?;
     let group = find(request, stream)?;
-    let member = Member::open(stream, &group, &words[3], terms.now_ms);
+    let (mut member, count) = (Member::open(stream, &group, &words[3], terms.now_ms)?, count.min(page.room));
     // Without a minimum idle time, every examined entry counts. One more row gives the cursor.
     let examined = if terms.idle_ms_min == 0 { count } else { count * EXAMINED_PER_CLAIM };
     let subkeys = group::between(&Prefix::pending(&group.name), first, ids::LAST);
@@ -167,8 +177,9 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
         due += u64::from(terms.is_due(pending));
         has_room
     });
-    let entries = gather(candidates.map(|pending| terms.entry(stream, pending.id, terms.is_due(pending))))?;
-    let (mut member, mut claimed, mut lost, mut passed) = (member?, Vec::new(), Vec::new(), 0);
+    let wanted = candidates.map(|pending| (pending.id, terms.is_due(pending)));
+    let entries = read_entries(stream, &terms, &member, &mut page, wanted)?;
+    let (mut claimed, mut lost, mut passed) = (Vec::new(), Vec::new(), 0);
     for (old, entry) in pending.iter().zip(entries) {
         if (claimed.len() + lost.len()) as u64 == count {
             break;
@@ -180,7 +191,8 @@ pub(super) fn xautoclaim(request: &Request, view: &mut View) -> Result<Reply, Re
                 lost.push(id_reply(old.id));
             }
             Some(entry) if terms.is_due(old) => {
-                claimed.push(terms.claim(stream, &mut member, (Some(old), &entry), &mut page)?);
+                terms.claim(stream, &mut member, old.id, Some(old));
+                claimed.push(entry);
             }
             Some(_) => {}
         }

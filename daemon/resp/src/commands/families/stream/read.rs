@@ -15,14 +15,10 @@ use super::{Page, id_reply, ids, last_row, open, rank};
 use crate::commands::context::integer;
 use crate::commands::family::Request;
 use crate::commands::view::{Collection, Need, View};
+use crate::limits::DELIVERED_BYTES_MAX;
 use crate::protocol::reply::{Reply, SYNTAX};
 use crate::protocol::words::lowercase;
 
-/// The most entries that `XREADGROUP` delivers in one call, whatever its `COUNT`. A refusal would stop the consumers of
-/// a backlog for good, and a consumer reads again anyway.
-const DELIVERED_MAX: u64 = 100_000;
-/// It also stops at this many bytes, but delivers at least one entry.
-const DELIVERED_BYTES_MAX: u64 = 64 << 20;
 /// How many entries a consumer without a `COUNT` reads ahead.
 const AHEAD_DEFAULT: u64 = 16;
 
@@ -170,18 +166,15 @@ pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> 
         Ok((at, parse_start(word)?))
     };
     let starts = gather(options.keys.clone().zip(&words[options.keys.end..]).map(check))?;
-    let (mut page, mut room) = (Page::new(view), Room { entries: DELIVERED_MAX, bytes: DELIVERED_BYTES_MAX });
+    let mut page = Page::new(view);
     let read = |(at, start): (usize, Option<Id>)| {
         let stream = &mut open(request, view, at)?;
         let group = find(stream, at)?;
         let mut member = Member::open(stream, &group, consumer, request.context.unix_ms)?;
         let entries = match start {
-            Some(after) => {
-                Some(redeliver(stream, &group, &member, (after, options.count), &mut room, &mut page)?)
-            }
+            Some(after) => Some(redeliver(stream, &group, &member, (after, options.count), &mut page)?),
             None => {
-                let rows = deliver(stream, group, &mut member, &options, &mut room)?;
-                Some(page.entries(&rows)?).filter(|entries| !entries.is_empty())
+                Some(deliver(stream, group, &mut member, &options, &mut page)?).filter(|it| !it.is_empty())
             }
         };
         if is_first || entries.is_some() {
@@ -192,28 +185,6 @@ pub(crate) fn read_group(request: &Request, view: &mut View, is_first: bool) -> 
     };
     let found = gather(starts.into_iter().map(read))?;
     Ok(streams_reply(request, options.keys, found))
-}
-
-/// What one call may still deliver.
-struct Room {
-    entries: u64,
-    bytes: u64,
-}
-
-impl Room {
-    /// How many of `wanted` entries fit, if they have the stream's average size.
-    fn share(&self, stream: &Collection<'_>, wanted: u64) -> u64 {
-        wanted.min(self.entries).min(if self.bytes == 0 { 0 } else { stream.elements_in(self.bytes) })
-    }
-
-    /// Counts an entry and its pending rows, and returns whether there was room for them.
-    fn take(&mut self, member: &Member, entry: Option<&Bytes>) -> bool {
-        let has_room = self.entries > 0 && self.bytes > 0;
-        let bytes = entry.map_or(0, Bytes::len) + 2 * (member.new.group.len() + member.new.name.len());
-        (self.entries, self.bytes) =
-            (self.entries.saturating_sub(1), self.bytes.saturating_sub(bytes as u64));
-        has_room
-    }
 }
 
 /// The ranks of the entries that a group has not delivered, of which the first `ahead` will be read next.
@@ -233,35 +204,41 @@ fn deliver(
     mut group: Group,
     member: &mut Member,
     options: &ReadOptions<'_>,
-    room: &mut Room,
-) -> Result<Vec<Row>, Reply> {
-    if Metadata::decode(stream.metadata()).last_id <= group.last_id {
+    page: &mut Page,
+) -> Result<Vec<Reply>, Reply> {
+    let last_id = Metadata::decode(stream.metadata()).last_id;
+    let Some(first) = ids::next(group.last_id).filter(|first| *first <= last_id) else {
         return Ok(Vec::new());
-    }
+    };
     // One more entry tells a blocking attempt how many are left.
     let ahead = options.count.checked_add(1).unwrap_or(AHEAD_DEFAULT);
-    let (counters, Range { start, end }) = (Counters::read(stream), undelivered(stream, &group, ahead)?);
-    let count = room.share(stream, options.count.min(end - start));
+    let (counters, prefix) = (Counters::read(stream), Prefix::pending(&group.name));
+    let Range { start, end } = undelivered(stream, &group, ahead).inspect_err(|_| {
+        // An entry can be pending already, but only after `XGROUP SETID` or `XCLAIM FORCE`.
+        stream.expect_none(Index::Names, group::between(&prefix, first, ids::LAST));
+    })?;
+    let count = options.count.min(end - start).min(page.room);
     stream.check_edited(if options.is_acknowledged { 0 } else { 2 * count })?;
-    let (mut rows, counters) = (stream.range(Index::Order, start..start + count)?, counters?);
-    rows.retain(|row| room.take(member, Some(&row.value)));
-    let ids = || rows.iter().map(|row| Id::from_subkey(&row.subkey));
-    if !options.is_acknowledged {
-        // An entry can be pending already after `XGROUP SETID` or `XCLAIM FORCE`. That is rare, so it is guessed not to be.
-        let prefix = Prefix::pending(&group.name);
-        let earlier = |subkey: Bytes| {
-            Some(Pending::from_row(&Row { value: stream.get(Index::Names, &subkey)?, subkey }))
-        };
-        let earlier = Vec::from_iter(ids().map(|id| prefix.id(id)).map(earlier));
-        for (id, old) in ids().zip(earlier) {
+    let (rows, counters) = (stream.range_within(start..start + count, DELIVERED_BYTES_MAX)?, counters?);
+    let mut entries = Vec::new();
+    for (row, rank) in rows.iter().zip(start..) {
+        if !page.admits(member) {
+            break;
+        }
+        entries.push(page.entry(row)?);
+        let id = Id::from_subkey(&row.subkey);
+        counters.advance(&mut group, id, rank);
+        if !options.is_acknowledged {
+            let subkey = prefix.id(id);
+            let old =
+                stream.get(Index::Names, &subkey).map(|value| Pending::from_row(&Row { subkey, value }));
             group::set_pending(stream, old.as_ref(), &member.delivery(id, 1));
         }
     }
-    if !rows.is_empty() {
-        ids().zip(start..).for_each(|(id, rank)| counters.advance(&mut group, id, rank));
+    if !entries.is_empty() {
         stream.replace(Index::Names, group.row());
     }
-    Ok(rows)
+    Ok(entries)
 }
 
 /// Gives a consumer its own pending entries above an ID again. One that the stream has lost has no fields.
@@ -270,34 +247,25 @@ fn redeliver(
     group: &Group,
     member: &Member,
     (after, count): (Id, u64),
-    room: &mut Room,
     page: &mut Page,
 ) -> Result<Vec<Reply>, Reply> {
     let Some(first) = ids::next(after) else { return Ok(Vec::new()) };
     let subkeys = group::between(&Prefix::owned(&group.name, &member.new.name), first, ids::LAST);
-    let owned = group::rows(stream, subkeys, room.share(stream, count))?;
+    let owned = group::rows(stream, subkeys, count.min(page.room))?;
     stream.check_edited(owned.len() as u64)?;
-    let read = |row: &Row| {
-        let id = groups::id_of(&row.subkey);
-        let (pending, entry) = (group::pending(stream, group, id), stream.known(Index::Order, &id.subkey()));
+    let mut read = |id: Id, page: &mut Page| {
+        let (pending, entry) = (group::pending(stream, group, id), page.find(stream, id));
         Ok((id, pending?, entry?))
     };
-    let mut entries = Vec::new();
-    for (id, pending, entry) in gather(owned.iter().map(read))? {
-        if !room.take(member, entry.as_ref()) {
-            break;
-        }
-        let (Some(old), Some(value)) = (pending, entry) else {
-            entries.push(Reply::Array(vec![id_reply(id), Reply::NilArray]));
-            continue;
+    let ids = owned.iter().map(|row| groups::id_of(&row.subkey));
+    let found = gather(ids.map_while(|id| page.admits(member).then(|| read(id, page))))?;
+    let deliver = |(id, pending, entry): (Id, Option<Pending>, Option<Reply>)| {
+        let (Some(old), Some(entry)) = (pending, entry) else {
+            return Reply::Array(vec![id_reply(id), Reply::NilArray]);
         };
-        entries.push(page.entry(&Row { subkey: id.subkey(), value })?);
-        let deliveries = old.deliveries.saturating_add(1);
-        group::set_pending(
-            stream,
-            Some(&old),
-            &Pending { delivered_ms: member.new.seen_ms, deliveries, ..old.clone() },
-        );
-    }
-    Ok(entries)
+        let (delivered_ms, deliveries) = (member.new.seen_ms, old.deliveries.saturating_add(1));
+        group::set_pending(stream, Some(&old), &Pending { delivered_ms, deliveries, ..old.clone() });
+        entry
+    };
+    Ok(found.into_iter().map(deliver).collect())
 }

@@ -117,7 +117,7 @@ impl Trim {
         let rounded = if due == len { due } else { due.saturating_sub((gone % step + due) % step) };
         Ok(match self.limit {
             _ if !self.is_approximate => due,
-            _ if due < ((len - due) / SLACK_SHARE).min(SLACK_MAX) => 0,
+            _ if due < len && due < ((len - due) / SLACK_SHARE).clamp(step, SLACK_MAX) => 0,
             Some(0) => rounded,
             limit => rounded.min(limit.unwrap_or(DEFAULT_LIMIT)),
         })

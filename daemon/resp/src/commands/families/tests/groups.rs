@@ -109,6 +109,33 @@ fn lag_is_the_number_of_undelivered_entries_unless_a_deletion_hides_it() {
 }
 
 #[test]
+fn a_delivery_stops_at_its_limits_and_the_next_one_continues() {
+    let count = |reply: Reply| match reply {
+        Reply::NestedMap(mut streams) if let Some((_, Reply::Array(entries))) = streams.pop() => {
+            entries.len()
+        }
+        Reply::Array(parts) if let Reply::Array(entries) = &parts[1] => entries.len(),
+        other => panic!("{other:?}"),
+    };
+    // Short fields take far more memory in a reply than in their rows.
+    for (fields, limit, first) in [
+        (format!("f {}", "v".repeat(1 << 20)), 100, 32),
+        ("f v ".repeat(20_000) + "f v", 100, 26),
+        ("f v".into(), 30, 30),
+    ] {
+        let mut server = delivered(1);
+        server.ask("xgroup create x G1 $");
+        (0..40).for_each(|_| drop(server.ask(&format!("xadd x * {fields}"))));
+        (server.limits.delivered_entries, server.answer_limit) = (limit, Some(3));
+        assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), first);
+        assert_eq!(count(server.ask("xreadgroup group G1 C streams x >")), 40 - first);
+        assert_eq!(count(server.ask("xreadgroup group G1 C streams x 0")), first);
+        assert_eq!(count(server.ask("xautoclaim x G1 D 0 0")), first);
+        assert_eq!(count(server.ask("xreadgroup group G1 C streams x 0")), 40 - first);
+    }
+}
+
+#[test]
 fn a_long_name_is_refused_where_it_would_be_stored_and_otherwise_not_found() {
     let (mut server, name) = (delivered(1), "n".repeat(NAME_BYTES_MAX));
     assert_eq!(server.ask(&format!("xgroup create x {name} 0")), OK);
