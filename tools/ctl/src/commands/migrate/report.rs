@@ -239,11 +239,9 @@ impl Report {
         self.reported.contains(&(database.number(), xxh3_64(name), false))
     }
 
-    pub(super) fn add_extra(&mut self, database: Database, name: &[u8]) {
-        self.extra.add(
-            1,
-            Example { database: database.number().into(), name: Some(name.to_vec().into()), detail: None },
-        );
+    /// Notes a key that only the destination has, in its database with this number.
+    pub(super) fn add_extra(&mut self, database: u32, name: &[u8]) {
+        self.extra.add(1, Example { database, name: Some(name.to_vec().into()), detail: None });
     }
 
     /// Notes a problem of `keys` keys of the source's `database`, without their names.

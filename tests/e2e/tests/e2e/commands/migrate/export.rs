@@ -47,6 +47,7 @@ fn existing_keys_are_replaced_or_deleted_only_on_request() {
     assert_eq!(keys("*"), ("app:list app:same keep".into(), "list".into()));
 
     assert_eq!(counts(&export(&cluster, &format!("{address}/7 --db 0"), 0)), [3, 0, 3]);
+    assert_eq!(export(&cluster, &format!("{address}/4 --db 9"), 0)["extra"]["examples"][0]["db"], 4);
     redis.run("SELECT 7");
     assert!((700..=905).contains(&call::<u64>(&mut redis.connection, "TTL other")));
     let report = import(&cluster, &format!("{address}/0 --db 2 --prefix app:s --mirror"), 0);

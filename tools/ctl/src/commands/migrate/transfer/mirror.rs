@@ -51,7 +51,8 @@ impl Transfer<'_> {
                 names.retain(|name| self.reader(database).check_name(name).is_ok());
                 self.compare(&mut server, database, names, Cause::Changed)?;
             } else {
-                names.iter().for_each(|name| self.report.add_extra(database, name));
+                let number = self.direction.pick(database.number().into(), shard.number);
+                names.iter().for_each(|name| self.report.add_extra(number, name));
             }
         }
         Ok(())

@@ -59,7 +59,9 @@ impl Transfer<'_> {
     /// Reports the cluster's keys in a database that the source does not have at all.
     pub(super) fn count_foreign(&mut self, shard: &Shard<'_>, database: Database) -> Result<(), Failure> {
         self.list_cluster(shard, database, |this, entries| {
-            entries.iter().for_each(|entry| this.report.add_extra(database, &name_of(&entry.key)));
+            entries
+                .iter()
+                .for_each(|entry| this.report.add_extra(database.number().into(), &name_of(&entry.key)));
             Ok(())
         })
     }
