@@ -40,7 +40,6 @@ fn execute() -> (Call, String) {
         (Action::Get, "01"),
         (Action::Inspect, "02"),
         (Action::Put { value: text("v"), expiry: Expiry::After(1000) }, "03 01 'v' 03 43e8"),
-        (Action::Touch(Expiry::of(Some(1000), Date::new(0x0102))), "07 04 43e8 0000000000000102"),
         (Action::Delete, "04"),
         (Action::Increment(-2), "05 ff*7 fe"),
         (Action::Expire(Expiry::Never), "06 02"),
@@ -261,7 +260,8 @@ fn a_time_to_live_outside_its_range_is_invalid() {
 }
 
 #[test]
-fn an_item_with_a_date_extends_one_without() {
+fn dates_match_golden_bytes() {
+    check(&[(Expiry::of(Some(1000), Date::new(0x0102)), "04 43e8 00*6 0102")]);
     let (plain, dated) = (encode_whole(&item()), Item { date: Date::new(7), ..item() });
     let start = plain.strip_suffix(b"\x01\x43\xe8").unwrap();
     assert_eq!(encode_whole(&dated), [start, b"\x02\x43\xe8", &7_u64.to_be_bytes()].concat());
