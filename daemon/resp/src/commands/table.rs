@@ -204,8 +204,8 @@ const REPLACED: [(&str, &str); 7] = [
         "failover replicaof slaveof",
     ),
     (
-        "use `haystackctl watch` for changes of keys, and INFO COMMANDSTATS or the daemon's metrics for commands",
-        "monitor",
+        "use `haystackctl watch` for changes of keys, and `haystackctl top` or SLOWLOG for commands",
+        "commandlog monitor",
     ),
 ];
 

@@ -40,8 +40,12 @@ impl Access {
         let host = asked.host.as_deref().unwrap_or(DEFAULT_HOST).trim_matches(['[', ']']);
         let address = (asked.socket.clone().map(Address::Unix).or(url.address.take()))
             .unwrap_or_else(|| Address::Tcp(host.to_owned(), asked.port.unwrap_or(DEFAULT_PORT)));
+        let has_password = url.options.contains_key("password");
         let (tls, logins) = (Tls::new(asked, &mut url)?, logins(asked, &mut url)?);
-        if !url.options.is_empty() {
+        if has_password && !url.options.is_empty() {
+            // Their names may be the rest of that password.
+            say("warning: ignoring unknown options of the URL. In a password, write & as %26");
+        } else if !url.options.is_empty() {
             let names = Vec::from_iter(url.options.into_keys()).join(", ");
             say(&format!("warning: ignoring these options of the URL: {names}"));
         }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use haystack_wire::database::Database;
 use redis::{FromRedisValue as _, cmd};
 
+use super::direction::Direction;
 use super::server::Server;
 use crate::failure::Failure;
 
@@ -52,9 +53,7 @@ pub(super) fn find(mut server: Server, is_strict: bool) -> Result<BTreeMap<u32, 
     let counted = reported(&mut server)?.into_iter().map(|(number, size)| (number, size.keys));
     let mut found = BTreeMap::from_iter(counted.filter(|(_, keys)| *keys > 0));
     let trusts_info = !is_strict && !found.is_empty();
-    // A server that ignores `SELECT` shows the keys of database 0 under every number.
-    let ignores_select = server.select(IMPOSSIBLE)?.is_ok() && count_listed(&mut server)? > 0;
-    for number in 0..if ignores_select { 1 } else { PROBED_MAX } {
+    for number in 0..if ignores_select(&mut server)? { 1 } else { PROBED_MAX } {
         // Database 0 needs no `SELECT`, so it exists even if the command is refused.
         if let (Err(error), 1..) = (server.select(number)?, number) {
             if trusts_info || ABSENT.iter().any(|phrase| error.to_lowercase().contains(phrase)) {
@@ -71,6 +70,12 @@ pub(super) fn find(mut server: Server, is_strict: bool) -> Result<BTreeMap<u32, 
         *keys = dbsize(&mut server)?.max(listed).max(*keys);
     }
     Ok(found)
+}
+
+/// Whether the server shows database 0 under every number. An empty destination cannot prove that, and is assumed to.
+pub(super) fn ignores_select(server: &mut Server) -> Result<bool, Failure> {
+    let is_destination = server.endpoint.access.direction == Direction::Export;
+    Ok(server.select(IMPOSSIBLE)?.is_ok() && (is_destination || count_listed(server)? > 0))
 }
 
 fn count_listed(server: &mut Server) -> Result<u64, Failure> {

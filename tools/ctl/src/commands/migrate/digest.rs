@@ -33,7 +33,7 @@ impl Digest {
     /// Adds a record whose time to live counts from the start of the transfer.
     pub(super) fn add(&mut self, record: &Record) {
         (self.deadline_ms, self.date) = (record.ttl_ms, record.date);
-        let Some(part) = &record.part else { return self.sum = xxh3_64(&record.value) };
+        let Some(part) = &record.part else { return self.sum = hash_string(&record.value) };
         let elements = elements_of(part);
         (self.kind, self.length) = (Some(part.kind), self.length + elements.len() as u64);
         groups_of(part).for_each(|record| self.add_group(record));
@@ -67,6 +67,16 @@ impl Digest {
         if let Some((sum, number)) = extra {
             *sum = sum.wrapping_add(xxh3_64_with_seed(&number.to_le_bytes(), hash));
         }
+    }
+}
+
+/// The hash omits the cached count of a HyperLogLog, which a mere `PFCOUNT` changes.
+fn hash_string(value: &[u8]) -> u64 {
+    match value.split_at_checked(16) {
+        Some(([b'H', b'Y', b'L', b'L', encoding @ (0 | 1), 0, 0, 0, ..], registers)) => {
+            xxh3_64_with_seed(registers, u64::from(*encoding) + 1)
+        }
+        _ => xxh3_64(value),
     }
 }
 

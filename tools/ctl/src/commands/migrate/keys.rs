@@ -102,13 +102,32 @@ impl Reader {
                 find_field_expiry(server, &mut batch)?;
             }
             if self.limits.allows_dates {
-                find_dates(server, &mut batch.records)?;
+                self.find_dates(server, &mut batch.records)?;
             }
             visit(std::mem::take(&mut batch))?;
             if pending.is_empty() {
                 return Ok(());
             }
         }
+    }
+
+    /// Gives the keys that expire their exact dates. Servers before Redis 7 do not tell them.
+    fn find_dates(&self, server: &mut Server, records: &mut [Record]) -> Result<(), Failure> {
+        let expiring = Vec::from_iter(records.iter_mut().filter(|it| it.ttl_ms.is_some() && it.is_last()));
+        let ask = |key: &Bytes| {
+            ["PEXPIRETIME", "PTTL", "PEXPIRETIME"].map(|it| command(it, Database::split(key).1, &[]))
+        };
+        let replies = server.run(expiring.iter().flat_map(|it| ask(&it.key)))?;
+        for (record, replies) in expiring.into_iter().zip(replies.as_chunks::<3>().0) {
+            // A renewal must not pair its date with the old time to live, so that is read between two equal dates.
+            if let [Value::Int(date @ 1..), Value::Int(ttl @ 0..), again] = replies
+                && *again == Value::Int(*date)
+            {
+                record.ttl_ms = Some(ttl.unsigned_abs().min(TTL_MAX_MS) + self.elapsed_ms());
+                record.date = Date::new(date.unsigned_abs());
+            }
+        }
+        Ok(())
     }
 
     /// The milliseconds since [`Self::origin`].
@@ -373,17 +392,6 @@ fn parse_elements(kind: Type, reply: Value) -> Option<Vec<Element>> {
         });
     }
     Some(elements)
-}
-
-/// Gives the keys that expire their exact dates. Servers before Redis 7 do not tell them.
-fn find_dates(server: &mut Server, records: &mut [Record]) -> Result<(), Failure> {
-    let expiring = Vec::from_iter(records.iter_mut().filter(|it| it.ttl_ms.is_some() && it.is_last()));
-    let replies =
-        server.run(expiring.iter().map(|it| command("PEXPIRETIME", Database::split(&it.key).1, &[])))?;
-    for (record, reply) in expiring.into_iter().zip(replies) {
-        record.date = decode::<i64>(reply).ok().and_then(|ms| Date::new(ms.try_into().ok()?));
-    }
-    Ok(())
 }
 
 /// Reports the hashes of a batch that have fields with a time to live.

@@ -67,6 +67,9 @@ impl Remote {
             node.primaries(&mut server)?
         } else if direction == Direction::Export && server.is("role", "slave") {
             return Err(node.endpoint.refusal("it is a replica. Name the primary"));
+        } else if direction == Direction::Export && only > Some(0) && databases::ignores_select(&mut server)?
+        {
+            return Err(node.endpoint.refusal("it ignores SELECT, so it has only database 0"));
         } else {
             vec![node]
         };

@@ -68,7 +68,9 @@ impl Sender {
         let (before, reply) = (now(), server.run([cmd("TIME")])?.remove(0));
         let elapsed = (before - origin) + (now() - before) / 2;
         let time = redis::from_redis_value::<(u64, u64)>(reply);
-        let micros = time.map_or_else(|_| unix_ms() * 1000, |(seconds, micros)| seconds * 1_000_000 + micros);
+        let micros =
+            time.ok().and_then(|(seconds, micros)| seconds.checked_mul(1_000_000)?.checked_add(micros));
+        let micros = micros.unwrap_or_else(|| unix_ms() * 1000);
         Ok(Self {
             features: server.features(),
             server,

@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use redis::{Cmd, FromRedisValue, InfoDict, RedisError, RedisResult, ServerError, Value, cmd};
@@ -14,7 +14,7 @@ use redis::{Cmd, FromRedisValue, InfoDict, RedisError, RedisResult, ServerError,
 use super::access::Access;
 use super::link::{Link, TRANSIENT_CODES};
 use super::url::Address;
-use crate::clock::{Limit, pause};
+use crate::clock::{Limit, now, pause};
 use crate::context::say;
 use crate::failure::{Exit, Failure};
 use crate::signals::has_stop_signal;
@@ -63,13 +63,32 @@ pub(super) struct Endpoint {
     pub(super) access: Rc<Access>,
     /// A server that has never answered is not waited for: its address is probably wrong.
     has_answered: Cell<bool>,
-    /// Set when a session fails because it has reconnected to another process.
+    /// The `run_id` that the latest connection saw, and when.
+    process: Cell<Option<(String, Instant)>>,
+    /// Set when a session fails because it has connected to another process.
     pub(super) has_restarted: Cell<bool>,
 }
 
 impl Endpoint {
     pub(super) fn new(address: Address, access: Rc<Access>) -> Rc<Self> {
-        Rc::new(Self { address, access, has_answered: false.into(), has_restarted: false.into() })
+        Rc::new(Self {
+            address,
+            access,
+            has_answered: false.into(),
+            process: None.into(),
+            has_restarted: false.into(),
+        })
+    }
+
+    /// Notices a restart between two sessions. A proxy may alternate between processes, but those have run for longer.
+    fn note_process(&self, facts: &InfoDict) {
+        let Some(id) = facts.get::<String>("run_id") else { return };
+        if let Some((earlier, at)) = self.process.replace(Some((id.clone(), now())))
+            && earlier != id
+            && facts.get::<u64>("uptime_in_seconds").is_some_and(|up| up <= (now() - at).as_secs() + 1)
+        {
+            self.has_restarted.set(true);
+        }
     }
 
     /// Whether waiting may cure the error.
@@ -205,7 +224,10 @@ impl Server {
         loop {
             let error = match self.link.take().map_or_else(|| self.open(), Ok) {
                 // Another process has other cursors, and may have lost keys.
-                Ok(_) if earlier.is_some() && earlier != self.fact("run_id") => {
+                Ok(_)
+                    if endpoint.has_restarted.get()
+                        || earlier.is_some() && earlier != self.fact("run_id") =>
+                {
                     endpoint.has_restarted.set(true);
                     return Err(endpoint.refusal("it keeps restarting or failing over"));
                 }
@@ -254,6 +276,7 @@ impl Server {
             return unready("MASTERDOWN", "it is a replica that has lost its primary. Name the primary");
         }
         self.endpoint.has_answered.set(true);
+        self.endpoint.note_process(&self.facts);
         if self.database > 0 {
             link.query(cmd("SELECT").arg(self.database))?;
         }

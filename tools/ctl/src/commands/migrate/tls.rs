@@ -33,7 +33,8 @@ impl Tls {
         let is_on = |word: String| !matches!(&*word, "0" | "f" | "false" | "n" | "no");
         let (is_asked, checks_name) = (word("ssl").is_some_and(is_on), word("ssl_check_hostname").map(is_on));
         let is_private = asked.cacert.is_some() || asked.cacertdir.is_some();
-        let check = match word("ssl_cert_reqs").as_deref().map(|it| it.trim_start_matches("cert_")) {
+        let requirement = word("ssl_cert_reqs");
+        let check = match requirement.as_deref().map(|it| it.trim_start_matches("cert_")) {
             _ if asked.insecure => Check::Nothing,
             Some("none" | "0") => Check::Nothing,
             None | Some("optional" | "required" | "1" | "2") => match checks_name {
@@ -43,8 +44,10 @@ impl Tls {
             },
             Some(_) => return Err(Failure::usage("invalid ssl_cert_reqs in the URL: use required or none")),
         };
-        // Whoever names a certificate does not expect the password to travel in the clear.
+        // Whoever names a certificate or asks for its check does not expect the password to travel in the clear.
         let has_files = [&file, &dir, &cert, &key].iter().any(|it| it.is_some()) || data.is_some();
+        let is_asked =
+            is_asked || checks_name == Some(true) || requirement.is_some() && check != Check::Nothing;
         if !(url.is_tls || asked.tls || is_asked || has_files || asked.insecure || asked.sni.is_some()) {
             return Ok(None);
         }

@@ -73,3 +73,24 @@ fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
     let address = proxy(&redis.address, |words| (words[0] == "SCAN").then_some(LOSE_REPLY));
     fails(&cluster, &format!("import {address} --timeout 1s"), 5, "cannot read the source");
 }
+
+#[test]
+fn a_restart_between_two_sessions_makes_no_mirror_delete_keys() {
+    let (cluster, mut redis) = (cluster(), Redis::start(&[]));
+    redis.run("SET a 1; SELECT 1; SET b 2");
+    assert_eq!(counts(&import(&cluster, &redis.address, 0)), [2, 0, 2]);
+    let mut server =
+        redis::Client::open(format!("redis://{}", redis.address)).unwrap().get_connection().unwrap();
+    let (mut has_read, mut has_restarted) = (false, false);
+    let source = proxy(&redis.address, move |words| {
+        has_read |= words[0] == "GET";
+        if words == ["INFO"] && has_read && !std::mem::replace(&mut has_restarted, true) {
+            call::<()>(&mut server, "FLUSHALL");
+        }
+        let facts =
+            if has_restarted { "$29\r\nrun_id:b\r\nuptime_in_seconds:0\r\n" } else { "$8\r\nrun_id:a\r\n" };
+        (words == ["INFO"]).then_some(facts)
+    });
+    let report = import(&cluster, &format!("{source} --mirror"), 1);
+    assert!(report["error"]["message"].as_str().unwrap().contains("before its restart"), "{report}");
+}

@@ -75,3 +75,31 @@ fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
     poll("the expiry", || (!call::<bool>(&mut redis.connection, "EXISTS brief")).then_some(()));
     assert_eq!(counts(&import(&cluster, &format!("{} --mirror", redis.address), 0)), [2, 0, 2]);
 }
+
+#[test]
+fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
+    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    ["SET a 1", "SELECT 1", "SET b 2"].into_iter().for_each(|line| call::<()>(&mut ours, line));
+    let destination = lying(&redis, &[("SELECT", "+OK\r\n"), ("TIME", "*2\r\n:18446744073709551\r\n:0\r\n")]);
+    assert_eq!(problems(&export(&cluster, &format!("{destination} --mirror"), 1)), json!({ "database": 1 }));
+    let report = export(&cluster, &format!("{destination}/1 --mirror"), 3);
+    assert!(report["error"]["message"].as_str().unwrap().contains("ignores SELECT"), "{report}");
+    assert_eq!(call::<Vec<String>>(&mut redis.connection, "KEYS *"), ["a"]);
+}
+
+#[test]
+fn a_key_that_is_renewed_or_counted_meanwhile_is_copied_as_it_ends_up() {
+    let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
+    redis.run("SET session 1 EX 100; PFADD seen a");
+    let mut writer = redis::Client::open(format!("redis://{}", redis.address)).unwrap().get_connection().ok();
+    let source = proxy(&redis.address, move |words| {
+        if let Some(mut writer) = writer.take_if(|_| words[0] == "PEXPIRETIME") {
+            ["EXPIRE session 9000", "PFCOUNT seen"]
+                .into_iter()
+                .for_each(|line| call::<()>(&mut writer, line));
+        }
+        None
+    });
+    assert_eq!(counts(&import(&cluster, &source, 0)), [2, 0, 2]);
+    assert!(call::<u64>(&mut ours, "TTL session") > 8000);
+}
