@@ -14,7 +14,6 @@ use super::data::{Item, Listed, TransactionId, Update};
 use super::format::{Amount, Blob, Fixed, Flag, Many, Maybe, Plain, record, tagged};
 use super::rows::{METADATA_BYTES_MAX, MarksGroups, Row, SUBKEY_BYTES_MAX, Type};
 use crate::ids::{LogIndex, NodeId, Version};
-use crate::layout::part::group_record;
 
 /// How long a leader may delay deciding log entries after a [`Step::Hold`].
 pub const HOLD_MAX: Duration = Duration::from_millis(150);
@@ -220,9 +219,10 @@ tagged!(BackupReply {
 tagged!(Loss { 1 => Source, 2 => HoldExpired, 3 => Overrun });
 
 record!(BackupRequest { step: Plain, backup: Fixed, slots: Plain, source: Maybe(Plain) });
-/// The rows of groups come first.
-const ROWS: MarksGroups<RowPage> =
-    MarksGroups(|page| page.kind == Type::Stream && page.rows.first().and_then(group_record).is_some());
+/// The rows of groups come first, and their subkeys are longer than the 16 bytes of an entry's ID.
+const ROWS: MarksGroups<RowPage> = MarksGroups(|page| {
+    page.kind == Type::Stream && page.rows.first().is_some_and(|row| row.subkey.len() > 16)
+});
 
 record!(Source { node: Plain, index: Plain });
 record!(KeyLock { key: KEY, version: Plain });
