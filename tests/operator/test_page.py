@@ -106,6 +106,20 @@ def test_a_one_way_cut_stands_out(browser, tmp_path, cut, sender, receiver):
         capture(page, "one-way-cut")
 
 
+def test_a_node_shows_its_redis_clients_and_no_keys(browser, tmp_path):
+    with Cluster(tmp_path) as cluster, open_page(browser, cluster) as page:
+        expect_health(page, "ok")
+        command = ["redis-cli", "-p", str(cluster.ports[1]), "-r", "-1", "-i", "0.01", "incr", "secret-key"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as load:
+            try:
+                figures = re.compile(r"Redis1 connectioncommands[1-9].*/s, errors 0/slatencyp50 \d.*, p99 \d")
+                expect(page.locator(".node").nth(1)).to_contain_text(figures)
+                capture(page, "redis-clients")
+                assert "secret" not in cluster.get("/page.json")
+            finally:
+                load.terminate()
+
+
 def test_a_rebalance_shows_its_moves(browser, tmp_path):
     with Cluster(tmp_path, nodes=4, spares=1, partitions=16) as cluster, open_page(browser, cluster) as page:
         run(*cluster.ctl, "load", "--format=tsv", "-", input="".join(f"{n}\t{'v' * 10_000}\n" for n in range(3000)))

@@ -25,6 +25,7 @@ pub mod rng;
 pub mod seal;
 pub mod slot;
 pub mod storage;
+pub mod tally;
 pub mod time;
 
 pub use time::Instant;

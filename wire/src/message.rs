@@ -13,6 +13,7 @@ pub mod election;
 pub(crate) mod format;
 pub mod forward;
 pub mod gateways;
+pub mod inspection;
 pub mod large;
 pub mod maintenance;
 pub mod membership;
@@ -40,6 +41,7 @@ use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderChec
 pub use format::COUNTER_LIMIT;
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
+use inspection::{Findings, Question, RedisLoad};
 use maintenance::{Maintenance, Profile};
 use membership::{Beat, Gossip};
 use memory::MemoryReport;
@@ -224,6 +226,28 @@ pub enum PeerMessage {
     Oversized(Vec<Oversized>),
     /// The state of the sender's Redis port. Class 1: each report replaces the previous one.
     Gateway(GatewayReport),
+    /// A client's question to the receiver. The sender has checked the client's rights. Class 2.
+    Inspect {
+        /// Identifies the client to the sender. Echoed in the reply.
+        token: ForwardToken,
+        /// The client's request ID, echoed in the reply.
+        id: u64,
+        /// Whether the client has the right to administer.
+        is_admin: bool,
+        /// The question.
+        question: Box<Question>,
+    },
+    /// The reply to [`Self::Inspect`]. Class 2.
+    Inspected {
+        /// The token of the question.
+        token: ForwardToken,
+        /// The ID of the question.
+        id: u64,
+        /// The answer.
+        findings: Box<Findings>,
+    },
+    /// The load on the sender's Redis port, if it has one. Class 2: it precedes [`Self::Report`].
+    RedisLoad(RedisLoad),
 }
 
 /// An opaque return address for a forwarded request, which lets the forwarder stay stateless.
@@ -279,6 +303,15 @@ pub enum ClientMessage {
         /// The change.
         setting: SplitSetting,
     },
+    /// A question for diagnosis. Answered by [`ServerMessage::Inspected`].
+    Inspect {
+        /// The request ID, echoed in the reply.
+        id: u64,
+        /// The node that is asked. The receiver passes the question on if that is one of its peers.
+        node: NodeId,
+        /// The question.
+        question: Box<Question>,
+    },
 }
 
 /// A message from a daemon to a client. Class 2.
@@ -299,6 +332,13 @@ pub enum ServerMessage {
         id: u64,
         /// The answer.
         reply: AdminReply,
+    },
+    /// The answer to a question for diagnosis.
+    Inspected {
+        /// The ID of the request being answered.
+        id: u64,
+        /// The answer.
+        findings: Box<Findings>,
     },
 }
 
@@ -340,6 +380,9 @@ tagged!(PeerMessage {
     29 => CheckLeader(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     30 => LeaderConfirmed(checks: Many::of(LEADER_CHECKS_LIMIT, LEADER_CHECK_MIN, Plain)),
     31 => Gateway(report: Plain),
+    32 => Inspect { token: Plain, id: Mark, is_admin: Flag, question: Boxed },
+    33 => Inspected { token: Plain, id: Mark, findings: Boxed },
+    34 => RedisLoad(load: Plain),
 });
 
 tagged!(ClientMessage {
@@ -349,12 +392,14 @@ tagged!(ClientMessage {
     4 => Maintain { id: Mark, request: Plain },
     5 => ReadQuarantine { id: Mark },
     6 => SetSplitting { id: Mark, setting: Plain },
+    7 => Inspect { id: Mark, node: Plain, question: Boxed },
 });
 
 tagged!(ServerMessage {
     1 => Reply(reply: Plain),
     2 => Map { id: Mark, map: Maybe(Plain) },
     3 => Admin { id: Mark, reply: Plain },
+    4 => Inspected { id: Mark, findings: Boxed },
 });
 
 /// Encodes a borrowed reply as [`ServerMessage::Reply`].

@@ -1,4 +1,4 @@
-//! A whole node: five components and the wiring between them.
+//! A whole node: six components and the wiring between them.
 //!
 //! | component | owns | calls |
 //! |---|---|---|
@@ -7,9 +7,11 @@
 //! | `control` | bootstrap, membership, the partition map, the coordinator, admin requests, shutdown | transport, worker |
 //! | `router` | access checks, cached routes, forwarded requests | transport, worker; reads control |
 //! | `downloads` | the long values that clients are fetching | nothing |
+//! | `inspector` | the questions for diagnosis that wait for the Redis port | transport, worker; reads control |
 
 mod control;
 mod downloads;
+mod inspector;
 mod metrics;
 mod router;
 #[cfg(test)]
@@ -31,6 +33,7 @@ use haystack_wire::message::client::{Refusal, Reply, Request, RequestBody};
 use haystack_wire::message::directory::{Partition, PartitionMap, Standing};
 use haystack_wire::message::download::DownloadRequest;
 use haystack_wire::message::forward::Forwarded;
+use haystack_wire::message::inspection::{Findings, RedisLoad};
 use haystack_wire::message::large::LEVEL_LARGE;
 use haystack_wire::message::maintenance::ClusterMode;
 use haystack_wire::message::membership::Member;
@@ -52,6 +55,8 @@ use crate::storage::{Completion, Job, Journal, Opened, Stored};
 pub use control::REPAIR_WAIT_MAX;
 use control::{Context, Control};
 use downloads::Downloads;
+use inspector::Inspector;
+pub use inspector::{Asker, Inspection};
 pub use metrics::{Metrics, PartCounter, PeerMetrics, ReplicaMetrics};
 pub use router::Latencies;
 use router::{Requester, Router};
@@ -82,6 +87,7 @@ pub struct Node {
     worker: Worker,
     control: Control,
     downloads: Downloads,
+    inspector: Inspector,
     /// Reused for the messages of each delivery from a peer.
     batch: Vec<PeerMessage>,
     /// Bytes in the driver's buffers, for the metrics.
@@ -153,6 +159,7 @@ impl Node {
             router: Router::new(rng.fork()),
             downloads: Downloads::new(local.node, config.memory_limit),
             worker: Worker::new(Config { keys: KeyRing::empty(), ..config }, local.node, rng, log),
+            inspector: Inspector::default(),
             batch: Vec::new(),
             driver_bytes: 0,
         };
@@ -247,6 +254,25 @@ impl Node {
     pub fn answer_forwarded(&mut self, now: Instant, handle: u64, answer: Option<Bytes>) {
         self.worker.answer_forwarded(handle, answer);
         self.drain_worker(now);
+    }
+
+    /// Records the load on this daemon's Redis port, for the status. From now on, the driver must call
+    /// [`Self::poll_inspection`] in every loop iteration.
+    pub const fn note_redis_load(&mut self, load: RedisLoad) {
+        self.inspector.has_redis_port = true;
+        self.control.note_redis_load(load);
+    }
+
+    /// The next question for the Redis port. Questions arrive in [`Self::handle_datagram`].
+    #[inline]
+    pub fn poll_inspection(&mut self) -> Option<Inspection> {
+        self.inspector.for_redis_port.pop()
+    }
+
+    /// Sends the answer to a question.
+    pub fn answer_inspection(&mut self, now: Instant, asker: Asker, findings: Findings) {
+        asker
+            .answer(&mut Context { now, transport: &mut self.transport, worker: &mut self.worker }, findings);
     }
 
     /// Records the size of the driver's buffers, for the metrics.
@@ -527,6 +553,11 @@ impl Node {
                 ClientMessage::ReadQuarantine { id } => {
                     self.with_control(now, |control, cx| control.handle_read_quarantine(cx, link, *id));
                 }
+                ClientMessage::Inspect { id, node, question } => {
+                    let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                    let (cluster, question) = (self.control.cluster(), (**question).clone());
+                    self.inspector.handle_client(cx, cluster, (link, *id), rights, *node, question);
+                }
                 ClientMessage::Admin { id, request } => {
                     let reply =
                         self.with_control(now, |control, cx| control.handle_admin(cx, link, *id, request));
@@ -685,6 +716,14 @@ impl Node {
             PeerMessage::Forwarded { token, reply } => {
                 self.router.handle_forwarded(now, &mut self.transport, self.control.cluster(), token, reply);
                 self.drain_responses(now);
+            }
+            PeerMessage::Inspect { token, id, is_admin, question } => {
+                let cx = &mut Context { now, transport: &mut self.transport, worker: &mut self.worker };
+                let asker = Asker { from: Requester::Peer(link, token), id };
+                self.inspector.handle(cx, Inspection { asker, is_admin, question: *question });
+            }
+            PeerMessage::Inspected { token, id, findings } => {
+                self.answer_inspection(now, Asker { from: Requester::Client(LinkId(token.0)), id }, *findings)
             }
             other => self.with_control(now, |control, cx| control.handle_peer_message(cx, link, from, other)),
         }

@@ -126,7 +126,7 @@ function drawCharts() {
 }
 
 function nodeCard(node, place) {
-  const { memory, disk, condition } = node;
+  const { memory, disk, condition, redis } = node;
   const isDown = !node.up && !node.answered;
   const diskState = condition?.disk && condition.disk !== "ok" ? `disk ${condition.disk}` : null;
   const trouble = (memory?.full && "memory full") || diskState || (!node.up && "cut off");
@@ -137,7 +137,13 @@ function nodeCard(node, place) {
   const replicas = node.reported_replicas < node.replicas ? `${node.reported_replicas} of ${node.replicas}` : node.replicas;
   const facts = {
     partitions: `holds ${replicas}, leads ${node.leads}`,
-    requests: node.requests_per_s === null ? "–" : perSecond(node.requests_per_s),
+    // Only leaders serve requests for data. A node's Redis clients may use the leaders on other nodes.
+    ...(node.leads > 0 && { "as leader": node.requests_per_s === null ? "–" : perSecond(node.requests_per_s) }),
+    ...(redis && {
+      Redis: `${redis.connections.toLocaleString()} ${redis.connections === 1 ? "connection" : "connections"}`,
+      commands: `${perSecond(redis.commands_per_s)}, errors ${perSecond(redis.errors_per_s)}`,
+      latency: redis.p50_us === null ? "–" : `p50 ${micros(redis.p50_us)}, p99 ${micros(redis.p99_us)}`,
+    }),
     memory: memory ? [bar(used, used > 0.8 ? "degraded" : "ok"), `${bytes(memory.used_bytes)} of ${bytes(memory.limit_bytes)}`] : "–",
     disk: disk ? `${free}log ${bytes(disk.wal_bytes)}` : node.durable === false ? "none (memory mode)" : "–",
   };

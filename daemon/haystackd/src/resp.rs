@@ -3,6 +3,7 @@
 //! Each thread is an ordinary client of the cluster, with its own UDP socket. No Redis client can therefore delay the
 //! node's heartbeats, and the node handles its peers first.
 
+mod inspections;
 mod listener;
 mod liveness;
 mod node_stats;
@@ -41,6 +42,7 @@ use crate::config::memory::own_share;
 use crate::config::resp::Resp;
 use crate::error::Failure;
 use crate::random;
+use inspections::Inspections;
 use listener::Listener;
 use node_stats::Sampler;
 use peers::Observer;
@@ -79,6 +81,7 @@ pub(crate) struct RedisPort {
     reports: Option<mpsc::Receiver<Reports>>,
     /// Counts the replacements of the node, in the bits of a handle that no node reaches.
     generation: u64,
+    inspections: Inspections,
     is_stopping: bool,
     sampler: Sampler,
     log: Logger,
@@ -154,7 +157,8 @@ impl Listeners {
             bulk: Some(Bulk::new(own_share(node.memory_limit) as usize, config.script_timeout)),
         };
         let (clock, failure) = (Clock::start(), || Failure::system("start the Redis port"));
-        let (pool, mut threads, mut servers) = (Pool::new(config.threads), Threads::default(), Vec::new());
+        let pool = Pool::new(config.threads).with_random_ids(u64::from_le_bytes(random::bytes()?));
+        let (mut threads, mut servers) = (Threads::default(), Vec::new());
         for index in 0..=pool.bulk_lane() {
             let rng = Rng::from_seed(random::bytes()?);
             let gateway =
@@ -203,6 +207,7 @@ impl Listeners {
             node: None,
             reports: None,
             generation: 0,
+            inspections: Inspections::default(),
             is_stopping: false,
             sampler: Sampler::default(),
             log: log.clone(),
@@ -242,7 +247,8 @@ impl RedisPort {
     }
 
     /// Notes that the node was replaced. Its handles start over, so late answers for the old node must not match them.
-    pub(crate) const fn handle_new_node(&mut self) {
+    pub(crate) fn handle_new_node(&mut self) {
+        self.inspections = Inspections::default();
         (self.node, self.generation) = (None, self.generation.wrapping_add(1 << 48));
     }
 
@@ -260,6 +266,7 @@ impl RedisPort {
                 units.map(|unit| Forwarded { handle: unit.handle ^ self.generation, ..unit }).collect(),
             );
         }
+        self.inspections.exchange(now, node, &self.threads, is_woken);
         if let Some(reports) = self.reports.as_ref().filter(|_| is_woken) {
             reports
                 .try_iter()
@@ -269,7 +276,7 @@ impl RedisPort {
     }
 
     /// Tells the Redis threads if the node has a new partition map, feature level, peers or statistics.
-    pub(crate) fn update(&mut self, now: Instant, node: &Node) {
+    pub(crate) fn update(&mut self, now: Instant, node: &mut Node) {
         if node.mode().level != self.level {
             self.level = node.mode().level;
             self.threads.broadcast(&Order::Level(self.level));
@@ -283,9 +290,7 @@ impl RedisPort {
             }
             self.threads.broadcast(&Order::Peers(peers));
         }
-        if let Some(stats) = self.sampler.sample(now, node) {
-            self.pool.set_node_stats(stats);
-        }
+        self.sampler.sample(now, node, &self.pool);
         if let Some(map) = node.map().filter(|map| map.epoch != self.epoch) {
             self.epoch = map.epoch;
             self.threads.broadcast(&Order::Epoch(map.epoch));

@@ -1,5 +1,6 @@
 //! Layer 4: client connections, with their buffers, users, transactions and pipelines.
 
+mod accounting;
 mod arrival;
 mod awaited;
 mod blocked;
@@ -7,6 +8,7 @@ mod blocking;
 mod channels;
 mod client_command;
 pub(crate) mod clients;
+mod cluster_wide;
 mod command_stats;
 mod connection;
 mod deferred;
@@ -21,6 +23,7 @@ mod input;
 mod large;
 mod level;
 mod library;
+pub(crate) mod load;
 mod loads;
 mod local;
 mod login;
@@ -29,6 +32,7 @@ mod parsing;
 mod pipeline;
 pub(crate) mod pool;
 mod pubsub;
+mod recent;
 mod redirects;
 pub(crate) mod refusals;
 mod scripts;
@@ -37,6 +41,7 @@ mod sentinel_commands;
 mod session;
 mod settings;
 pub(crate) mod shared;
+mod slow_log;
 pub(crate) mod stats;
 mod subscriber;
 mod subscriptions;

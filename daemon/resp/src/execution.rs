@@ -28,6 +28,7 @@ mod routes;
 pub(crate) mod scan;
 mod snapshot;
 pub(crate) mod span;
+pub(crate) mod survey;
 pub(crate) mod topics;
 pub(crate) mod unit;
 pub(crate) mod waiters;

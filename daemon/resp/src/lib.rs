@@ -19,6 +19,7 @@ pub use commands::script;
 pub use commands::table::command_names;
 pub use connections::clients::Interrupt;
 pub use connections::gateway::{Gateway, Handover};
+pub use connections::load::LoadMeter;
 pub use connections::pool::{NodeStats, Pool};
 pub use connections::refusals::Refused;
 pub use connections::sentinel::{Endpoint, is_primary_name};

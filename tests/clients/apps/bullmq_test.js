@@ -41,6 +41,14 @@ test("competing workers run each job of a bulk once", async (t) => {
   assert.deepEqual(await queue.getJobCounts("completed", "active"), { completed: 40, active: 0 });
 });
 
+test("getWorkers lists the workers of all daemons", async (t) => {
+  const { queue, work } = open(t, "workers");
+  const workers = [producer, consumer, listener].map((daemon, at) => work(async () => {}, { ...daemon, name: `w${at}` }));
+  await Promise.all(workers.map((worker) => worker.waitUntilReady()));
+  const names = (await queue.getWorkers()).map(({ rawname }) => rawname.split(":").at(-1));
+  assert.deepEqual(names.sort(), ["w0", "w1", "w2"]);
+});
+
 test("jobs run in the order of their priorities", async (t) => {
   const { queue, results, work } = open(t, "priority");
   for (const priority of [3, 1, 2]) await queue.add("job", {}, { priority });

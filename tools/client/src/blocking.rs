@@ -17,10 +17,11 @@ use haystack_wire::link::LinkStats;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotRange, Status};
 use haystack_wire::message::client::{Expect, Versioned};
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 
-use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, Stats, data};
+use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, Stats, data};
 use crate::error::{Error, Ticket};
 use crate::event_loop::EventLoop;
 use crate::options::Options;
@@ -325,6 +326,28 @@ impl Connection {
     /// As [`submit`](Self::submit).
     pub fn submit_admin(&mut self, target: AdminTarget, request: AdminRequest) -> Result<OpId, Error> {
         self.driver().submit_admin(target, request)
+    }
+
+    /// Starts a [question for diagnosis](crate::core::Client::submit_inspection).
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_inspection(
+        &mut self,
+        via: AdminTarget,
+        node: NodeId,
+        question: Question,
+    ) -> Result<OpId, Error> {
+        self.driver().submit_inspection(via, node, question)
+    }
+
+    /// Waits for the next result of [`submit_inspection`](Self::submit_inspection). Returns `None` once no operation is in
+    /// flight.
+    ///
+    /// # Errors
+    /// [`Error::Io`] if the socket fails.
+    pub fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
+        self.driver().inspection()
     }
 
     /// Like [`submit`](Self::submit), for a [`data::Request`] such as a transaction or query. Requires feature level 3.

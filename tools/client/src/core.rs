@@ -13,6 +13,7 @@ mod download;
 mod finish;
 mod forward;
 mod groups;
+mod inspection;
 mod large;
 mod operation;
 mod ops;
@@ -62,6 +63,7 @@ use wheel::Wheel;
 
 pub use config::{Config, Limits, OPERATIONS_LIMIT, Timeouts};
 pub use haystack_wire::message::download::DOWNLOAD_LIMIT;
+pub use inspection::Inspected;
 pub use operation::{AdminTarget, Answer, Completion, OpId, Operation};
 pub(crate) use oversized::check_large;
 pub use stats::{AnswerTime, Stats};
@@ -101,6 +103,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 /// Concurrent operations may be applied in any order, regardless of the order of submission.
 pub struct Client {
     config: Config,
+    id: NodeId,
     endpoint: Endpoint,
     /// The maximum message size that links and logs accept.
     message_bytes: usize,
@@ -119,6 +122,7 @@ pub struct Client {
     parked: VecDeque<Key>,
     completions: VecDeque<Completion>,
     data_completions: VecDeque<data::Completion>,
+    inspected: VecDeque<Inspected>,
     /// See [`Self::poll_decided`].
     decided: VecDeque<OpId>,
     /// The number of submitted operations whose completion has not been collected.
@@ -197,6 +201,7 @@ impl Client {
         }
         Ok(Self {
             config,
+            id: node,
             endpoint,
             message_bytes,
             rng,
@@ -211,6 +216,7 @@ impl Client {
             parked: VecDeque::new(),
             completions: VecDeque::new(),
             data_completions: VecDeque::new(),
+            inspected: VecDeque::new(),
             decided: VecDeque::new(),
             held: 0,
             closing: 0,
@@ -454,6 +460,11 @@ impl Client {
         let links: Vec<_> =
             self.servers.iter().filter(|(_, server)| server.member).map(|(link, _)| *link).collect();
         links.into_iter().for_each(|link| self.ask(now, link));
+    }
+
+    /// The ID by which the daemons know this client.
+    pub const fn id(&self) -> NodeId {
+        self.id
     }
 
     /// The partition map, once a daemon has sent it.

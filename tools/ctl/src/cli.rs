@@ -28,6 +28,7 @@ use haystack_input::units;
 use haystack_wire::address::Address;
 use haystack_wire::database::Database;
 use haystack_wire::keys::Rights;
+use haystack_wire::message::inspection::RANKING_MAX;
 use structopt::StructOpt;
 use structopt::clap::{AppSettings, ArgGroup, Error, ErrorKind, Shell};
 
@@ -124,6 +125,8 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Show cluster health; exit 0 if ok, 1 if degraded, 5 if unavailable
     Status(Status),
+    /// Show the hottest and largest keys, the slowest commands and the busiest clients; exit 1 if a node is missing
+    Top(Top),
     /// List the members known to one node
     Members(Plain),
     /// List partitions with their slots, leaders and replicas
@@ -211,6 +214,16 @@ pub(crate) struct Status {
     /// List healthy partitions too
     #[structopt(long)]
     pub(crate) groups: bool,
+    #[structopt(flatten)]
+    options: Options,
+}
+
+/// Arguments of `top`.
+#[derive(Debug, StructOpt)]
+pub(crate) struct Top {
+    /// Rows of each table, 1 to 100
+    #[structopt(long, value_name = "N", default_value = "10", parse(try_from_str = rows), allow_hyphen_values = true)]
+    pub(crate) limit: usize,
     #[structopt(flatten)]
     options: Options,
 }
@@ -461,7 +474,7 @@ const FLAGS: [&str; 48] = [
 ];
 
 /// The names of the commands.
-const COMMANDS: [&str; 48] = [
+const COMMANDS: [&str; 49] = [
     "get",
     "put",
     "delete",
@@ -475,6 +488,7 @@ const COMMANDS: [&str; 48] = [
     "watch",
     "lock",
     "status",
+    "top",
     "members",
     "partitions",
     "coordinator",
@@ -549,6 +563,7 @@ impl Command {
             | Self::Delete(Delete { options, .. })
             | Self::Cas(Cas { options, .. })
             | Self::Status(Status { options, .. })
+            | Self::Top(Top { options, .. })
             | Self::Members(Plain { options })
             | Self::Coordinator(Plain { options })
             | Self::Partitions(Partitions { options, .. })
@@ -651,6 +666,11 @@ fn timeout(text: &str) -> Result<Duration, String> {
 
 fn number(text: &str) -> Result<u64, String> {
     text.parse().map_err(|_| format!("invalid event number `{text}`: use a number listed by `events`, or 0"))
+}
+
+fn rows(text: &str) -> Result<usize, String> {
+    let rows = text.parse().ok().filter(|rows| (1..=RANKING_MAX).contains(rows));
+    rows.ok_or_else(|| format!("invalid number of rows `{text}`: use 1 to {RANKING_MAX}"))
 }
 
 pub(crate) fn version(text: &str) -> Result<Version, String> {

@@ -27,6 +27,7 @@ mod recover;
 mod restore;
 mod rolling;
 mod status;
+mod top;
 mod txn;
 mod until;
 mod upgrade;
@@ -64,6 +65,7 @@ pub(crate) fn run(command: &Command, context: &Context) -> Result<Exit, Failure>
         Command::Watch(asked) => watch::watch(asked, context),
         Command::Lock(asked) => lock::lock(asked, context),
         Command::Status(asked) => status::status(asked, context),
+        Command::Top(asked) => top::top(asked, context),
         Command::Members(_) => members::members(context),
         Command::Partitions(asked) => partitions::partitions(asked, context),
         Command::Coordinator(_) => coordinator::coordinator(context),

@@ -2,12 +2,56 @@
 
 use std::collections::BTreeMap;
 
-use haystack_client::NodeId;
+use haystack_client::{NodeId, NodeStatus};
+use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::membership::{
     RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
 };
+use serde_json::{Value, json};
 
+use crate::text::{self, Column};
+use crate::units::{about_micros, about_rate, per_second};
 use crate::view::{View, counter};
+
+/// The recent load on a node's Redis port. `None` without one, or if it or the answering daemon runs an older release.
+fn load(view: &View, node: &NodeStatus) -> Option<RedisLoad> {
+    view.answers.iter().find_map(|(_, status)| RedisLoad::from_status(status, node.node?))
+}
+
+/// The median and the 99th percentile of the latency, unless no command was answered.
+fn latencies(load: RedisLoad) -> [Option<u64>; 2] {
+    [load.p50_us, load.p99_us].map(|micros| (micros > 0).then_some(micros))
+}
+
+/// The table of the Redis ports' load, if any node reports one.
+pub(crate) fn table(view: &View) -> Option<String> {
+    let row = |node: &NodeStatus| {
+        let load = load(view, node)?;
+        let counts = [node.name.clone(), load.connections.to_string()];
+        let rates = [load.commands_per_minute, load.errors_per_minute].map(about_rate);
+        Some(
+            [counts, rates, latencies(load).map(|it| it.map_or_else(|| "-".to_owned(), about_micros))]
+                .concat(),
+        )
+    };
+    let mut rows = view.nodes.iter().filter_map(row).peekable();
+    let figures = ["connections", "commands/s", "errors/s", "p50", "p99"].map(Column::right);
+    rows.peek().is_some().then(|| text::table(&[&[Column::left("Redis on")], &figures[..]].concat(), rows))
+}
+
+/// The `redis` field of a node.
+pub(crate) fn json(view: &View, node: &NodeStatus) -> Value {
+    load(view, node).map_or(Value::Null, |load| {
+        let [p50, p99] = latencies(load);
+        json!({
+            "connections": load.connections,
+            "commands_per_s": per_second(load.commands_per_minute),
+            "errors_per_s": per_second(load.errors_per_minute),
+            "p50_us": p50,
+            "p99_us": p99,
+        })
+    })
+}
 
 /// The TCP port that a node announces under a tag.
 fn port(view: &View, tag: &str, node: Option<NodeId>) -> Option<u64> {

@@ -24,6 +24,7 @@ const NAMES_MAX: usize = 4;
 /// line.
 pub fn text(view: &View, report: &Report, all_groups: bool) -> String {
     let mut text = format!("{}\n\n{}\n\n", headline(view), nodes(view));
+    text.extend(redis::table(view).map(|table| table + "\n\n"));
     let shown: Vec<&GroupStatus> =
         view.groups.iter().filter(|group| all_groups || !is_well(view, group)).collect();
     let is_grouped = !all_groups && shown.len() > UNGROUPED_MAX;
@@ -415,6 +416,7 @@ pub(crate) fn node_json(view: &View, row: &Row<'_>, load: Load) -> Value {
         "reported_replicas": load.reported,
         "leads": load.leads,
         "memory": memory::json(view, node),
+        "redis": redis::json(view, node),
         "durable": node.node.map(|node| node.is_durable()),
         "condition": storage::condition_json(view, node),
         "rtt_us": node.rtt_us,

@@ -35,6 +35,25 @@ pub fn about_time(time: Duration) -> String {
     }
 }
 
+/// Formats a rounded short duration, such as `0.25 ms` or `688 ms`.
+pub fn about_micros(micros: u64) -> String {
+    let millis = micros as f64 / 1000.0;
+    if millis < 9.995 { format!("{millis:.2} ms") } else { format!("{millis:.0} ms") }
+}
+
+/// Converts a rate per minute into one per second, with one decimal. It rounds up, so that a rare event stays visible.
+pub fn per_second(per_minute: u64) -> f64 {
+    per_minute.div_ceil(6) as f64 / 10.0
+}
+
+/// Formats a rate per minute as a rounded one per second.
+pub fn about_rate(per_minute: u64) -> String {
+    match per_second(per_minute) {
+        rate if rate < 10.0 => rate.to_string(),
+        rate => format!("{rate:.0}"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -47,5 +66,7 @@ mod tests {
         assert_eq!(part(512, 2048), "0.5 of 2.0 KiB");
         let times = [0.4, 99.0, 600.0, 7200.0].map(|seconds| about_time(Duration::from_secs_f64(seconds)));
         assert_eq!(times, ["0 s", "99 s", "10 min", "2.0 h"]);
+        assert_eq!([250, 688_400].map(about_micros), ["0.25 ms", "688 ms"]);
+        assert_eq!([0, 1, 90, 6010].map(about_rate), ["0", "0.1", "1.5", "100"]);
     }
 }

@@ -20,6 +20,7 @@ use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, GroupId, NodeId};
 use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, ClusterEvent, ReplicaStatus, Status};
+use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisLoad};
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::message::view::{GroupReport, ViewMessage};
@@ -179,10 +180,16 @@ impl Control {
             }
             PeerMessage::Load(report) => self.coordinator.handle_load_report(cx, from, *report),
             PeerMessage::Oversized(partitions) => self.status.note_oversized(&partitions),
+            PeerMessage::RedisLoad(load) => self.status.handle_redis_load(from, load),
             PeerMessage::Ordered { mark, reply } => self.admin.handle_reply(cx, mark, reply),
             PeerMessage::ReportPull { mark } => {
                 if let oversized @ [_, ..] = self.coordinator.oversized() {
                     cx.transport.reply_to_peer(cx.now, link, &PeerMessage::Oversized(oversized.to_vec()));
+                }
+                if let Some(load) = self.status.redis_load
+                    && self.cluster.profiles().supported_by(from) >= LEVEL_INSPECTION
+                {
+                    cx.transport.reply_to_peer(cx.now, link, &PeerMessage::RedisLoad(load));
                 }
                 let replicas =
                     status::replica_reports(cx.worker, self.cluster.liveness(cx.now, cx.transport));
@@ -287,6 +294,10 @@ impl Control {
         let (caller, request) = (Caller::Client { link, id }, Request::SetSplitting(setting));
         self.admin.handle_request(cx, &self.cluster, &mut self.coordinator, caller, request);
         self.settle(cx);
+    }
+
+    pub(super) const fn note_redis_load(&mut self, load: RedisLoad) {
+        self.status.redis_load = Some(load);
     }
 
     pub(super) const fn note_busy_time(&mut self, total: Duration) {

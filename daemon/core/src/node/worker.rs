@@ -171,7 +171,7 @@ impl Worker {
                 return self.refuse(to, request, Refusal::Overloaded);
             }
         }
-        self.load.count(request);
+        self.load.count(now, &to, request);
         if kind == Some(Kind::Query)
             && self.mode.splitting.auto_split
             && self.watch_awaits_split(now, request)

@@ -5,6 +5,7 @@ mod commit;
 mod expiry;
 mod participant;
 mod read;
+mod sizes;
 mod slice;
 mod stage;
 

@@ -72,7 +72,7 @@ impl EventLoop {
             }
         }
         if let Some(redis) = &mut self.parts.redis {
-            redis.update(self.now, &self.parts.node);
+            redis.update(self.now, &mut self.parts.node);
         }
     }
 

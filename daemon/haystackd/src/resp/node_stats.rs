@@ -1,10 +1,10 @@
-//! Measures the node's replicas for `INFO`.
+//! Measures the node's replicas for `INFO`, and the Redis port for the node's status.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use haystack_core::node::Node;
-use haystack_resp::NodeStats;
+use haystack_resp::{LoadMeter, NodeStats, Pool};
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 
@@ -16,13 +16,14 @@ pub(super) struct Sampler {
     /// Each replica's count of expired keys in the last sample. The total must not fall when a replica leaves.
     expired: BTreeMap<GroupId, u64>,
     expired_total: u64,
+    meter: LoadMeter,
 }
 
 impl Sampler {
-    /// The node's figures, unless the last sample is recent.
-    pub(super) fn sample(&mut self, now: Instant, node: &Node) -> Option<NodeStats> {
+    /// Gives the node and the pool each other's figures, unless the last sample is recent.
+    pub(super) fn sample(&mut self, now: Instant, node: &mut Node, pool: &Pool) {
         if now < self.due {
-            return None;
+            return;
         }
         self.due = now + PERIOD;
         let (before, mut stored_bytes) = (std::mem::take(&mut self.expired), 0);
@@ -32,6 +33,9 @@ impl Sampler {
             self.expired.insert(group.id(), expired);
             stored_bytes += group.stored_bytes();
         }
-        Some(NodeStats { stored_bytes, expired_keys: self.expired_total })
+        let load = self.meter.measure(now, pool);
+        node.note_redis_load(load);
+        let commands_per_s = load.commands_per_minute.div_ceil(60);
+        pool.set_node_stats(NodeStats { stored_bytes, expired_keys: self.expired_total, commands_per_s });
     }
 }

@@ -234,6 +234,11 @@ impl Server {
                 Message::Forwarded(units) => {
                     units.into_iter().for_each(|unit| self.gateway.handle_forwarded(now, unit))
                 }
+                Message::Inspection(it, answers) => {
+                    // This fails only if the node was replaced.
+                    let _ = answers.send((it.asker, self.gateway.inspect(&it.question, it.is_admin)));
+                    mailbox.wake_node();
+                }
                 Message::Connection(_) if self.is_stopping => {}
                 Message::Connection(accepted) => self.offer(accepted, mailbox),
             }

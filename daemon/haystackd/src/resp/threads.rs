@@ -4,10 +4,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 
 use bytes::Bytes;
+use haystack_core::node::{Asker, Inspection};
 use haystack_resp::{Handover, Interrupt, Port, Users};
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::forward::Forwarded;
+use haystack_wire::message::inspection::Findings;
 use mio::Waker;
 use mio::net::TcpStream;
 use rustls::ServerConfig;
@@ -45,6 +47,7 @@ pub(super) enum Message {
     Interrupt(Interrupt),
     Handover(Handover),
     Forwarded(Vec<Forwarded>),
+    Inspection(Box<Inspection>, mpsc::Sender<(Asker, Findings)>),
 }
 
 /// The answers to forwarded units, by handle. The node bounds how many it has handed out.
@@ -108,6 +111,11 @@ impl Threads {
         }
     }
 
+    /// Gives a question to the first thread. Returns false if that has ended.
+    pub(super) fn inspect(&self, inspection: Inspection, answers: mpsc::Sender<(Asker, Findings)>) -> bool {
+        self.send(0, Message::Inspection(Box::new(inspection), answers)).is_none()
+    }
+
     /// Returns the message if the thread has ended.
     fn send(&self, index: usize, message: Message) -> Option<Message> {
         let (sender, waker) = &self.queues[index];
@@ -166,6 +174,10 @@ impl Mailbox {
 
     pub(super) fn set_serving(&self, is_serving: bool) {
         self.threads.is_serving.store(is_serving, Relaxed);
+        self.wake_node();
+    }
+
+    pub(super) fn wake_node(&self) {
         self.report(Reports::new());
     }
 

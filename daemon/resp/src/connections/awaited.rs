@@ -1,6 +1,7 @@
 //! What a connection's command can wait for.
 
 use bytes::Bytes;
+use haystack_wire::message::inspection::RedisCommand;
 
 use super::blocked::Blocked;
 use super::loads::Loads;
@@ -60,6 +61,8 @@ pub(super) enum Awaited {
     Level(Request),
     /// `INFO`, with these sections, waits for the keys to be counted.
     Census(Vec<Bytes>),
+    /// The command waits for the results of the other daemons.
+    Survey(Box<RedisCommand>),
     /// The uncertain write with this ID is being resolved, so that it cannot apply after this work.
     Fence(u64, Box<Work>),
 }

@@ -1,15 +1,20 @@
 //! What the other threads of a daemon can see of a connection.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 
+use crate::commands::context::integer;
 use crate::commands::table::{COMMANDS, Command};
 use crate::execution::backend::ConnectionId;
 use crate::locked::Locked;
+use crate::protocol::reply::{Reply, SYNTAX, echoed};
+use crate::protocol::words::lowercase;
 
 /// A request to close or unblock a connection, which may belong to another gateway of the pool.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +53,8 @@ pub(super) struct Profile {
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) id: ConnectionId,
+    /// The ID that clients see, which is unique in the cluster.
+    pub(super) number: u64,
     /// The index of the connection's gateway in the pool.
     pub(super) gateway: usize,
     /// The local and the remote address.
@@ -63,6 +70,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(
         id: ConnectionId,
+        id_base: u64,
         gateway: usize,
         addresses: (SocketAddr, SocketAddr),
         now: Instant,
@@ -70,6 +78,7 @@ impl Client {
         let (profile, is_blocked) = Default::default();
         Self {
             id,
+            number: id_base + id.0,
             gateway,
             addresses,
             profile,
@@ -85,7 +94,7 @@ impl Client {
         self.active_at.store(now.as_nanos(), Relaxed);
     }
 
-    pub(super) fn is_subscriber(&self) -> bool {
+    fn is_subscriber(&self) -> bool {
         self.profile.read().subscriptions != [0; 3]
     }
 
@@ -103,11 +112,51 @@ impl Client {
         format!(
             "id={} addr={remote} laddr={local} name={name} age={age} idle={idle} flags={} db={} sub={sub} psub={psub} \
              ssub={ssub} multi={} cmd={} user={user} resp={protocol} lib-name={library} lib-ver={version}\n",
-            self.id.0,
+            self.number,
             if flags.is_empty() { "N" } else { &flags },
             database.number(),
             queued.map_or(-1, usize::cast_signed),
             COMMANDS.get(self.command.load(Relaxed)).map_or("NULL", |command| command.name),
         )
+    }
+}
+
+/// A condition of `CLIENT LIST` or `CLIENT KILL`.
+#[derive(Debug)]
+pub(super) enum Filter {
+    Ids(BTreeSet<u64>),
+    Remote(Bytes),
+    Local(Bytes),
+    User(Bytes),
+    IsSubscriber(bool),
+}
+
+impl Filter {
+    pub(super) fn ids(words: &[Bytes]) -> Result<Self, Reply> {
+        let ids = words.iter().map(|word| integer(word).map(i64::cast_unsigned));
+        ids.collect::<Result<_, _>>().map(Self::Ids).map_err(|_| Reply::error("ERR Invalid client ID"))
+    }
+
+    pub(super) fn parse(name: &[u8], value: &Bytes) -> Result<Self, Reply> {
+        Ok(match (&*lowercase(name), &*lowercase(value)) {
+            (b"id", _) => Self::ids(std::slice::from_ref(value))?,
+            (b"addr", _) => Self::Remote(value.clone()),
+            (b"laddr", _) => Self::Local(value.clone()),
+            (b"user", _) => Self::User(value.clone()),
+            (b"type", kind @ (b"normal" | b"pubsub")) => Self::IsSubscriber(kind == b"pubsub"),
+            (b"type", b"master" | b"replica" | b"slave") => Self::Ids(BTreeSet::new()),
+            (b"type", _) => return Err(Reply::error(format!("ERR Unknown client type '{}'", echoed(value)))),
+            _ => return Err(SYNTAX),
+        })
+    }
+
+    pub(super) fn matches(&self, client: &Client) -> bool {
+        match self {
+            Self::Ids(ids) => ids.contains(&client.number),
+            Self::Remote(addr) => client.addresses.1.to_string() == *addr,
+            Self::Local(addr) => client.addresses.0.to_string() == *addr,
+            Self::User(name) => client.profile.read().user == *name,
+            Self::IsSubscriber(wanted) => client.is_subscriber() == *wanted,
+        }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 
 use super::refusals::Refusals;
@@ -16,6 +17,18 @@ const ERROR_CODES_MAX: usize = 128;
 const ERROR_CODE_BYTES_MAX: usize = 32;
 /// An idle connection keeps room for this many commands.
 const KEPT_COMMANDS: usize = 16;
+/// The last bucket of the latency histogram also holds all longer times.
+pub(super) const LATENCY_BUCKETS: usize = 20;
+
+/// The exclusive upper bound of a bucket of the latency histogram.
+pub(super) const fn latency_bound_us(bucket: usize) -> u64 {
+    64 << bucket
+}
+
+/// Only the owning gateway adds to a counter, so this needs no locked instruction.
+fn add(counter: &AtomicU64, amount: u64) {
+    counter.store(counter.load(Relaxed).wrapping_add(amount), Relaxed);
+}
 
 /// What is counted for each command.
 #[derive(Clone, Copy)]
@@ -32,6 +45,9 @@ pub(super) enum Figure {
 pub(super) struct CommandStats {
     /// By [`Command::index`] and [`Figure`].
     commands: Box<[[AtomicU64; 4]]>,
+    latencies: [AtomicU64; LATENCY_BUCKETS],
+    /// Unlike `errors`, this is never reset.
+    error_count: AtomicU64,
     pub(super) errors: Locked<BTreeMap<String, u64>>,
     pub(super) refusals: Locked<Refusals>,
 }
@@ -40,15 +56,23 @@ impl CommandStats {
     pub(super) fn new() -> Self {
         Self {
             commands: COMMANDS.iter().map(|_| Default::default()).collect(),
+            latencies: Default::default(),
+            error_count: AtomicU64::default(),
             errors: Locked::default(),
             refusals: Locked::default(),
         }
     }
 
-    /// Only the owning gateway adds, so this needs no locked instruction.
     pub(super) fn add(&self, command: &Command, figure: Figure, amount: u64) {
-        let counter = &self.commands[command.index][figure as usize];
-        counter.store(counter.load(Relaxed).wrapping_add(amount), Relaxed);
+        add(&self.commands[command.index][figure as usize], amount);
+    }
+
+    pub(super) fn latency_count(&self, bucket: usize) -> u64 {
+        self.latencies[bucket].load(Relaxed)
+    }
+
+    pub(super) fn error_count(&self) -> u64 {
+        self.error_count.load(Relaxed)
     }
 
     pub(super) fn get(&self, command: &Command, figure: Figure) -> u64 {
@@ -57,13 +81,11 @@ impl CommandStats {
 
     /// Counts a reply if it is an error.
     #[inline]
-    fn note_reply(&self, command: Option<&&Command>, reply: &Reply) {
+    fn note_reply(&self, command: Option<&Command>, reply: &Reply) {
         match reply {
-            Reply::Error(text) => self.note_error(command.copied(), text.as_bytes()),
-            Reply::Refused(error) => self.note_error(command.copied(), error.text.as_bytes()),
-            Reply::Encoded(bytes) if bytes.starts_with(b"-") => {
-                self.note_error(command.copied(), &bytes[1..])
-            }
+            Reply::Error(text) => self.note_error(command, text.as_bytes()),
+            Reply::Refused(error) => self.note_error(command, error.text.as_bytes()),
+            Reply::Encoded(bytes) if bytes.starts_with(b"-") => self.note_error(command, &bytes[1..]),
             _ => {}
         }
     }
@@ -71,6 +93,7 @@ impl CommandStats {
     #[cold]
     fn note_error(&self, command: Option<&Command>, text: &[u8]) {
         command.inspect(|command| self.add(command, Figure::Failed, 1));
+        add(&self.error_count, 1);
         let mut errors = self.errors.write();
         let code = text.split(u8::is_ascii_whitespace).next().and_then(|code| str::from_utf8(code).ok());
         let is_counted = |code: &&str| {
@@ -83,29 +106,47 @@ impl CommandStats {
     }
 }
 
+/// A command that has begun.
+#[derive(Debug)]
+pub(super) struct Begun {
+    pub(super) command: &'static Command,
+    /// Empty for a large request, whose memory must not outlast its reservation.
+    pub(super) words: Vec<Bytes>,
+}
+
 /// The commands that a connection is running: one command, a run of pipelined ones, or `EXEC` followed by its queue.
 #[derive(Debug, Default)]
 pub(super) struct Running {
-    commands: Vec<&'static Command>,
+    commands: Vec<Begun>,
+    /// How many of the commands are counted, and how many are answered.
+    finished: usize,
     answered: usize,
-    /// When the first command began.
+    /// The index and the abridged words of the first command of a large request.
+    pub(super) large: Option<(usize, Vec<Bytes>)>,
+    /// When the first unfinished command began.
     pub(super) since: Instant,
 }
 
 impl Running {
-    pub(super) fn push(&mut self, command: &'static Command) {
-        self.commands.push(command);
+    pub(super) fn push(&mut self, command: &'static Command, words: Vec<Bytes>) {
+        self.commands.push(Begun { command, words });
+    }
+
+    /// Adds the words of the commands from this position on, once nothing else needs them.
+    #[inline]
+    pub(super) fn keep(&mut self, first: usize, words: impl IntoIterator<Item = Vec<Bytes>>) {
+        self.commands.iter_mut().skip(first).zip(words).for_each(|(begun, words)| begun.words = words);
     }
 
     /// The name of the oldest unanswered command.
     pub(super) fn name(&self) -> Option<&'static str> {
-        self.commands.get(self.answered).map(|command| command.name)
+        self.commands.get(self.answered).map(|begun| begun.command.name)
     }
 
     /// Attributes a reply to the oldest unanswered command.
     #[inline]
     pub(super) fn note_reply(&mut self, stats: &CommandStats, reply: &Reply) {
-        let command = self.commands.get(self.answered);
+        let command = self.commands.get(self.answered).map(|begun| begun.command);
         stats.note_reply(command, reply);
         self.answered += usize::from(command.is_some());
         if let Reply::Array(replies) = reply
@@ -114,24 +155,33 @@ impl Running {
             replies
                 .iter()
                 .zip(&self.commands[self.answered..])
-                .for_each(|(reply, it)| stats.note_reply(Some(it), reply));
+                .for_each(|(reply, it)| stats.note_reply(Some(it.command), reply));
             self.answered = self.commands.len();
         }
     }
 
-    /// Counts the answered commands, and divides the elapsed time evenly among them. Forgets the other commands.
+    /// The commands that are answered, and not counted yet.
+    pub(super) fn answered(&self) -> &[Begun] {
+        &self.commands[self.finished..self.answered]
+    }
+
+    /// Counts the [answered](Self::answered) commands, and divides their time evenly among them. After the last unit of a
+    /// run, forgets the other commands.
     #[inline]
-    pub(super) fn finish(&mut self, stats: &CommandStats, now: Instant) {
-        let Some(share) =
-            now.as_nanos().saturating_sub(self.since.as_nanos()).checked_div(self.answered as u64)
-        else {
-            return;
-        };
-        for command in &self.commands[..std::mem::take(&mut self.answered)] {
+    pub(super) fn finish(&mut self, stats: &CommandStats, nanos: u64, is_last: bool) {
+        let count = self.answered().len() as u64;
+        let share = nanos / count.max(1);
+        for Begun { command, .. } in self.answered() {
             stats.add(command, Figure::Calls, 1);
             stats.add(command, Figure::Nanoseconds, share);
         }
-        self.commands.clear();
-        self.commands.shrink_to(KEPT_COMMANDS);
+        let bucket = (nanos / (1000 * latency_bound_us(0))).checked_ilog2().map_or(0, |log| log as usize + 1);
+        add(&stats.latencies[bucket.min(LATENCY_BUCKETS - 1)], count);
+        self.finished = self.answered;
+        if is_last {
+            (self.finished, self.answered, self.large) = (0, 0, None);
+            self.commands.clear();
+            self.commands.shrink_to(KEPT_COMMANDS);
+        }
     }
 }

@@ -91,7 +91,7 @@ impl Connection {
             id,
             session: Session::new(
                 port,
-                Arc::new(Client::new(id, shared.index, addresses, shared.now)),
+                Arc::new(Client::new(id, shared.pool.id_base, shared.index, addresses, shared.now)),
                 shared,
             ),
             command_stats: Arc::clone(&shared.pool.commands[shared.index]),
@@ -365,9 +365,7 @@ impl Connection {
             if self.intake.is_some() && !self.review_intake(shared) || self.awaited.is_some() {
                 return false;
             }
-            if self.run.is_empty() {
-                self.running.finish(&self.command_stats, shared.now);
-            }
+            self.finish_commands(shared);
             if let Some(since) = shared.contact.withdrawn_at
                 && self.may_withdraw(shared, since)
             {
@@ -428,7 +426,7 @@ impl Connection {
                     self.close(None);
                 }
             }
-            Ok(Parsed::Request(words)) => {
+            Ok(Parsed::Request(mut words)) => {
                 if !is_resumed {
                     if self.intake.is_some() {
                         // The wait for memory has kept the client from sending.
@@ -437,8 +435,12 @@ impl Connection {
                     self.start_timeout(shared);
                 }
                 self.running_bytes = size_of_words(&words);
-                if let Err(error) = self.dispatch(shared, words, (position, is_resumed)) {
+                let is_large = self.intake.is_some();
+                if let Err(error) = self.dispatch(shared, &mut words, (position, is_resumed)) {
                     self.reply(&error);
+                }
+                if !is_large {
+                    self.running.keep(0, [words]);
                 }
                 // The commands of a run never change the session.
                 if self.run.is_empty() {

@@ -1,5 +1,6 @@
 //! Decides what a request needs: checks it, answers it, queues it, or begins work on the store.
 
+use std::mem::take;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,6 +14,7 @@ use super::pubsub::sets_event_classes;
 use super::scripts;
 use super::session::{Multi, Session};
 use super::shared::{Port, Shared};
+use super::slow_log::abridge;
 use crate::commands::blocking::Blocking;
 use crate::commands::context::{check_flush_mode, integer};
 use crate::commands::native::{Native, Output};
@@ -35,11 +37,11 @@ fn as_blocking(step: &Step) -> Option<Blocking> {
 }
 
 impl Connection {
-    /// Handles one request. An `Err` is sent to the client as the reply.
+    /// Handles one request. An `Err` is sent to the client as the reply. The words are taken if they are needed later.
     pub(super) fn dispatch(
         &mut self,
         shared: &mut Shared,
-        words: Vec<Bytes>,
+        words: &mut Vec<Bytes>,
         origin: Origin,
     ) -> Result<(), Reply> {
         if words.len() > 1 && words[0].eq_ignore_ascii_case(b"exec") {
@@ -48,7 +50,7 @@ impl Connection {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command",
             ));
         }
-        let command = self.session.admit(shared, &words).inspect_err(|error| {
+        let command = self.session.admit(shared, words).inspect_err(|error| {
             // Redis would have watched the keys, so a pipelined EXEC must not run unguarded.
             if matches!(error, Reply::Refused(_)) && words[0].eq_ignore_ascii_case(b"watch") {
                 self.session.break_watches();
@@ -62,7 +64,7 @@ impl Connection {
             let may_redirect =
                 self.is_lone_command() && !self.session.is_in_transaction() && !self.session.is_watching();
             self.knowledge
-                .check(shared, &self.session, may_redirect, command, &words)
+                .check(shared, &self.session, may_redirect, command, words)
                 .inspect_err(|_| self.session.abort_transaction())?;
         }
         self.session.exec = self.session.pending_exec().filter(|_| matches!(command.kind, Kind::Exec));
@@ -71,20 +73,29 @@ impl Connection {
             Kind::Multi | Kind::Exec | Kind::Discard | Kind::Watch | Kind::Quit | Kind::Reset
         );
         if self.session.is_in_transaction() && !is_control {
-            self.queue(shared, command, words).inspect_err(|_| self.session.abort_transaction())?;
+            self.queue(shared, command, take(words)).inspect_err(|_| self.session.abort_transaction())?;
             self.reply(&Reply::Status("QUEUED".into()));
             return Ok(());
         }
         if !origin.1 {
             self.running.since = shared.now;
-            self.running.push(command);
-            if self.needs_level_probe(shared, command, &words) {
-                let request =
-                    Request { parsed: Ok(Parsed::Request(words)), position: origin.0, is_resumed: true };
+            self.running.push(command, Vec::new());
+            if self.intake.is_some() {
+                let first = self.session.multi().and_then(|multi| multi.queued.first());
+                let (command, words) =
+                    first.map_or((command, &words[..]), |(command, words)| (*command, &words[..]));
+                self.running.large = Some((command.index, abridge(words)));
+            }
+            if self.needs_level_probe(shared, command, words) {
+                let request = Request {
+                    parsed: Ok(Parsed::Request(take(words))),
+                    position: origin.0,
+                    is_resumed: true,
+                };
                 self.start_level_probe(shared, request);
                 return Ok(());
             }
-            if let Some(work) = self.prerequisite(shared, command, &words, origin.0) {
+            if let Some(work) = self.prerequisite(shared, command, words, origin.0) {
                 self.begin(shared, work, origin.0);
                 return Ok(());
             }
@@ -93,15 +104,15 @@ impl Connection {
         let involves_pubsub = self.session.subscriber.is_subscribed()
             || command.publishes()
             || matches!(command.kind, Kind::PubSub(_) | Kind::Exec);
-        if involves_pubsub && self.waits_for_pubsub(shared, command, &words, origin.0)? {
+        if involves_pubsub && self.waits_for_pubsub(shared, command, words, origin.0)? {
             return Ok(());
         }
         let reply = match command.kind {
             Kind::Data(_) | Kind::Eval { .. } if self.intake.is_some() => {
-                return self.begin_large(shared, command, words, origin.0);
+                return self.begin_large(shared, command, take(words), origin.0);
             }
             Kind::Data(_) | Kind::Eval { .. } => {
-                let step = self.session.step(shared, command, &words)?;
+                let step = self.session.step(shared, command, words)?;
                 self.begin_run(shared, step, origin.0);
                 return Ok(());
             }
@@ -110,24 +121,29 @@ impl Connection {
                 self.awaited = Some(Awaited::Census(words[1..].to_vec()));
                 return Ok(());
             }
-            Kind::PubSub(verb) => self.pubsub(shared, command, verb, &words)?,
-            Kind::Local(Local::Config) if sets_event_classes(&words) => {
+            Kind::PubSub(verb) => self.pubsub(shared, command, verb, words)?,
+            Kind::Local(Local::Config) if sets_event_classes(words) => {
                 let work = self.set_event_classes(shared, &words[3])?;
                 self.begin(shared, work, origin.0);
+                return Ok(());
+            }
+            Kind::Local(local) if let Some(command) = self.session.survey_for(shared, local, words)? => {
+                shared.surveys.join(self.id, &command);
+                self.awaited = Some(Awaited::Survey(Box::new(command)));
                 return Ok(());
             }
             Kind::Local(local) if self.intake.is_some() => {
                 return self
                     .session
-                    .local(shared, local, &words)
+                    .local(shared, local, words)
                     .map(|reply| self.reply_of_any_size(shared, reply));
             }
-            Kind::Local(local) => self.session.local(shared, local, &words)?,
+            Kind::Local(local) => self.session.local(shared, local, words)?,
             Kind::Alone(alone @ (Alone::Auth | Alone::Hello)) => {
                 let answer = if alone == Alone::Auth { Session::auth } else { Session::hello };
-                let Some(reply) = answer(&mut self.session, shared, &words)? else {
+                let Some(reply) = answer(&mut self.session, shared, words)? else {
                     self.input.held = Some(Request {
-                        parsed: Ok(Parsed::Request(words)),
+                        parsed: Ok(Parsed::Request(take(words))),
                         position: origin.0,
                         is_resumed: true,
                     });
@@ -159,7 +175,7 @@ impl Connection {
                 OK
             }
             Kind::Alone(_) | Kind::Exec | Kind::Watch => {
-                let work = self.work(shared, command, &words)?;
+                let work = self.work(shared, command, words)?;
                 self.begin(shared, work, origin.0);
                 return Ok(());
             }
@@ -241,15 +257,18 @@ impl Connection {
             && self.knowledge.redirected_slot(shared.now).is_none()
             && let Some(request) = self.input.next(shared, self.session.user.is_none())
         {
-            match self.following_step(shared, &request).filter(|(step, _)| as_blocking(step).is_none()) {
-                Some((step, bytes)) => self.run.push(step, bytes),
-                None => return self.input.held = Some(request),
+            match (self.following_step(shared, &request), request) {
+                (Some((command, step)), Request { parsed: Ok(Parsed::Request(words)), .. }) => {
+                    self.run.push(step, size_of_words(&words));
+                    self.running.push(command, words);
+                }
+                (_, request) => return self.input.held = Some(request),
             }
         }
     }
 
-    /// The step and the size of a request, if it is valid and can join a run.
-    fn following_step(&mut self, shared: &mut Shared, request: &Request) -> Option<(Step, usize)> {
+    /// The command and the step of a request, if it is valid and can join a run.
+    fn following_step(&mut self, shared: &mut Shared, request: &Request) -> Option<(&'static Command, Step)> {
         let Ok(Parsed::Request(words)) = &request.parsed else { return None };
         let command = self
             .session
@@ -260,8 +279,7 @@ impl Connection {
             return None;
         }
         let step = self.session.step(shared, command, words).ok()?;
-        self.running.push(command);
-        Some((step, size_of_words(words)))
+        as_blocking(&step).is_none().then_some((command, step))
     }
 
     /// The work that fetches the partition map or script sources, if the request needs them first.
@@ -375,7 +393,7 @@ impl Connection {
         let (mut loads, mut contexts) =
             (Loads::default(), Vec::from_iter(defers.then(|| self.session.context(shared))));
         for (at, (command, words)) in queued.iter().enumerate() {
-            self.running.push(command);
+            self.running.push(command, Vec::new());
             let step = match command.kind {
                 _ if defers && deferrable(command).is_some() => continue,
                 Kind::Local(local) => self.session.local(shared, local, words).map(Step::Reply),
@@ -411,6 +429,8 @@ impl Connection {
         if defers {
             let steps = deferred::defer(Arc::clone(self.session.user()?), queued, contexts);
             unit.cargo = Some(Box::new(Cargo { steps: Some(steps), ..Cargo::default() }));
+        } else {
+            self.running.keep(1, queued.into_iter().map(|(_, words)| words));
         }
         Ok(Work::Unit(unit, Form::Exec(loads)))
     }

@@ -2,6 +2,7 @@
 
 mod failover;
 mod fan_out;
+mod inspection;
 mod lanes;
 mod wakeups;
 
@@ -26,6 +27,7 @@ use super::blocked::BlockedClients;
 use super::clients::{Action, Interrupt};
 use super::connection::Connection;
 use super::pool::Pool;
+use super::recent::Sampler;
 use super::refusals::Refused;
 use super::shared::{Config, Port, Shared};
 use super::stats::Stats;
@@ -121,6 +123,8 @@ impl Gateway {
             ),
             executor: Executor::default(),
             key_counter: Default::default(),
+            surveys: Default::default(),
+            sampler: Sampler::new(),
             node_level: LEVEL_COLLECTIONS,
             interrupts: Vec::new(),
             pool,
@@ -140,6 +144,7 @@ impl Gateway {
             unix_ms: 0,
             stop_at: None,
         };
+        shared.pool.native_ids.write().push(shared.backend.client.id());
         shared.backend.redelivers = shared.config.redelivers;
         shared.backend.audience.shared = shared.pool.audience.clone();
         shared.backend.timeout = shared.config.timeout;
@@ -518,6 +523,9 @@ impl Gateway {
         self.shared.executor.flush(now, &mut self.shared.backend);
         self.deliver(now);
         self.run_pubsub(now);
+        if !self.shared.surveys.is_idle() {
+            self.run_surveys(now);
+        }
         while let Some((at, id)) = self.delayed.pop_front_if(|(at, _)| *at <= now) {
             let is_due =
                 self.connections.get_mut(&id).and_then(|it| it.output.flush_at.take_if(|due| *due == at));
@@ -589,6 +597,8 @@ impl Gateway {
         connection.review_blocking(&mut self.shared);
         connection.charge(&mut self.shared.stats);
         if connection.is_gone() {
+            // A client that has given up on a slow command must not keep it out of the slow log.
+            connection.finish_commands(&mut self.shared);
             self.connections.swap_remove(&id);
             self.shared.pool.close_connection(id);
             self.shared.executor.escalations.desert(id, None);

@@ -73,6 +73,7 @@ fn server(session: &Session, shared: &Shared) -> String {
         server_name: "stormy-haystack",
         haystack_version: env!("CARGO_PKG_VERSION"),
         redis_mode: session.mode(),
+        os: "Linux",
         arch_bits: usize::BITS,
         tcp_port: session.client.addresses.0.port(),
         server_time_usec: shared.unix_ms * 1000,
@@ -97,8 +98,12 @@ fn memory(session: &Session, shared: &Shared) -> String {
         used_memory: used,
         used_memory_human: human(used),
         used_memory_rss: used,
+        used_memory_rss_human: human(used),
         used_memory_peak: peak,
         used_memory_peak_human: human(peak),
+        used_memory_peak_perc: format!("{:.2}%", 100.0 * used as f64 / peak.max(1) as f64),
+        // The ratio of `used_memory_rss` to `used_memory`.
+        mem_fragmentation_ratio: "1.00",
         maxmemory: limit,
         maxmemory_human: human(limit),
         maxmemory_policy: "noeviction",
@@ -110,8 +115,12 @@ fn memory(session: &Session, shared: &Shared) -> String {
 }
 
 fn persistence(session: &Session, shared: &Shared) -> String {
+    // Redis reports its start until it has saved.
+    let unsaved_for =
+        if shared.config.is_durable { 0 } else { shared.now.saturating_since(shared.started).as_secs() };
     let mut text = fields! {
         loading: 0,
+        rdb_last_save_time: (shared.unix_ms / 1000).saturating_sub(unsaved_for),
         rdb_bgsave_in_progress: 0,
         aof_enabled: u8::from(shared.config.is_durable),
         aof_rewrite_in_progress: 0,
@@ -137,12 +146,14 @@ fn topics(shared: &Shared) -> String {
 
 fn stats(session: &Session, shared: &Shared) -> String {
     let topics = session.reads_all().then(|| topics(shared));
+    let rate = fields! { instantaneous_ops_per_sec: shared.pool.node.read().commands_per_s };
     let counters = shared.counters().into_iter().filter(|(_, audience, _)| session.is_in(*audience));
     let baseline = shared.pool.baseline.read();
     let since_reset =
         |name, count: u64| count.saturating_sub(baseline.counters.get(name).copied().unwrap_or(0));
     counters
         .map(|(name, _, count)| format!("{name}:{}\r\n", since_reset(name, count)))
+        .chain([rate])
         .chain(topics)
         .collect()
 }

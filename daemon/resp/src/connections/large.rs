@@ -54,7 +54,7 @@ impl Connection {
             self.input.is_starved = false;
             self.session.abort_transaction();
             self.running.since = shared.now;
-            self.running.push(command);
+            self.running.push(command, Vec::new());
             self.reply(&error);
         } else {
             self.reserve(shared);

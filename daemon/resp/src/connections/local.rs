@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::client_command::label;
 use super::info::REDIS_VERSION;
 use super::session::Session;
-use super::settings::{latency, slow_log};
+use super::settings::latency;
 use super::shared::{Port, Shared};
 use crate::commands::context::integer;
 use crate::commands::stateless;
@@ -84,7 +84,7 @@ impl Session {
             Local::Command => command(words),
             Local::Config => self.config(shared, words),
             Local::Latency => latency(words),
-            Local::SlowLog => slow_log(words),
+            Local::SlowLog => self.slow_log(shared, words),
             Local::Function if words[1].eq_ignore_ascii_case(b"flush") => Ok(OK),
             Local::Function => {
                 Err(Limit::Subcommand.error("ERR stormy-haystack does not support functions; use EVAL"))
@@ -161,7 +161,7 @@ impl Session {
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
             ("proto", Reply::Integer(self.protocol_number())),
-            ("id", Reply::Integer(self.client.id.0.cast_signed())),
+            ("id", Reply::Integer(self.client.number.cast_signed())),
             ("mode", Reply::bulk(self.mode())),
             ("role", Reply::bulk("master")),
             ("modules", Reply::Array(Vec::new())),

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use haystack_wire::ids::NodeId;
 
 use super::clients::Client;
 use super::command_stats::CommandStats;
 use super::discovery::Primaries;
+use super::recent::Recent;
 use super::sentinel::Names;
+use super::slow_log::SlowLog;
 use super::stats::Stats;
 use super::verifier::{Attempt, Verdict, Verifier};
 use crate::cache::Cache;
@@ -19,6 +22,9 @@ use crate::execution::budget::Budget;
 use crate::execution::cursors::Cursors;
 use crate::locked::Locked;
 use crate::protocol::limit::Limit;
+
+/// Client IDs stay below 10^14, which Lua and JavaScript print exactly.
+const ID_BASES: u64 = 1 << 46;
 
 /// The state that all gateways of one daemon share. Clones refer to the same state.
 #[derive(Clone)]
@@ -35,6 +41,12 @@ pub struct Pool {
     pub(super) sentinel_names: Locked<Names>,
     pub(super) verifier: Locked<Verifier>,
     pub(super) clients: Locked<BTreeMap<ConnectionId, Arc<Client>>>,
+    /// What is added to a connection's ID to give the one that clients see.
+    pub(super) id_base: u64,
+    /// The IDs of the gateways' native clients.
+    pub(super) native_ids: Locked<Vec<NodeId>>,
+    pub(super) slow_log: Arc<SlowLog>,
+    pub(super) recent: Locked<Recent>,
     /// The values that `CONFIG SET` has changed.
     pub(super) settings: Locked<BTreeMap<&'static str, i64>>,
     /// The command statistics of each gateway.
@@ -46,13 +58,15 @@ pub struct Pool {
     stats: Locked<Vec<Stats>>,
 }
 
-/// What `INFO` reports of the replicas on the daemon's node.
+/// What `INFO` reports from the measurements of the daemon's event loop.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeStats {
     /// The bytes that count towards the memory limit.
     pub stored_bytes: u64,
     /// The expired keys that were freed since the daemon started.
     pub expired_keys: u64,
+    /// The recent rate of Redis commands.
+    pub commands_per_s: u64,
 }
 
 /// The counters of `INFO` at the last `CONFIG RESETSTAT`.
@@ -101,6 +115,10 @@ impl Pool {
         Self {
             gateways,
             budget: Budget::default(),
+            id_base: 0,
+            native_ids: Locked::default(),
+            slow_log: Arc::default(),
+            recent: Locked::default(),
             sentinel_names: Locked::default(),
             verifier: Locked::default(),
             audience: SharedAudience::default(),
@@ -116,6 +134,12 @@ impl Pool {
             connections,
             stats,
         }
+    }
+
+    /// Starts the client IDs at a random number, so that the connections of different daemons have different IDs.
+    #[must_use]
+    pub fn with_random_ids(self, random: u64) -> Self {
+        Self { id_base: random % ID_BASES, ..self }
     }
 
     /// Updates the figures of the daemon's node.

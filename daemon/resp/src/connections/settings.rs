@@ -1,10 +1,11 @@
-//! `CONFIG`, and the commands for the logs that its settings report as turned off.
+//! `CONFIG`, and the command for the latency monitor, which its settings report as turned off.
 
 use bytes::Bytes;
 use haystack_wire::database::Database;
 
 use super::session::Session;
 use super::shared::Shared;
+use super::slow_log::Setting;
 use crate::commands::context::integer;
 use crate::commands::glob;
 use crate::limits::{PATTERN_BYTES_MAX, SPARSE_COUNTER_BYTES_MAX};
@@ -32,15 +33,6 @@ const ENCODING_SETTINGS: [(&str, i64); 16] = [
     ("zset-max-ziplist-entries", 128),
     ("zset-max-ziplist-value", 64),
 ];
-
-pub(super) fn slow_log(words: &[Bytes]) -> Result<Reply, Reply> {
-    match &*lowercase(&words[1]) {
-        b"get" => Ok(Reply::Array(Vec::new())),
-        b"len" => Ok(Reply::Integer(0)),
-        b"reset" => Ok(OK),
-        _ => Err(unknown_subcommand(words, "GET, LEN or RESET")),
-    }
-}
 
 pub(super) fn latency(words: &[Bytes]) -> Result<Reply, Reply> {
     match &*lowercase(&words[1]) {
@@ -78,9 +70,9 @@ impl Session {
             ("notify-keyspace-events", shared.backend.audience.classes().to_string()),
             ("proto-max-bulk-len", shared.requests.bytes.to_string()),
             ("save", String::new()),
-            ("slowlog-log-slower-than", "-1".to_owned()),
             ("timeout", "0".to_owned()),
         ];
+        settings.extend(shared.pool.slow_log.settings());
         let changed = shared.pool.settings.read();
         settings.extend(
             ENCODING_SETTINGS
@@ -106,16 +98,21 @@ impl Session {
                 ))
             }
             (b"set", pairs @ [_, ..]) if pairs.len().is_multiple_of(2) => {
-                let mut changes = Vec::new();
+                let (mut changes, mut of_slow_log) = (Vec::new(), Vec::new());
                 for [name, value] in pairs.as_chunks().0 {
                     let name = name.to_ascii_lowercase();
                     if !settings.iter().any(|it| it.0.as_bytes() == name && it.1 == *value) {
-                        let known = ENCODING_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
-                        changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
+                        if let Some(setting) = Setting::parse(&name, value) {
+                            of_slow_log.push(setting?);
+                        } else {
+                            let known = ENCODING_SETTINGS.iter().find(|it| it.0.as_bytes() == name);
+                            changes.push((known.ok_or_else(|| unchangeable(&name))?.0, integer(value)?));
+                        }
                         user.check_right(user.rights.admin, "config|set")?;
                     }
                 }
                 shared.pool.settings.write().extend(changes);
+                of_slow_log.into_iter().for_each(|setting| shared.pool.slow_log.set(setting));
                 Ok(OK)
             }
             (b"resetstat", []) => {

@@ -14,6 +14,7 @@ use super::blocked::BlockedClients;
 use super::clients::Interrupt;
 use super::holders::Holders;
 use super::pool::Pool;
+use super::recent::Sampler;
 use super::sentinel::Sentinel;
 use super::stats::Stats;
 use super::topology::{Peer, Topology};
@@ -24,6 +25,7 @@ use crate::execution::census::KeyCounter;
 use crate::execution::contact::Contact;
 use crate::execution::executor::Executor;
 use crate::execution::pubsub::PubSub;
+use crate::execution::survey::Surveys;
 use crate::limits::{self, Bulk, CONNECTIONS_MAX, RequestLimits};
 
 /// The settings of a gateway.
@@ -97,6 +99,8 @@ pub(super) struct Shared {
     pub(super) sentinel: Sentinel,
     pub(super) pubsub: PubSub,
     pub(super) key_counter: KeyCounter,
+    pub(super) surveys: Surveys,
+    pub(super) sampler: Sampler,
     /// The feature level as far as the node knows it.
     pub(super) node_level: u32,
     pub(super) interrupts: Vec<Interrupt>,

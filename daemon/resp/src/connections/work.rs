@@ -80,6 +80,7 @@ impl Connection {
         let steps: Vec<Step> = self.run.next_unit(map, budget).cloned().collect();
         if !self.run.has_deadline {
             self.start_timeout(shared);
+            self.running.since = shared.now;
         }
         self.running_bytes = self.run.bytes();
         let (count, mut unit) = (steps.len(), self.unit(steps));

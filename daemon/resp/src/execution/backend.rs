@@ -62,7 +62,7 @@ impl From<Instant> for Deadline {
     }
 }
 
-/// A connection's ID, as `CLIENT ID` reports it. IDs start at 1 and are never reused.
+/// A connection's ID within its daemon. IDs start at 1 and are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionId(pub u64);
 

@@ -10,6 +10,7 @@ mod claims;
 mod contention;
 mod databases;
 mod dates;
+mod diagnosis;
 mod differential;
 mod forwarding;
 mod groups;

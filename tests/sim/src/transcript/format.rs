@@ -195,6 +195,7 @@ fn client_message(message: ClientMessage) -> String {
         ClientMessage::ReadQuarantine { .. } => "ReadQuarantine".to_owned(),
         ClientMessage::Maintain { .. } => "Maintain".to_owned(),
         ClientMessage::SetSplitting { .. } => "SetSplitting".to_owned(),
+        ClientMessage::Inspect { .. } => "Inspect".to_owned(),
     }
 }
 
@@ -203,6 +204,7 @@ fn server_message(message: ServerMessage) -> String {
         ServerMessage::Reply(reply) => format!("Reply {}", reply.id),
         ServerMessage::Map { .. } => "Map".to_owned(),
         ServerMessage::Admin { .. } => "Admin".to_owned(),
+        ServerMessage::Inspected { .. } => "Inspected".to_owned(),
     }
 }
 

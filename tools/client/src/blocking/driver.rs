@@ -4,12 +4,14 @@ use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
 use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 
-use crate::core::{AdminTarget, Answer, Completion, OpId, Operation, data};
+use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, data};
 use crate::error::{Error, Wait};
 use crate::event_loop::EventLoop;
 
@@ -126,6 +128,25 @@ impl Driver {
     pub(super) fn read_quarantine(&mut self, target: AdminTarget) -> End {
         let op = self.io.client.submit_read_quarantine(self.io.now(), target, self.deadline())?;
         self.finish(op)
+    }
+
+    pub(super) fn submit_inspection(
+        &mut self,
+        via: AdminTarget,
+        node: NodeId,
+        question: Question,
+    ) -> Result<OpId, Error> {
+        self.io.client.submit_inspection(self.io.now(), via, node, question, self.deadline())
+    }
+
+    pub(super) fn inspection(&mut self) -> Result<Option<Inspected>, Error> {
+        loop {
+            let inspected = self.io.client.poll_inspection();
+            if inspected.is_some() || !self.io.client.is_awaiting() {
+                return Ok(inspected);
+            }
+            self.turn(Instant::from_nanos(u64::MAX))?;
+        }
     }
 
     pub(super) fn call(&mut self, operation: Operation) -> End {

@@ -43,7 +43,8 @@ impl Script for Store {
             }
             ClientMessage::Maintain { .. }
             | ClientMessage::ReadQuarantine { .. }
-            | ClientMessage::SetSplitting { .. } => None,
+            | ClientMessage::SetSplitting { .. }
+            | ClientMessage::Inspect { .. } => None,
             ClientMessage::Admin { id, request } => {
                 Some(ServerMessage::Admin { id, reply: AdminReply::Done(format!("{request:?}")) })
             }

@@ -149,7 +149,7 @@ impl Client {
     pub(super) fn on_admin(&mut self, now: Instant, id: u64, reply: AdminReply) {
         let (key, _) = Key::of_request_id(id);
         match self.ops.get(key) {
-            Some(op) if matches!(op.work, Work::Admin { .. }) => {
+            Some(op) if matches!(op.work, Work::Admin { .. }) && !op.work.is_inspection() => {
                 self.complete(now, key, Ok(Answer::Admin(Box::new(reply))));
             }
             _ => self.stats.late += 1,

@@ -62,6 +62,9 @@ fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut 
                 Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
                 Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
                 Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
+                Control::Inspect(node, question) => {
+                    ClientMessage::Inspect { id, node: *node, question: question.clone() }
+                }
             };
             return endpoint.send(now, link, Class::Client, encode_whole(&message));
         }
@@ -511,8 +514,12 @@ impl Client {
     pub(super) fn complete(&mut self, now: Instant, key: Key, outcome: Result<Answer, Error>) {
         // Borrow the operation instead of moving it: it is large, and few fields are needed.
         let Some(op) = self.ops.get(key) else { return };
-        if let (Work::Data(_), Err(error)) = (&op.work, &outcome) {
-            return self.complete_data(now, key, Err(error.clone()));
+        match (&op.work, &outcome) {
+            (Work::Data(_), Err(error)) => return self.complete_data(now, key, Err(error.clone())),
+            (work, Err(error)) if work.is_inspection() => {
+                return self.complete_inspection(key, Err(error.clone()));
+            }
+            _ => {}
         }
         let Op { state, group, session, attempts, bytes, .. } = *op;
         let is_close = matches!(op.work, Work::Close);

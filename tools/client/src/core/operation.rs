@@ -7,6 +7,7 @@ use bytes::Bytes;
 use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
 use haystack_wire::message::client::{Effect, Expect, Pair, Versioned, Write};
+use haystack_wire::message::inspection::Question;
 use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 use haystack_wire::slot::slot_of;
@@ -165,13 +166,14 @@ pub struct Completion {
     pub session: Option<(SessionId, u64)>,
 }
 
-/// A request that is answered with an [`AdminReply`].
+/// A request to a daemon, and not to a group.
 #[derive(Debug)]
 pub(super) enum Control {
     Admin(AdminRequest),
     Maintain(Maintenance),
     ReadQuarantine,
     SetSplitting(SplitSetting),
+    Inspect(NodeId, Box<Question>),
 }
 
 /// The request of a pending operation.
@@ -223,6 +225,10 @@ impl Work {
         }
     }
 
+    pub(super) const fn is_inspection(&self) -> bool {
+        matches!(self, Self::Admin { request: Control::Inspect(..), .. })
+    }
+
     /// The ticket, if this is a `Resolve`.
     pub(super) const fn resolves(&self) -> Option<&Ticket> {
         match (self, self.data()) {
@@ -253,6 +259,7 @@ impl Work {
             Self::Admin {
                 request: Control::Maintain(_)
                     | Control::SetSplitting(_)
+                    | Control::Inspect(..)
                     | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),
                 ..
             }

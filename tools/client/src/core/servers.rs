@@ -199,6 +199,7 @@ impl Client {
                     self.update_selection(now);
                 }
                 ServerMessage::Admin { id, reply } => self.on_admin(now, *id, reply.clone()),
+                ServerMessage::Inspected { id, findings } => self.on_inspected(*id, (**findings).clone()),
             }
             Ok(())
         });

@@ -46,6 +46,7 @@ fn an_invalid_command_line_is_a_usage_failure_but_help_is_not() {
         "haystackctl wait",
         "haystackctl where",
         "haystackctl members x",
+        "haystackctl top --limit 101",
         "haystackctl events --from x",
         "haystackctl partitions --of",
         "haystackctl found",

@@ -122,7 +122,7 @@ fn the_status_has_the_documented_shape() {
         json!({
             "id": "02020202020202020202020202020202", "name": "n2", "address": "127.0.0.2:7400", "up": true,
             "standing": "member", "state": "up", "member": "alive", "zone": "", "host": "", "replicas": 2,
-            "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false,
+            "reported_replicas": 2, "leads": 1, "rtt_us": 250, "loss_ppm": 1000, "answered": false, "redis": null,
             "cause": null, "other_processes": [], "memory": null, "durable": false, "condition": null
         })
     );

@@ -8,6 +8,7 @@ mod copies;
 mod data;
 mod directory;
 mod forward;
+mod inspection;
 mod large;
 mod maintenance;
 mod membership;
@@ -254,7 +255,7 @@ fn requests() -> Vec<(ClientMessage, &'static str)> {
         (ClientMessage::Admin { id: 77, request: AdminRequest::Events { from: 200 } }, "03 404d 03 40c8"),
     ]
     .into_iter()
-    .chain(borrowed(plan::requests().into_iter().map(order).collect()))
+    .chain(borrowed(plan::requests().into_iter().map(order).chain(inspection::clients()).collect()))
     .collect()
 }
 
@@ -308,6 +309,7 @@ fn servers() -> Vec<(ServerMessage, String)> {
     ]
     .into_iter()
     .chain(plan::replies().into_iter().map(|(reply, bytes)| (admin(reply), format!("03 404d {bytes}"))))
+    .chain(inspection::servers())
     .collect()
 }
 
@@ -381,6 +383,7 @@ fn peers() -> Vec<(PeerMessage, String)> {
     peers.push((PeerMessage::Heartbeats(beats), format!("02 {count:02x} {}", bytes.join(" "))));
     peers.extend(membership::peers());
     peers.extend(maintenance::peers());
+    peers.extend(inspection::peers());
     let view = |(message, bytes)| (PeerMessage::View(message), format!("0c {bytes}"));
     peers.extend(plan::views().into_iter().map(view));
     let order = |(request, bytes)| (PeerMessage::Order { mark: 77, request }, format!("0d 404d {bytes}"));
@@ -462,7 +465,7 @@ fn commands_match_golden_bytes() {
 #[test]
 fn requests_match_golden_bytes() {
     check(&requests());
-    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 6);
+    has_all_kinds(&[requests(), borrowed(maintenance::clients())].concat(), 0, 7);
     has_all_kinds(&requests()[..4], 5, 3);
 }
 
@@ -484,12 +487,12 @@ fn outcomes_match_golden_bytes() {
 fn server_messages_match_golden_bytes() {
     let samples = borrowed(servers());
     check(&samples);
-    has_all_kinds(&samples, 0, 3);
+    has_all_kinds(&samples, 0, 4);
 }
 
 #[test]
 fn peer_messages_match_golden_bytes() {
     let samples = borrowed([peers(), copies::peers()].concat());
     check(&samples);
-    has_all_kinds(&samples, 0, 31);
+    has_all_kinds(&samples, 0, 34);
 }

@@ -15,6 +15,7 @@ use haystack_wire::message::admin::{
     misaddressed_counter, silence_counter,
 };
 use haystack_wire::message::directory::{NodeInfo, Standing};
+use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::membership::{
     RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,
@@ -72,6 +73,9 @@ pub(super) struct StatusCollector {
     replies: VecDeque<StatusReply>,
     /// The coordinator's findings for the next reply.
     oversized: Vec<Oversized>,
+    /// The load on this daemon's Redis port, and on those of the peers that have reported in the latest round.
+    pub(super) redis_load: Option<RedisLoad>,
+    redis_loads: BTreeMap<NodeId, RedisLoad>,
 }
 
 impl StatusCollector {
@@ -100,6 +104,12 @@ impl StatusCollector {
         }
     }
 
+    pub(super) fn handle_redis_load(&mut self, from: NodeId, load: RedisLoad) {
+        if self.round.as_ref().is_some_and(|round| round.awaited.contains(&from)) {
+            self.redis_loads.insert(from, load);
+        }
+    }
+
     pub(super) fn note_oversized(&mut self, partitions: &[Oversized]) {
         if !partitions.is_empty() {
             self.oversized = partitions.to_vec();
@@ -124,6 +134,7 @@ impl StatusCollector {
 
     fn begin_round(&mut self, cx: &mut Context<'_>, cluster: &Cluster, request: (LinkId, u64)) {
         self.mark += 1;
+        self.redis_loads = self.redis_load.map(|load| (cluster.me(), load)).into_iter().collect();
         let liveness = cluster.liveness(cx.now, cx.transport);
         let reports = Reports::from([(cluster.me(), replica_reports(cx.worker, liveness))]);
         let mut peers: Vec<_> = cx.transport.peers().filter(|(_, node)| liveness.responds(*node)).collect();
@@ -175,6 +186,7 @@ impl StatusCollector {
                 .counters
                 .extend([RESP_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG].into_iter().filter_map(port));
         }
+        status.counters.extend(self.redis_loads.iter().flat_map(|(node, load)| load.to_counters(*node)));
         self.replies.push_back(StatusReply { status, requests });
     }
 }

@@ -142,7 +142,7 @@ impl Worker {
             Ok(_) if !self.forwards.has_executor => Outcome::NeverApplies,
             Ok(_) if !self.forwards.has_room_for(bytes) => Outcome::Refused(Refusal::Overloaded),
             Ok(_) => {
-                self.load.count(request);
+                self.load.count(now, &to, request);
                 let (payload, deadline) =
                     (detached(&payload), now + Duration::from_millis(FORWARD_HOLD_MAX_MS.into()));
                 self.forwards.insert(Held { waiter, history, number, payload, fence, bytes, deadline });

@@ -1,4 +1,5 @@
-//! Measures the partitions that this node leads, for its reports to the coordinator.
+//! Measures the partitions that this node leads, for its reports to the coordinator. The same samples show the
+//! hottest keys and the busiest clients.
 
 mod sample;
 #[cfg(test)]
@@ -7,24 +8,31 @@ pub(super) mod tests;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::decode_whole;
+use haystack_wire::database::Database;
 use haystack_wire::ids::{GroupId, Slot};
+use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::{Request, RequestBody};
 use haystack_wire::message::data::{Query, WATCHERS_MAX};
+use haystack_wire::message::inspection::KeyName;
 use haystack_wire::message::splitting::{Distribution, PartitionReport};
 use haystack_wire::rng::Rng;
+use haystack_wire::tally::Tally;
 
 use super::Worker;
-use crate::group::Group;
+use crate::group::{Group, ReplyTo};
 use crate::store::Store;
-use sample::{condense, span_of};
+use sample::{condense, keys_of, span_of};
 
 /// The mean distance between two sampled requests at the start of a period.
 const STRIDE_MIN: u64 = 16;
 /// The distance doubles after this many samples, so the cost of a period grows only with the logarithm of the traffic.
 const SAMPLES_PER_STRIDE: u64 = 1024;
+/// The most keys of one request that are tallied.
+const TALLIED_KEYS_MAX: usize = 32;
 /// The records of a partition that is written to are sampled again after this long, even if their size is unchanged.
 const RESAMPLE_AFTER: Duration = Duration::from_secs(60);
 /// How long new watches wait for the split of a partition that is nearly at its limit.
@@ -40,6 +48,8 @@ pub(super) struct LoadMeter {
     samples: u64,
     rng: Rng,
     led: BTreeMap<GroupId, Measured>,
+    keys: Tally<KeyName>,
+    links: Tally<LinkId>,
 }
 
 /// The measurements of one partition. They start again when its slots change. They outlast this node's leadership by a
@@ -71,28 +81,49 @@ impl LoadMeter {
             samples: 0,
             rng: Rng::from_u64(0),
             led: BTreeMap::new(),
+            keys: Tally::default(),
+            links: Tally::default(),
         }
     }
 
     #[inline]
-    pub(super) fn count(&mut self, request: &Request) {
+    pub(super) fn count(&mut self, now: Instant, from: &ReplyTo, request: &Request) {
         self.countdown -= 1;
         if self.countdown == 0 {
-            self.sample(request);
+            self.sample(now, from, request);
         }
     }
 
     #[cold]
-    fn sample(&mut self, request: &Request) {
+    fn sample(&mut self, now: Instant, from: &ReplyTo, request: &Request) {
+        if let (false, [link, _]) = (from.forwarded, from.handle) {
+            self.links.add(now, &link.to_le_bytes(), self.stride, || LinkId(link));
+        }
         if let Some(measured) = self.led.get_mut(&request.group)
-            && let Some((span, keys)) = span_of(&request.body, measured.slots)
+            && let Some(mut keys) = keys_of(&request.body)
+            && let Some(span) = span_of(&mut keys, measured.slots)
         {
-            measured.spans.push((span, keys * self.stride));
+            measured.spans.push((span, keys.len() as u64 * self.stride));
+            // A former leader passes the request on, and the new one counts it.
+            if measured.is_reported {
+                self.tally(now, keys);
+            }
         }
         self.samples += 1;
         self.stride = STRIDE_MIN << (self.samples / SAMPLES_PER_STRIDE);
         // The distance is random, because a fixed one could fall in step with a client's pattern of requests.
         self.countdown = 1 + self.rng.below(2 * self.stride - 1);
+    }
+
+    fn tally(&mut self, now: Instant, mut keys: Vec<Bytes>) {
+        // A commit names a key both in a condition and in a change.
+        keys.sort_unstable();
+        keys.dedup();
+        let step = keys.len().div_ceil(TALLIED_KEYS_MAX);
+        let picked = keys.iter().skip(self.samples as usize % step).step_by(step);
+        for key in picked.filter(|key| Database::showing(key).is_some()) {
+            self.keys.add(now, key, self.stride * step as u64, || KeyName::of(key));
+        }
     }
 }
 
@@ -205,6 +236,16 @@ impl Worker {
             })
         };
         self.load.led.iter().filter(|(_, measured)| measured.is_reported).filter_map(report).collect()
+    }
+
+    /// The most used keys of the partitions that this node leads, with their requests per minute.
+    pub(in crate::node) fn hot_keys(&mut self, now: Instant) -> Vec<(KeyName, u64)> {
+        self.load.keys.rates(now)
+    }
+
+    /// The links of the busiest clients, with their requests per minute.
+    pub(in crate::node) fn busy_links(&mut self, now: Instant) -> Vec<(LinkId, u64)> {
+        self.load.links.rates(now)
     }
 
     /// The operations per second in the partitions that this node leads, and the number of those partitions.

@@ -54,6 +54,9 @@ fn info_counts_commands_lookups_errors_and_keys() {
     assert_eq!(counters.map(|name| field(&info, name)), ["5", "3", "3", "5"]);
     assert!(!field(&info, "cmdstat_get").contains("usec=0,"), "{info}");
 
+    let share = field(&info, "used_memory_peak_perc").strip_suffix('%').unwrap().parse().unwrap();
+    assert!((1.0..=100.0).contains(&share), "{info}");
+
     assert_eq!(observer.pipeline("CONFIG RESETSTAT"), "+OK");
     let info = observer.pipeline("INFO all");
     let counters = ["keyspace_hits", "cmdstat_get", "total_net_input_bytes"];

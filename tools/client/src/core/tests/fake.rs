@@ -251,7 +251,9 @@ impl ClientSim {
                     drop(cluster);
                     self.answer(index, link, &ServerMessage::Map { id, map });
                 }
-                ClientMessage::ReadQuarantine { .. } | ClientMessage::SetSplitting { .. } => {}
+                ClientMessage::ReadQuarantine { .. }
+                | ClientMessage::SetSplitting { .. }
+                | ClientMessage::Inspect { .. } => {}
                 ClientMessage::Maintain { id, request } => self.echo(index, link, id, &request),
                 ClientMessage::Admin { id, request } => self.echo(index, link, id, &request),
             }

@@ -1,5 +1,6 @@
 //! Reduces requests and weighted observations to the samples of a load report.
 
+use bytes::Bytes;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
@@ -9,22 +10,29 @@ use haystack_wire::message::splitting::SAMPLE_LEN;
 use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-/// The range of a request's keys within `owned`, and the number of those keys. `None` if there are no such keys.
-pub(super) fn span_of(request: &RequestBody, owned: SlotRange) -> Option<(SlotRange, u64)> {
-    let mut slots = slots_of(request)?;
-    slots.retain(|slot| (owned.first..=owned.last).contains(slot));
-    Some((SlotRange { first: *slots.iter().min()?, last: *slots.iter().max()? }, slots.len() as u64))
+/// Keeps the keys within `owned`, and returns the range of their slots. `None` if there are no such keys.
+pub(super) fn span_of(keys: &mut Vec<Bytes>, owned: SlotRange) -> Option<SlotRange> {
+    let (mut first, mut last) = (owned.last, owned.first);
+    keys.retain(|key| {
+        let slot = slot_of(key);
+        let is_owned = (owned.first..=owned.last).contains(&slot);
+        if is_owned {
+            (first, last) = (first.min(slot), last.max(slot));
+        }
+        is_owned
+    });
+    (!keys.is_empty()).then_some(SlotRange { first, last })
 }
 
-fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
+pub(super) fn keys_of(request: &RequestBody) -> Option<Vec<Bytes>> {
     let command = match request {
-        RequestBody::Get { key, .. } => return Some(vec![slot_of(key)]),
+        RequestBody::Get { key, .. } => return Some(vec![key.clone()]),
         RequestBody::Scan { .. } => return None,
         RequestBody::Command(command) => command,
     };
-    let of_wanted = |keys: Vec<Wanted>| keys.iter().map(|wanted| slot_of(&wanted.key)).collect();
+    let of_wanted = |keys: Vec<Wanted>| keys.into_iter().map(|wanted| wanted.key).collect();
     match Kind::of(command) {
-        Kind::Command => Some(vec![slot_of(BorrowedWrite::of(command)?.change.key())]),
+        Kind::Command => Some(vec![command.slice_ref(BorrowedWrite::of(command)?.change.key())]),
         Kind::Query if TurnRequest::matches(command) => match decode_whole(command, "turn").ok()? {
             TurnRequest::Fetch { is_peek: false, keys, .. } => Some(of_wanted(keys)),
             // The commit or read that validates these keys names them all. Counted one by one, a script's reads would
@@ -41,7 +49,7 @@ fn slots_of(request: &RequestBody) -> Option<Vec<Slot>> {
             let call = Envelope::open(command).map_or_else(|| command.clone(), |envelope| envelope.call);
             match decode_whole(&call, "call").ok()? {
                 Call::Execute { transaction, .. } | Call::ExecuteFor { transaction, .. } => {
-                    Some(transaction.keys().map(|(key, _)| slot_of(key)).collect())
+                    Some(transaction.keys().map(|(key, _)| key.clone()).collect())
                 }
                 Call::Prepare { keys, .. } => Some(of_wanted(keys)),
                 _ => None,
@@ -83,7 +91,7 @@ mod tests {
         for is_peek in [false, true] {
             let keys = vec![Wanted { key: "key".into(), needs_value: true }];
             let fetch = TurnRequest::Fetch { is_peek, keys, selections: Vec::new() };
-            assert_eq!(slots_of(&RequestBody::Command(encode_whole(&fetch))).is_none(), is_peek);
+            assert_eq!(keys_of(&RequestBody::Command(encode_whole(&fetch))).is_none(), is_peek);
         }
     }
 
@@ -96,7 +104,9 @@ mod tests {
         let call = Call::Execute { session, seq: 1, ack_below: 1, transaction, remote: Vec::new() };
         let options = CommitOptions { is_merged: true, ..CommitOptions::default() };
         let request = RequestBody::Command(Envelope::encode_call(options, &call));
-        let span = span_of(&request, SlotRange { first: Slot(0), last: Slot(8191) });
-        assert_eq!(span, Some((SlotRange { first: slot_of(b"hello"), last: slot_of(b"bar") }, 2)));
+        let mut keys = keys_of(&request).unwrap();
+        let span = span_of(&mut keys, SlotRange { first: Slot(0), last: Slot(8191) });
+        assert_eq!(span, Some(SlotRange { first: slot_of(b"hello"), last: slot_of(b"bar") }));
+        assert_eq!(keys, ["hello", "bar"]);
     }
 }

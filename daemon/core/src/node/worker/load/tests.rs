@@ -10,7 +10,7 @@ use haystack_wire::message::maintenance::LEVEL_MAX;
 
 use super::*;
 use crate::config::Config;
-use crate::group::{ReplyTo, Sink, first_view};
+use crate::group::{Sink, first_view};
 
 pub(in crate::node::worker) const GROUP: GroupId = GroupId(1);
 const SLOTS: SlotRange = SlotRange { first: Slot(0), last: Slot(16_383) };
@@ -74,7 +74,8 @@ fn measurements_outlast_a_short_loss_of_leadership() {
     let (mut worker, mut now) = leader();
     let body = RequestBody::Get { key: "key".into(), stale: false };
     let request = Request { id: 1, group: GROUP, history: HistoryId(0), body };
-    (0..1000).for_each(|_| worker.load.count(&request));
+    let from = ReplyTo { handle: [1, 0], forwarded: false, downloads: false, received: now };
+    (0..1000).for_each(|_| worker.load.count(now, &from, &request));
     let view = first_view(GROUP, vec![NodeId([1; 16]), NodeId([2; 16])], Some(SLOTS));
     let limits = worker.config.store_limits();
     worker.groups.remove(&GROUP);

@@ -1,0 +1,275 @@
+//! The commands that cover all daemons: `CLIENT LIST`, `KILL` and `UNBLOCK`, and `SLOWLOG` with its settings.
+//!
+//! The connection's daemon checks the user's rights. Each daemon then computes its share from the command's words.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use bytes::Bytes;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::directory::NodeState;
+use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisCommand, Share, SlowCommand};
+
+use super::clients::{Action, Client, Filter, Interrupt};
+use super::session::Session;
+use super::shared::{Port, Shared};
+use super::slow_log::Setting;
+use crate::commands::context::integer;
+use crate::commands::table::Local;
+use crate::execution::backend::ConnectionId;
+use crate::execution::survey::{SURVEY_BYTES_MAX, Total};
+use crate::protocol::limit::Limit;
+use crate::protocol::reply::{OK, Reply, SYNTAX, echoed, unknown_subcommand, wrong_arity};
+use crate::protocol::words::lowercase;
+
+/// `CLIENT KILL` has six filters, and each costs a pass over all connections.
+const FILTERS_MAX: usize = 6;
+const SLOW_LOG_HELP: [&str; 9] = [
+    "SLOWLOG <subcommand> [<arg> ...]. Subcommands are:",
+    "GET [<count>]",
+    "    List the newest entries of all daemons: 10 by default, all for -1. Each has an ID, a Unix time, the",
+    "    microseconds until the reply, the arguments, and the client's address and name.",
+    "LEN",
+    "    Count the entries.",
+    "RESET",
+    "    Remove the entries.",
+    "HELP",
+];
+
+#[derive(Debug)]
+enum Task {
+    List(Vec<Filter>),
+    Kill {
+        filters: Vec<Filter>,
+        skips_caller: bool,
+    },
+    /// The old form of `CLIENT KILL`, which has another reply.
+    KillAddress(Filter),
+    Unblock(u64, Action),
+    GetEntries(usize),
+    CountEntries,
+    ResetEntries,
+    Configure(Vec<Setting>),
+}
+
+impl Task {
+    /// `None` for a subcommand that concerns only its own daemon.
+    fn parse(words: &[Bytes]) -> Result<Option<Self>, Reply> {
+        let [name, verb, arguments @ ..] = words else { return Ok(None) };
+        Ok(Some(match (&*lowercase(name), &*lowercase(verb), arguments) {
+            (b"client", b"list", []) => Self::List(Vec::new()),
+            (b"client", b"list", [name, ids @ ..]) if name.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
+                Self::List(vec![Filter::ids(ids)?])
+            }
+            (b"client", b"list", [name, value]) => Self::List(vec![Filter::parse(name, value)?]),
+            (b"client", b"list", _) => return Err(SYNTAX),
+            (b"client", b"kill", [address]) => Self::KillAddress(Filter::parse(b"addr", address)?),
+            (b"client", b"kill", [_, ..]) => Self::parse_kill(arguments)?,
+            (b"client", b"unblock", [id, reason @ ..]) if reason.len() <= 1 => {
+                let action = match reason.first().map(|reason| lowercase(reason)).as_deref() {
+                    None | Some(b"timeout") => Action::TimeOut,
+                    Some(b"error") => Action::Fail,
+                    Some(_) => {
+                        return Err(Reply::error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
+                    }
+                };
+                Self::Unblock(integer(id)?.cast_unsigned(), action)
+            }
+            (b"slowlog", b"get", []) => Self::GetEntries(10),
+            (b"slowlog", b"get", [count]) => match integer(count) {
+                Ok(count @ -1..) => Self::GetEntries(usize::try_from(count).unwrap_or(usize::MAX)),
+                _ => return Err(Reply::error("ERR count should be greater than or equal to -1")),
+            },
+            (b"slowlog", b"len", []) => Self::CountEntries,
+            (b"slowlog", b"reset", []) => Self::ResetEntries,
+            (b"config", b"set", pairs) => {
+                let settings =
+                    pairs.as_chunks().0.iter().filter_map(|[name, value]| Setting::parse(name, value));
+                let settings = settings.collect::<Result<Vec<_>, _>>()?;
+                return Ok((!settings.is_empty()).then_some(Self::Configure(settings)));
+            }
+            _ => return Ok(None),
+        }))
+    }
+
+    fn parse_kill(arguments: &[Bytes]) -> Result<Self, Reply> {
+        let ((pairs, rest), mut filters, mut skips_caller) = (arguments.as_chunks(), Vec::new(), true);
+        if !rest.is_empty() || pairs.len() > FILTERS_MAX {
+            return Err(SYNTAX);
+        }
+        for [name, value] in pairs {
+            match (&*lowercase(name), &*lowercase(value)) {
+                (b"skipme", answer @ (b"yes" | b"no")) => skips_caller = answer == b"yes",
+                _ => filters.push(Filter::parse(name, value)?),
+            }
+        }
+        Ok(Self::Kill { filters, skips_caller })
+    }
+}
+
+fn describe(entry: SlowCommand) -> Reply {
+    let numbers = [entry.id, entry.unix_s, entry.micros].map(Reply::count);
+    let rest = [Reply::strings(entry.words), Reply::bulk(entry.addr.to_string()), Reply::bulk(entry.name)];
+    Reply::Array(numbers.into_iter().chain(rest).collect())
+}
+
+impl Shared {
+    /// The other nodes that are up. Below the feature level, some of them may not understand the question.
+    pub(super) fn surveyed_nodes(&self) -> Vec<NodeId> {
+        let map = self.backend.client.map().filter(|_| self.node_level >= LEVEL_INSPECTION);
+        let is_admitted =
+            |node| map.and_then(|map| map.record(node)).is_some_and(|it| it.state != NodeState::Gone);
+        let is_other = |node| self.backend.node.is_some_and(|me| me != node);
+        self.live.iter().copied().filter(|node| is_other(*node) && is_admitted(*node)).collect()
+    }
+
+    /// The connections that a command may see, and that match all filters.
+    fn clients(&self, command: &RedisCommand, filters: &[Filter]) -> impl Iterator<Item = Arc<Client>> {
+        let first = ConnectionId(command.after.map_or(0, |after| after + 1));
+        let clients: Vec<_> = self.pool.clients.read().range(first..).map(|(_, it)| Arc::clone(it)).collect();
+        clients.into_iter().filter(move |client| {
+            command.owner.as_ref().is_none_or(|owner| client.profile.read().user == *owner)
+                && filters.iter().all(|filter| filter.matches(client))
+        })
+    }
+
+    /// Asks the gateways to close connections, and returns their number.
+    fn kill(&mut self, command: &RedisCommand, filters: &[Filter], spared: Option<u64>) -> usize {
+        let clients: Vec<_> = self.clients(command, filters).filter(|it| Some(it.number) != spared).collect();
+        for client in &clients {
+            self.pool.clients.write().remove(&client.id);
+            self.interrupts.push(Interrupt { gateway: client.gateway, id: client.id, action: Action::Kill });
+        }
+        clients.len()
+    }
+
+    fn perform(&mut self, task: &Task, command: &RedisCommand, page_bytes: usize) -> Share {
+        let owner = command.owner.as_deref();
+        let count = match task {
+            Task::List(filters) => {
+                let mut lines = String::new();
+                let last = self.clients(command, filters).find(|client| {
+                    lines += &client.line(self.now);
+                    lines.len() >= page_bytes
+                });
+                return Share { lines: lines.into(), next: last.map(|it| it.id.0), ..Share::default() };
+            }
+            Task::Kill { filters, skips_caller } => {
+                self.kill(command, filters, command.caller.filter(|_| *skips_caller))
+            }
+            Task::KillAddress(filter) => self.kill(command, std::slice::from_ref(filter), None),
+            Task::Unblock(id, action) => {
+                let client = self.clients(command, &[]).find(|it| it.number == *id);
+                let client = client.filter(|it| it.is_blocked.swap(false, Relaxed));
+                self.interrupts.extend(client.iter().map(|it| Interrupt {
+                    gateway: it.gateway,
+                    id: it.id,
+                    action: *action,
+                }));
+                client.iter().count()
+            }
+            Task::GetEntries(count) => {
+                return self.pool.slow_log.page(owner, *count, command.after, page_bytes);
+            }
+            Task::CountEntries => self.pool.slow_log.len(owner),
+            Task::ResetEntries => {
+                self.pool.slow_log.reset(owner);
+                0
+            }
+            Task::Configure(settings) => {
+                settings.iter().for_each(|setting| self.pool.slow_log.set(*setting));
+                0
+            }
+        };
+        Share { count: count as u64, ..Share::default() }
+    }
+
+    /// About `page_bytes` of this daemon's result for another daemon's command.
+    pub(super) fn share(&mut self, command: &RedisCommand, page_bytes: usize) -> Option<Share> {
+        Some(self.perform(&Task::parse(&command.words).ok()??, command, page_bytes))
+    }
+
+    /// Runs a command on this daemon, and makes the reply from its result and those of the other daemons.
+    pub(super) fn conclude(&mut self, command: &RedisCommand, mut total: Total) -> Result<Reply, Reply> {
+        if total.bytes > SURVEY_BYTES_MAX {
+            return Err(Limit::DataSize.error(format!(
+                "ERR the other daemons' replies exceed {SURVEY_BYTES_MAX} bytes; use a filter or a lower count"
+            )));
+        }
+        let task = Task::parse(&command.words)?.ok_or(SYNTAX)?;
+        total.add(self.perform(&task, command, usize::MAX));
+        // The logs of all daemons appear as one, of the configured length.
+        let length = self.pool.slow_log.length();
+        Ok(match task {
+            Task::List(_) => Reply::Text(total.lines),
+            Task::Kill { .. } | Task::Unblock(..) => Reply::count(total.count),
+            Task::KillAddress(_) if total.count == 0 => return Err(Reply::error("ERR No such client")),
+            Task::GetEntries(count) => {
+                total.entries.sort_by_key(|entry| Reverse(entry.id));
+                Reply::Array(total.entries.into_iter().take(count.min(length)).map(describe).collect())
+            }
+            Task::CountEntries => Reply::count(total.count.min(length as u64)),
+            Task::KillAddress(_) | Task::ResetEntries | Task::Configure(_) => OK,
+        })
+    }
+}
+
+impl Session {
+    /// Checks a command's arguments and the user's rights, if it is a command for all daemons.
+    fn cluster_command(&self, words: &[Bytes]) -> Result<Option<RedisCommand>, Reply> {
+        let (user, Some(task)) = (self.user()?, Task::parse(words)?) else { return Ok(None) };
+        let is_admin_of_all = user.rights.admin && user.reads_all();
+        let (sees_all, is_change) = match task {
+            Task::List(_) => (is_admin_of_all, false),
+            Task::GetEntries(_) | Task::CountEntries => (user.reads_all(), false),
+            Task::Unblock(..) | Task::ResetEntries => (is_admin_of_all, true),
+            Task::Kill { .. } | Task::KillAddress(_) => {
+                user.check_right(user.rights.admin, "client|kill")?;
+                (is_admin_of_all, true)
+            }
+            // Other users can only set the values that their own daemon already has.
+            Task::Configure(_) if !user.rights.admin => return Ok(None),
+            Task::Configure(_) => (true, true),
+        };
+        let (owner, caller) =
+            ((!sees_all).then(|| user.name.clone()), is_change.then_some(self.client.number));
+        Ok(Some(RedisCommand { words: words.to_vec(), owner, caller, after: None }))
+    }
+
+    /// The command to run on the other daemons first, if any. Cluster clients ask every primary themselves.
+    pub(super) fn survey_for(
+        &self,
+        shared: &Shared,
+        local: Local,
+        words: &[Bytes],
+    ) -> Result<Option<RedisCommand>, Reply> {
+        if self.port == Port::Cluster || !matches!(local, Local::Client | Local::Config | Local::SlowLog) {
+            return Ok(None);
+        }
+        let command = self.cluster_command(words)?.filter(|_| !shared.surveyed_nodes().is_empty());
+        if command.is_some() && local == Local::Config {
+            // Nothing changes elsewhere unless all pairs are valid.
+            self.config(shared, words)?;
+        }
+        Ok(command)
+    }
+
+    /// Runs a command for all daemons on this one alone. `None` if it is no such command.
+    pub(super) fn run_here(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Option<Reply>, Reply> {
+        self.cluster_command(words)?.map(|command| shared.conclude(&command, Total::default())).transpose()
+    }
+
+    pub(super) fn slow_log(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
+        match (self.run_here(shared, words)?, &*lowercase(&words[1])) {
+            (Some(reply), _) => Ok(reply),
+            (_, b"help") if words.len() == 2 => {
+                Ok(Reply::Array(SLOW_LOG_HELP.map(|line| Reply::Status(line.into())).into()))
+            }
+            (_, verb @ (b"get" | b"len" | b"reset" | b"help")) => {
+                Err(wrong_arity(&format!("slowlog|{}", echoed(verb))))
+            }
+            _ => Err(unknown_subcommand(words, "GET, HELP, LEN or RESET")),
+        }
+    }
+}

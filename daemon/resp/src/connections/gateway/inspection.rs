@@ -1,0 +1,52 @@
+//! The questions that this gateway asks other daemons, and those that it answers for its own.
+
+use haystack_wire::Instant;
+use haystack_wire::message::inspection::{Activity, Findings, Question};
+
+use super::Gateway;
+use crate::connections::awaited::Awaited;
+
+/// The size at which an answer is continued in another one.
+const PAGE_BYTES: usize = 256 << 10;
+/// Another daemon may use the timeout divided by this for each of its answers.
+const TIMEOUT_SHARE: u32 = 3;
+
+impl Gateway {
+    /// Answers a question to this daemon's Redis port. The node has checked the client's right to ask it.
+    pub fn inspect(&mut self, question: &Question, is_admin: bool) -> Findings {
+        let (now, pool) = (self.shared.now, &self.shared.pool);
+        match question {
+            Question::Commands => {
+                let (slow, gateways) =
+                    (pool.slow_log.slowest(self.shared.unix_ms / 1000), pool.native_ids.read().clone());
+                let mut recent = pool.recent.write();
+                let (keys, clients) = (recent.keys(now), is_admin.then(|| recent.clients(now)));
+                Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
+            }
+            Question::Redis(command) => {
+                self.shared.share(command, PAGE_BYTES).map_or(Findings::Absent, Findings::Share)
+            }
+            Question::Requests | Question::Sizes { .. } => Findings::Absent,
+        }
+    }
+
+    #[cold]
+    pub(super) fn run_surveys(&mut self, now: Instant) {
+        let (nodes, patience) = (self.shared.surveyed_nodes(), self.shared.config.timeout / TIMEOUT_SHARE);
+        while let Some((ids, total)) =
+            self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)
+        {
+            for id in ids {
+                self.update(id, |connection, shared| {
+                    if let Some(Awaited::Survey(command)) = connection.awaited.take() {
+                        // Otherwise one silent daemon would fill the slow log with the commands that read it.
+                        connection.running.since = now;
+                        connection
+                            .reply(&shared.conclude(&command, total.clone()).unwrap_or_else(|error| error));
+                    }
+                });
+                self.enforce_memory_limit();
+            }
+        }
+    }
+}

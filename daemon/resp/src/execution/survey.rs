@@ -1,0 +1,117 @@
+//! Runs a command on the Redis ports of the other daemons, and adds up their results.
+//!
+//! A daemon that does not answer in time is left out. Equal commands that wait for their turn share one round.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use haystack_client::AdminTarget;
+use haystack_client::core::{Client, OpId};
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::inspection::{Findings, Question, RedisCommand, Share, SlowCommand};
+
+use super::backend::ConnectionId;
+
+/// The rounds that run at once.
+const ROUNDS_MAX: usize = 8;
+/// A round stops fetching pages at this size.
+pub(crate) const SURVEY_BYTES_MAX: usize = 32 << 20;
+
+/// The sum of several daemons' results.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Total {
+    pub(crate) count: u64,
+    pub(crate) lines: String,
+    pub(crate) entries: Vec<SlowCommand>,
+    pub(crate) bytes: usize,
+}
+
+impl Total {
+    pub(crate) fn add(&mut self, share: Share) {
+        self.bytes += share.encoded_len();
+        self.count += share.count;
+        self.lines += &String::from_utf8_lossy(&share.lines);
+        self.entries.extend(share.entries);
+    }
+}
+
+#[derive(Debug)]
+struct Round {
+    command: RedisCommand,
+    connections: Vec<ConnectionId>,
+    in_flight: BTreeMap<OpId, NodeId>,
+    total: Total,
+}
+
+impl Round {
+    fn ask(
+        &mut self,
+        now: Instant,
+        client: &mut Client,
+        node: NodeId,
+        after: Option<u64>,
+        patience: Duration,
+    ) {
+        let question = Question::Redis(RedisCommand { after, ..self.command.clone() });
+        let op = client.submit_inspection(now, AdminTarget::Node(node), node, question, now + patience);
+        self.in_flight.extend(op.map(|op| (op, node)));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Surveys {
+    running: Vec<Round>,
+    /// Each connection waits for at most one round.
+    waiting: VecDeque<Round>,
+}
+
+impl Surveys {
+    pub(crate) fn is_idle(&self) -> bool {
+        self.running.is_empty() && self.waiting.is_empty()
+    }
+
+    /// Lets a connection wait for the results of a command. A running round may miss the connection's earlier changes,
+    /// so it is never shared.
+    pub(crate) fn join(&mut self, id: ConnectionId, command: &RedisCommand) {
+        match self.waiting.iter_mut().rev().take(ROUNDS_MAX).find(|round| round.command == *command) {
+            Some(round) => round.connections.push(id),
+            None => self.waiting.push_back(Round {
+                command: command.clone(),
+                connections: vec![id],
+                in_flight: BTreeMap::new(),
+                total: Total::default(),
+            }),
+        }
+    }
+
+    /// Advances the rounds, and returns one that has ended. `patience` is the time limit for each page.
+    pub(crate) fn poll(
+        &mut self,
+        now: Instant,
+        client: &mut Client,
+        nodes: &[NodeId],
+        patience: Duration,
+    ) -> Option<(Vec<ConnectionId>, Total)> {
+        while self.running.len() < ROUNDS_MAX
+            && let Some(mut round) = self.waiting.pop_front()
+        {
+            nodes.iter().for_each(|node| round.ask(now, client, *node, None, patience));
+            self.running.push(round);
+        }
+        while let Some((op, outcome)) = client.poll_inspection() {
+            let asked = self.running.iter_mut().find_map(|round| Some((round.in_flight.remove(&op)?, round)));
+            if let (Some((node, round)), Ok(Findings::Share(share))) = (asked, outcome) {
+                let next = share.next;
+                round.total.add(share);
+                if next.is_some() && round.total.bytes <= SURVEY_BYTES_MAX {
+                    round.ask(now, client, node, next, patience);
+                }
+            }
+        }
+        let ended = self.running.iter().position(|round| round.in_flight.is_empty())?;
+        let Round { connections, total, .. } = self.running.remove(ended);
+        Some((connections, total))
+    }
+}

@@ -1,0 +1,186 @@
+//! Renders the rankings as text and as JSON (docs/reference/json.md).
+
+use std::time::Duration;
+
+use haystack_client::CollectionType;
+use haystack_status::units::{about, about_micros, about_rate, about_time, per_second};
+use haystack_wire::database::Database;
+use haystack_wire::message::inspection::{ClientRate, KeyName, KeySize};
+use serde_json::{Value, json};
+
+use super::gather::Gathered;
+use super::rankings::{Rankings, Slow};
+use crate::clock::unix_ms;
+use crate::output::{self, Column};
+
+/// The most characters of a client's text in a table cell.
+const CELL_CHARS_MAX: usize = 72;
+
+/// Makes a client's bytes safe for a terminal.
+fn cell(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        for char in chunk.valid().chars() {
+            if matches!(char, '"' | '\'') { text.push(char) } else { text.extend(char.escape_debug()) }
+        }
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    match text.char_indices().nth(CELL_CHARS_MAX) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None if text.is_empty() => "-".to_owned(),
+        None => text,
+    }
+}
+
+fn key_cells(key: &KeyName) -> [String; 2] {
+    let (database, name) = Database::split(&key.start);
+    [database.number().to_string(), cell(name)]
+}
+
+fn type_name(size: &KeySize) -> &'static str {
+    size.kind.map_or("string", CollectionType::name)
+}
+
+/// The address of a client, without a port if it has several connections.
+fn address(client: &ClientRate) -> String {
+    if client.addr.port() == 0 { client.addr.ip().to_string() } else { client.addr.to_string() }
+}
+
+const fn protocol(client: &ClientRate) -> &'static str {
+    if client.native.is_some() { "native" } else { "redis" }
+}
+
+fn section(title: &str, columns: &[Column], rows: impl ExactSizeIterator<Item = Vec<String>>) -> String {
+    if rows.len() == 0 {
+        format!("{title}: none")
+    } else {
+        format!("{title}\n{}", output::table(columns, rows))
+    }
+}
+
+pub(super) fn text(rankings: &Rankings<'_>, gathered: &Gathered) -> String {
+    let (left, right) = (Column::left, Column::right);
+    let rate = |per_minute| if per_minute == 0 { "-".to_owned() } else { about_rate(per_minute) };
+    let hottest = rankings
+        .hottest
+        .iter()
+        .map(|(key, heat)| [[rate(heat.commands), rate(heat.requests)], key_cells(key)].concat());
+    let largest = rankings.largest.iter().map(|size| {
+        let elements = size.kind.map_or_else(|| "-".to_owned(), |_| size.elements.to_string());
+        [&[about(size.bytes), type_name(size).to_owned(), elements][..], &key_cells(&size.key)].concat()
+    });
+    let slowest = rankings.slowest.iter().map(|Slow { node, entry, count }| {
+        let age = Duration::from_secs((unix_ms() / 1000).saturating_sub(entry.unix_s));
+        let client = format!("{} {}", entry.addr, entry.name);
+        let texts = [node.as_bytes(), client.trim_end().as_bytes(), &entry.words.join(&b' ')].map(cell);
+        [[about_micros(entry.micros), count.to_string(), about_time(age)], texts].concat()
+    });
+    let mut parts = vec![
+        section(
+            "Hottest keys",
+            &[right("Redis commands/s"), right("leader requests/s"), right("db"), left("key")],
+            hottest,
+        ),
+        section(
+            "Largest keys",
+            &[right("memory"), left("type"), right("elements"), right("db"), left("key")],
+            largest,
+        ),
+        section(
+            "Slowest commands",
+            &[right("took"), right("logged"), right("age"), left("node"), left("client"), left("command")],
+            slowest,
+        ),
+    ];
+    parts.push(match &rankings.busiest {
+        None => "Busiest clients: not shown, because this key lacks the admin right".to_owned(),
+        Some(clients) => {
+            let rows = clients.iter().map(|(client, nodes)| {
+                let nodes = Vec::from_iter(nodes.iter().copied()).join(",");
+                let texts = [&client.user, &client.name, &nodes].map(|text| cell(text.as_bytes()));
+                [[rate(client.per_minute), protocol(client).to_owned(), address(client)], texts].concat()
+            });
+            let columns = [
+                right("requests/s"),
+                left("protocol"),
+                left("address"),
+                left("user"),
+                left("name"),
+                left("nodes"),
+            ];
+            section("Busiest clients", &columns, rows)
+        }
+    });
+    let mut gaps: Vec<String> =
+        gathered.missing_nodes.iter().map(|(name, why)| format!("{name} {why}")).collect();
+    if let missing @ 1.. = gathered.missing_partitions.len() {
+        gaps.push(format!("the keys of {} were not measured", output::count(missing as u64, "partition")));
+    }
+    parts.extend((!gaps.is_empty()).then(|| format!("incomplete: {}", gaps.join("; "))));
+    parts.join("\n\n")
+}
+
+/// An object with these fields, and with the fields that name a key.
+fn with_key(key: &KeyName, mut fields: Value) -> Value {
+    let (database, name) = Database::split(&key.start);
+    fields["db"] = database.number().into();
+    fields["truncated"] = (key.len > key.start.len() as u64).into();
+    output::about(name).into_iter().for_each(|(field, value)| fields[field] = value);
+    fields
+}
+
+pub(super) fn json(rankings: &Rankings<'_>, gathered: &Gathered) -> Value {
+    let hottest = rankings.hottest.iter().map(|(key, heat)| {
+        with_key(
+            key,
+            json!({"commands_per_s": per_second(heat.commands), "requests_per_s": per_second(heat.requests)}),
+        )
+    });
+    let largest = rankings.largest.iter().map(|size| {
+        with_key(&size.key, json!({"bytes": size.bytes, "type": type_name(size), "elements": size.kind.map(|_| size.elements)}))
+    });
+    let slowest = rankings.slowest.iter().map(|Slow { node, entry, count }| {
+        json!({
+            "duration_us": entry.micros,
+            "count": count,
+            "unix_s": entry.unix_s,
+            "node": node,
+            "address": entry.addr.to_string(),
+            "user": entry.user,
+            "name": entry.name,
+            "command": Vec::from_iter(entry.words.iter().map(|word| String::from_utf8_lossy(word))),
+        })
+    });
+    let busiest = rankings.busiest.as_ref().map(|clients| {
+        Vec::from_iter(clients.iter().map(|(client, nodes)| {
+            json!({
+                "requests_per_s": per_second(client.per_minute),
+                "protocol": protocol(client),
+                "address": address(client),
+                "user": client.user,
+                "name": client.name,
+                "nodes": nodes,
+            })
+        }))
+    });
+    json!({
+        "hottest_keys": Vec::from_iter(hottest),
+        "largest_keys": Vec::from_iter(largest),
+        "slowest_commands": Vec::from_iter(slowest),
+        "busiest_clients": busiest,
+        "missing_nodes": Vec::from_iter(gathered.missing_nodes.iter().map(|(name, reason)| json!({"name": name, "reason": reason}))),
+        "missing_partitions": Vec::from_iter(gathered.missing_partitions.iter().map(|group| group.0)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cells_are_escaped_and_shortened() {
+        assert_eq!(cell("grün 'a'\n\x1b[2J\u{202e}".as_bytes()), r"grün 'a'\n\u{1b}[2J\u{202e}");
+        assert_eq!(cell(b"a\xff\\"), r"a\xff\\");
+        assert_eq!(cell("ü".repeat(100).as_bytes()), "ü".repeat(CELL_CHARS_MAX) + "...");
+    }
+}
