@@ -146,7 +146,7 @@ pub(crate) enum Command {
     /// Copy the keys of a running Redis or Valkey, and verify the copy; exit 1 if any differ
     #[structopt(after_help = migrate::HELP)]
     Import(Migration),
-    /// Copy the cluster's keys to a running Redis or Valkey, and verify the copy; exit 1 if any differ
+    /// Copy the keys to a running Redis or Valkey, and verify the copy; exit 1 if any differ
     #[structopt(after_help = migrate::HELP)]
     Export(Migration),
     /// Print all keys and values in a format that `load` reads
