@@ -14,7 +14,7 @@ use haystack_wire::message::inspection::{LEVEL_INSPECTION, RedisCommand, Share, 
 use super::clients::{Action, Client, Filter, Interrupt};
 use super::session::Session;
 use super::shared::{Port, Shared};
-use super::slow_log::Setting;
+use super::slow_log::{Setting, anonymize};
 use crate::commands::context::integer;
 use crate::commands::table::Local;
 use crate::execution::backend::ConnectionId;
@@ -134,6 +134,18 @@ impl Shared {
         })
     }
 
+    /// Whether a command kills clients by an address that this daemon has. Loopback and NAT repeat addresses on other hosts,
+    /// whose clients must then stay.
+    fn has_address(&self, command: &RedisCommand) -> bool {
+        let filters = match Task::parse(&command.words) {
+            Ok(Some(Task::Kill { filters, .. })) => filters,
+            Ok(Some(Task::KillAddress(filter))) => vec![filter],
+            _ => return false,
+        };
+        filters.iter().any(|filter| matches!(filter, Filter::Remote(_) | Filter::Local(_)))
+            && self.clients(command, &filters).next().is_some()
+    }
+
     /// Asks the gateways to close connections, and returns their number.
     fn kill(&mut self, command: &RedisCommand, filters: &[Filter], spared: Option<u64>) -> usize {
         let clients: Vec<_> = self.clients(command, filters).filter(|it| Some(it.number) != spared).collect();
@@ -191,7 +203,12 @@ impl Shared {
     }
 
     /// Runs a command on this daemon, and makes the reply from its result and those of the other daemons.
-    pub(super) fn conclude(&mut self, command: &RedisCommand, mut total: Total) -> Result<Reply, Reply> {
+    pub(super) fn conclude(
+        &mut self,
+        command: &RedisCommand,
+        mut total: Total,
+        shows_clients: bool,
+    ) -> Result<Reply, Reply> {
         if total.bytes > SURVEY_BYTES_MAX {
             return Err(Limit::DataSize.error(format!(
                 "ERR the other daemons' replies exceed {SURVEY_BYTES_MAX} bytes; use a filter or a lower count"
@@ -201,11 +218,21 @@ impl Shared {
         total.add(self.perform(&task, command, usize::MAX));
         // The logs of all daemons appear as one, of the configured length.
         let length = self.pool.slow_log.length();
+        let is_unknown = match task {
+            Task::Kill { .. } | Task::KillAddress(_) | Task::Unblock(..) => total.count == 0,
+            _ => matches!(task, Task::Configure(_)),
+        };
+        if is_unknown && total.silent > 0 {
+            return Err(Reply::error(
+                "UNCERTAIN a daemon did not answer, and may still apply the command; repeat it",
+            ));
+        }
         Ok(match task {
             Task::List(_) => Reply::Text(total.lines),
             Task::Kill { .. } | Task::Unblock(..) => Reply::count(total.count),
             Task::KillAddress(_) if total.count == 0 => return Err(Reply::error("ERR No such client")),
             Task::GetEntries(count) => {
+                total.entries.iter_mut().filter(|_| !shows_clients).for_each(anonymize);
                 total.entries.sort_by_key(|entry| Reverse(entry.id));
                 Reply::Array(total.entries.into_iter().take(count.min(length)).map(describe).collect())
             }
@@ -222,19 +249,27 @@ impl Session {
         let is_admin_of_all = user.rights.admin && user.reads_all();
         let (sees_all, is_change) = match task {
             Task::List(_) => (is_admin_of_all, false),
-            Task::GetEntries(_) | Task::CountEntries => (user.reads_all(), false),
+            Task::GetEntries(_) | Task::CountEntries => {
+                user.check_right(user.rights.read, "slowlog")?;
+                (user.reads_all(), false)
+            }
             Task::Unblock(..) | Task::ResetEntries => (is_admin_of_all, true),
             Task::Kill { .. } | Task::KillAddress(_) => {
                 user.check_right(user.rights.admin, "client|kill")?;
                 (is_admin_of_all, true)
             }
             // Other users can only set the values that their own daemon already has.
-            Task::Configure(_) if !user.rights.admin => return Ok(None),
+            Task::Configure(_) if !is_admin_of_all => return Ok(None),
             Task::Configure(_) => (true, true),
         };
         let (owner, caller) =
             ((!sees_all).then(|| user.name.clone()), is_change.then_some(self.client.number));
         Ok(Some(RedisCommand { words: words.to_vec(), owner, caller, after: None }))
+    }
+
+    /// Whether the result of a command may say which clients it is about.
+    pub(super) fn sees_clients(&self, command: &RedisCommand) -> bool {
+        command.owner.is_some() || self.user().is_ok_and(|user| user.rights.admin)
     }
 
     /// The command to run on the other daemons first, if any. Cluster clients ask every primary themselves.
@@ -247,7 +282,9 @@ impl Session {
         if self.port == Port::Cluster || !matches!(local, Local::Client | Local::Config | Local::SlowLog) {
             return Ok(None);
         }
-        let command = self.cluster_command(words)?.filter(|_| !shared.surveyed_nodes().is_empty());
+        let is_wider =
+            |command: &RedisCommand| !shared.surveyed_nodes().is_empty() && !shared.has_address(command);
+        let command = self.cluster_command(words)?.filter(is_wider);
         if command.is_some() && local == Local::Config {
             // Nothing changes elsewhere unless all pairs are valid.
             self.config(shared, words)?;
@@ -257,7 +294,9 @@ impl Session {
 
     /// Runs a command for all daemons on this one alone. `None` if it is no such command.
     pub(super) fn run_here(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Option<Reply>, Reply> {
-        self.cluster_command(words)?.map(|command| shared.conclude(&command, Total::default())).transpose()
+        self.cluster_command(words)?
+            .map(|command| shared.conclude(&command, Total::default(), self.sees_clients(&command)))
+            .transpose()
     }
 
     pub(super) fn slow_log(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {

@@ -128,7 +128,7 @@ impl Connection {
                 return Ok(());
             }
             Kind::Local(local) if let Some(command) = self.session.survey_for(shared, local, words)? => {
-                shared.surveys.join(self.id, &command);
+                shared.surveys.join(shared.now, self.id, &command);
                 self.awaited = Some(Awaited::Survey(Box::new(command)));
                 return Ok(());
             }

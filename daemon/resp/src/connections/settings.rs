@@ -103,6 +103,8 @@ impl Session {
                     let name = name.to_ascii_lowercase();
                     if !settings.iter().any(|it| it.0.as_bytes() == name && it.1 == *value) {
                         if let Some(setting) = Setting::parse(&name, value) {
+                            // These can erase the entries of all users.
+                            user.check_right(user.reads_all(), "config|set")?;
                             of_slow_log.push(setting?);
                         } else {
                             let known = ENCODING_SETTINGS.iter().find(|it| it.0.as_bytes() == name);

@@ -27,6 +27,13 @@ const RECORDS_MAX: usize = 16;
 /// An entry keeps this many words, and this many bytes of each, as in Redis.
 const WORDS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 128;
+/// A reply has at most this many bytes of each daemon's newest entries, so that it does not stall a thread.
+const LISTED_BYTES_MAX: usize = 2 << 20;
+
+/// Removes what identifies an entry's client.
+pub(super) fn anonymize(entry: &mut SlowCommand) {
+    (entry.addr, entry.user, entry.name) = (([0; 4], 0).into(), String::new(), String::new());
+}
 
 /// A new value of one of the log's settings.
 #[derive(Clone, Copy, Debug)]
@@ -166,7 +173,11 @@ impl SlowLog {
     /// Among the newest `count` entries, about `bytes` of those that are older than the entry `after`.
     pub(super) fn page(&self, owner: Option<&str>, count: usize, after: Option<u64>, bytes: usize) -> Share {
         let (log, mut share, mut size) = (self.log.read(), Share::default(), 0);
-        let newest = log.entries.iter().filter(|entry| is_of(entry, owner)).take(count);
+        let mut listed = 0;
+        let newest = log.entries.iter().filter(|entry| is_of(entry, owner)).take(count).take_while(|entry| {
+            listed += entry.encoded_len();
+            listed <= LISTED_BYTES_MAX
+        });
         for entry in newest.skip_while(|entry| after.is_some_and(|after| entry.id >= after)) {
             share.entries.push(entry.clone());
             size += entry.encoded_len();
@@ -220,6 +231,16 @@ mod tests {
         [9].into_iter().chain([1; 1000]).for_each(|micros| log.push(entry("web", micros)));
         assert_eq!(log.len(None), LENGTH_DEFAULT);
         assert_eq!([3599, 3600].map(|unix_s| log.slowest(unix_s)[0].micros), [9, 1]);
+    }
+
+    #[test]
+    fn a_long_log_is_listed_only_in_part() {
+        let log = SlowLog::default();
+        log.set(Setting::Length(1000));
+        (0..1000)
+            .for_each(|_| log.push(SlowCommand { words: vec![vec![0; 128].into(); 32], ..entry("web", 0) }));
+        let entries = log.page(None, usize::MAX, None, usize::MAX).entries;
+        assert!(entries[0].id == 1000 && (400..600).contains(&entries.len()), "{}", entries.len());
     }
 
     #[test]

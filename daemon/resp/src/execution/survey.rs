@@ -26,6 +26,8 @@ pub(crate) struct Total {
     pub(crate) lines: String,
     pub(crate) entries: Vec<SlowCommand>,
     pub(crate) bytes: usize,
+    /// The number of daemons that did not answer.
+    pub(crate) silent: usize,
 }
 
 impl Total {
@@ -40,6 +42,7 @@ impl Total {
 #[derive(Debug)]
 struct Round {
     command: RedisCommand,
+    joined: Instant,
     connections: Vec<ConnectionId>,
     in_flight: BTreeMap<OpId, NodeId>,
     total: Total,
@@ -56,6 +59,7 @@ impl Round {
     ) {
         let question = Question::Redis(RedisCommand { after, ..self.command.clone() });
         let op = client.submit_inspection(now, AdminTarget::Node(node), node, question, now + patience);
+        self.total.silent += usize::from(op.is_err());
         self.in_flight.extend(op.map(|op| (op, node)));
     }
 }
@@ -74,11 +78,12 @@ impl Surveys {
 
     /// Lets a connection wait for the results of a command. A running round may miss the connection's earlier changes,
     /// so it is never shared.
-    pub(crate) fn join(&mut self, id: ConnectionId, command: &RedisCommand) {
+    pub(crate) fn join(&mut self, now: Instant, id: ConnectionId, command: &RedisCommand) {
         match self.waiting.iter_mut().rev().take(ROUNDS_MAX).find(|round| round.command == *command) {
             Some(round) => round.connections.push(id),
             None => self.waiting.push_back(Round {
                 command: command.clone(),
+                joined: now,
                 connections: vec![id],
                 in_flight: BTreeMap::new(),
                 total: Total::default(),
@@ -86,14 +91,15 @@ impl Surveys {
         }
     }
 
-    /// Advances the rounds, and returns one that has ended. `patience` is the time limit for each page.
+    /// Advances the rounds, and returns one that has ended. `patience` is the time limit for each page. A round
+    /// that could not start in time has no total.
     pub(crate) fn poll(
         &mut self,
         now: Instant,
         client: &mut Client,
         nodes: &[NodeId],
         patience: Duration,
-    ) -> Option<(Vec<ConnectionId>, Total)> {
+    ) -> Option<(Vec<ConnectionId>, Option<Total>)> {
         while self.running.len() < ROUNDS_MAX
             && let Some(mut round) = self.waiting.pop_front()
         {
@@ -102,7 +108,9 @@ impl Surveys {
         }
         while let Some((op, outcome)) = client.poll_inspection() {
             let asked = self.running.iter_mut().find_map(|round| Some((round.in_flight.remove(&op)?, round)));
-            if let (Some((node, round)), Ok(Findings::Share(share))) = (asked, outcome) {
+            let Some((node, round)) = asked else { continue };
+            round.total.silent += usize::from(outcome.is_err());
+            if let Ok(Findings::Share(share)) = outcome {
                 let next = share.next;
                 round.total.add(share);
                 if next.is_some() && round.total.bytes <= SURVEY_BYTES_MAX {
@@ -110,8 +118,12 @@ impl Surveys {
                 }
             }
         }
+        // A silent daemon makes every round slow, and the queue must not outlast the commands' timeout.
+        if let Some(round) = self.waiting.pop_front_if(|round| round.joined + 3 * patience / 2 < now) {
+            return Some((round.connections, None));
+        }
         let ended = self.running.iter().position(|round| round.in_flight.is_empty())?;
         let Round { connections, total, .. } = self.running.remove(ended);
-        Some((connections, total))
+        Some((connections, Some(total)))
     }
 }

@@ -5,6 +5,8 @@ use haystack_wire::message::inspection::{Activity, Findings, Question};
 
 use super::Gateway;
 use crate::connections::awaited::Awaited;
+use crate::connections::slow_log::anonymize;
+use crate::execution::backend::Failure;
 
 /// The size at which an answer is continued in another one.
 const PAGE_BYTES: usize = 256 << 10;
@@ -17,8 +19,9 @@ impl Gateway {
         let (now, pool) = (self.shared.now, &self.shared.pool);
         match question {
             Question::Commands => {
-                let (slow, gateways) =
+                let (mut slow, gateways) =
                     (pool.slow_log.slowest(self.shared.unix_ms / 1000), pool.native_ids.read().clone());
+                slow.iter_mut().filter(|_| !is_admin).for_each(anonymize);
                 let mut recent = pool.recent.write();
                 let (keys, clients) = (recent.keys(now), is_admin.then(|| recent.clients(now)));
                 Findings::Activity(Box::new(Activity { keys, clients, slow, gateways }))
@@ -36,13 +39,20 @@ impl Gateway {
         while let Some((ids, total)) =
             self.shared.surveys.poll(now, &mut self.shared.backend.client, &nodes, patience)
         {
+            // The callers of a round share its reply, except that only administrators see other users' clients.
+            let mut replies = [None, None];
             for id in ids {
                 self.update(id, |connection, shared| {
                     if let Some(Awaited::Survey(command)) = connection.awaited.take() {
                         // Otherwise one silent daemon would fill the slow log with the commands that read it.
                         connection.running.since = now;
-                        connection
-                            .reply(&shared.conclude(&command, total.clone()).unwrap_or_else(|error| error));
+                        let shows_clients = connection.session.sees_clients(&command);
+                        connection.reply(replies[usize::from(shows_clients)].get_or_insert_with(|| {
+                            let Some(total) = total.clone() else {
+                                return Failure::timeout("other daemons are slow to answer").reply();
+                            };
+                            shared.conclude(&command, total, shows_clients).unwrap_or_else(|error| error)
+                        }));
                     }
                 });
                 self.enforce_memory_limit();

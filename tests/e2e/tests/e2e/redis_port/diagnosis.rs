@@ -90,6 +90,12 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
     assert_eq!(admin.pipeline(&format!("CLIENT KILL ID {}", ids[1])), ":1");
     assert!(worker.next().is_none());
 
+    let mut remote = store.raw(1);
+    let address = remote.0.get_ref().local_addr().unwrap();
+    assert_eq!(remote.pipeline("PING"), "+PONG");
+    assert_eq!(admin.pipeline(&format!("CLIENT KILL ADDR {address}")), ":1");
+    assert!(remote.next().is_none());
+
     // These lines fill several pages.
     let name = format!("CLIENT SETNAME {}", "n".repeat(1000));
     let mut crowd: Vec<Raw> = (0..500).map(|_| store.raw(1)).collect();
