@@ -194,7 +194,7 @@ const REPLACED: [(&str, &str); 7] = [
         "swapdb",
     ),
     (
-        "Redis's serialization is not supported; use COPY, or `haystackctl import`, `dump` and `load`",
+        "Redis's serialization is not supported; use COPY, or `haystackctl import`, `export`, `dump` and `load`",
         "dump migrate restore",
     ),
     ("use `haystackctl backup`", "bgrewriteaof bgsave lastsave psync save sync"),

@@ -110,10 +110,8 @@ fn lag_is_the_number_of_undelivered_entries_unless_a_deletion_hides_it() {
 
 #[test]
 fn a_delivery_stops_at_its_limits_and_the_next_one_continues() {
-    let count = |reply: Reply| match reply {
-        Reply::NestedMap(mut streams) if let Some((_, Reply::Array(entries))) = streams.pop() => {
-            entries.len()
-        }
+    let count = |reply: Reply| match &reply {
+        Reply::NestedMap(streams) if let Reply::Array(entries) = &streams[0].1 => entries.len(),
         Reply::Array(parts) if let Reply::Array(entries) = &parts[1] => entries.len(),
         other => panic!("{other:?}"),
     };
