@@ -178,7 +178,11 @@ impl Collection<'_> {
 
     /// Adds to the misses of an interrupted command what proves that no row has these subkeys, if that is so.
     pub(crate) fn expect_none(&mut self, index: Index, subkeys: Range<Bytes>) {
-        drop(self.interrupt([subkeys.start, subkeys.end].map(|subkey| (Select::Rank { index, subkey }, 0))));
+        let Some(Draft { stored, .. }) = self.draft().filter(|draft| draft.cuts.is_empty()) else { return };
+        // An answer may be cut short, so known ranks must not take the place of the other misses.
+        let ranks =
+            [subkeys.start, subkeys.end].map(|subkey| stored.rest_of(&Select::Rank { index, subkey }));
+        drop(self.interrupt(ranks.into_iter().flatten().map(|select| (select, 0))));
     }
 
     /// The row with this rank. `ahead` is a hint: the number of following rows that will be read next.
