@@ -125,7 +125,7 @@ pub(crate) enum Command {
     Lock(Lock),
     /// Show cluster health; exit 0 if ok, 1 if degraded, 5 if unavailable
     Status(Status),
-    /// Show the hottest and largest keys, the slowest commands and the busiest clients; exit 1 if a node is missing
+    /// Show hot and large keys, slow commands and busy clients; exit 1 if a node is missing
     Top(Top),
     /// List the members known to one node
     Members(Plain),

@@ -245,7 +245,9 @@ impl Shared {
 impl Session {
     /// Checks a command's arguments and the user's rights, if it is a command for all daemons.
     fn cluster_command(&self, words: &[Bytes]) -> Result<Option<RedisCommand>, Reply> {
-        let (user, Some(task)) = (self.user()?, Task::parse(words)?) else { return Ok(None) };
+        // A Sentinel client needs no user for the other subcommands.
+        let Some(task) = Task::parse(words)? else { return Ok(None) };
+        let user = self.user()?;
         let is_admin_of_all = user.rights.admin && user.reads_all();
         let (sees_all, is_change) = match task {
             Task::List(_) => (is_admin_of_all, false),

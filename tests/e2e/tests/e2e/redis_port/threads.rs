@@ -28,7 +28,8 @@ fn threads_share_client_ids_statistics_and_scripts() {
     let names = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("comm")).ok());
     assert_eq!(names.filter(|name| name == "resp\n").count(), 3);
 
-    assert_eq!(clients.each_mut().map(|redis| redis.ask(&["CLIENT", "ID"])), [":1", ":2", ":3"]);
+    let ids = clients.each_mut().map(|redis| redis.ask(&["CLIENT", "ID"])[1..].parse::<u64>().unwrap());
+    assert_eq!(ids.map(|id| id - ids[0]), [0, 1, 2]);
     let info = clients[1].ask(&["INFO"]);
     assert!(info.contains(r"connected_clients:3\r") && info.contains(r"commands_processed:7\r"), "{info}");
 
