@@ -81,13 +81,22 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
         "model_large_reads",
         "dependent_units",
         "jobs_delivered",
-        "entries_delivered",
-        "entries_redelivered",
         "waiters_woken",
         "messages_received",
         "bulk_units",
     ] {
         assert!(reached.get("redis", name) > 0, "never reached: {name}");
+    }
+}
+
+#[test]
+fn consumer_groups_lose_no_job_under_faults() {
+    let others = haystack_sim::redis_workloads().filter(|name| *name != "groups");
+    let (redis, without) = (true, others.map(Into::into).collect());
+    let soak = first_seeds(3, &Options { redis, durable: true, without, ..Options::default() });
+    assert!(soak.violations.is_empty(), "{:?}", soak.violations);
+    for name in ["entries_delivered", "entries_redelivered"] {
+        assert!(soak.coverage.get("redis", name) > 0, "never reached: {name}");
     }
 }
 
