@@ -251,10 +251,9 @@ impl Session {
         let is_admin_of_all = user.rights.admin && user.reads_all();
         let (sees_all, is_change) = match task {
             Task::List(_) => (is_admin_of_all, false),
-            Task::GetEntries(_) | Task::CountEntries => {
-                user.check_right(user.rights.read, "slowlog")?;
-                (user.reads_all(), false)
-            }
+            // Entries hold values, so such a user gets an empty log.
+            Task::GetEntries(_) | Task::CountEntries if !user.rights.read => return Ok(None),
+            Task::GetEntries(_) | Task::CountEntries => (user.reads_all(), false),
             Task::Unblock(..) | Task::ResetEntries => (is_admin_of_all, true),
             Task::Kill { .. } | Task::KillAddress(_) => {
                 user.check_right(user.rights.admin, "client|kill")?;
@@ -304,6 +303,8 @@ impl Session {
     pub(super) fn slow_log(&self, shared: &mut Shared, words: &[Bytes]) -> Result<Reply, Reply> {
         match (self.run_here(shared, words)?, &*lowercase(&words[1])) {
             (Some(reply), _) => Ok(reply),
+            (_, b"get") if words.len() <= 3 => Ok(Reply::Array(Vec::new())),
+            (_, b"len") if words.len() == 2 => Ok(Reply::Integer(0)),
             (_, b"help") if words.len() == 2 => {
                 Ok(Reply::Array(SLOW_LOG_HELP.map(|line| Reply::Status(line.into())).into()))
             }

@@ -188,3 +188,23 @@ fn top_shows_keys_to_readers_and_clients_to_administrators() {
         assert_eq!(json(&output)["busiest_clients"].is_array(), shows_clients, "{letters}: {shown}");
     }
 }
+
+#[test]
+fn slow_log_is_empty_for_a_user_who_may_not_read() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("users").display().to_string();
+    let add = |name, rights| {
+        let token =
+            haystack_e2e::process::outcome(&["user", "add", name, "--rights", rights, "--file", &file]).1;
+        format!("AUTH {name} {}", token.trim())
+    };
+    let [root, writer] = [add("root", "read,write,admin"), add("writer", "write")];
+    let store = Store::start(&[PATIENT, &["--resp-users", &file]].concat());
+    let [mut admin, mut redis] = [store.raw(0), store.raw(0)];
+    assert_eq!(admin.pipeline(&format!("{root}; CONFIG SET slowlog-log-slower-than 0")), "+OK; +OK");
+    assert_eq!(
+        redis.pipeline(&format!("{writer}; SET k secret; SLOWLOG GET; SLOWLOG LEN")),
+        "+OK; +OK; *0; :0"
+    );
+    assert!(admin.pipeline("SLOWLOG GET").contains("secret"));
+}
