@@ -11,7 +11,7 @@ mod commands;
 mod context;
 mod failure;
 #[cfg(test)]
-#[path = "../../status/src/fixtures.rs"]
+#[path = "../../../daemon/status/src/fixtures.rs"]
 mod fixtures;
 pub mod fuzz;
 mod instances;
