@@ -18,8 +18,8 @@ pub struct Levels {
 }
 
 impl Levels {
-    /// Reads the feature levels from a view. `None` if the answering daemon runs the first release, which has no
-    /// levels.
+    /// Reads the feature levels from a status view. `None` if the answering daemon runs the first release, which has
+    /// no levels.
     pub fn of(view: &View) -> Option<Self> {
         let current = Self::current(&view.base)?;
         let supported =

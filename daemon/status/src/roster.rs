@@ -56,7 +56,7 @@ impl Row<'_> {
     }
 }
 
-/// Builds one row per node name, in the order of the view's nodes.
+/// Builds one row per node name, in the order of the status view's nodes.
 pub(crate) fn rows(view: &View) -> Vec<Row<'_>> {
     let rank = |node: &NodeStatus| {
         (

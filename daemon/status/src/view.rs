@@ -1,4 +1,4 @@
-//! Merges the statuses of one or more daemons into one view of the cluster.
+//! Merges the statuses of one or more daemons into one *status view* of the cluster.
 
 use std::cmp::Reverse;
 

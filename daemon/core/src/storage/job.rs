@@ -16,7 +16,7 @@ use crate::mutation::{Mutations, mutated};
 /// than this.
 pub(super) const SYNC_STEP: u64 = 512 << 10;
 
-/// A queue for disk jobs. A node has at most one job in progress per lane, and each lane needs its own thread.
+/// A queue for disk jobs. A node has at most one in progress per disk lane, and each lane needs its own thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
     /// Writes to the log and the manifest, which clients wait for.

@@ -23,7 +23,7 @@ pub(super) fn of(disk: &mut dyn Disk, manifest: &Manifest, config: &Config) -> R
     hash.update(&manifest.node.0);
     hash.update(&manifest.boots.last().map_or(0, |mark| mark.boot.0).to_be_bytes());
     hash.update(&batches.to_be_bytes());
-    // A claim replaces the stamp, so even the same backup gets another token when it is restored again.
+    // `storage claim` replaces the stamp, so even the same backup gets another token when it is restored again.
     for path in [DATA, STAMP] {
         hash.update(&disk.inode(path).unwrap_or_default().to_be_bytes());
         hash.update(&disk.times(path).map_or(0, |times| times.born).to_be_bytes());

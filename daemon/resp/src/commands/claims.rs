@@ -125,14 +125,14 @@ pub(crate) enum Task {
     Requeue(u64),
 }
 
-/// An internal step that does the tasks of one queue, and renews the lease on its other claims. It replies with the
+/// An internal step that does the tasks of one queue, and renews the claim lease for the rest. It replies with the
 /// number of elements that it put back, and the number of claims that remain.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Settle {
     pub(crate) queue: Bytes,
     pub(crate) claim_key: Option<Bytes>,
     pub(crate) tasks: Vec<Task>,
-    /// How many of the newest claims to requeue, because their gateway's lease has expired.
+    /// How many of the newest claims to requeue, because their gateway's claim lease has expired.
     pub(crate) orphans: u64,
 }
 
@@ -165,7 +165,7 @@ impl Settle {
             }
         }
         if claims.exists() {
-            // Any write gives the key a new version, which renews the lease.
+            // Any write gives the key a new version, which renews the claim lease.
             claims.set_metadata(Pushes::default().encode());
         }
         Ok(claims.len())

@@ -1,6 +1,6 @@
 //! Finds the claims of gateways that have died (docs/internals/blocking.md#claims).
 //!
-//! A gateway's lease is the version of the key that holds its claims. The lease has expired once several consecutive
+//! A gateway's claim lease is the version of the key that holds its claims. It has expired once several consecutive
 //! sweeps have found the same version. A sweep that cannot reach a partition restarts the count, since the owner could
 //! not have renewed its lease either.
 

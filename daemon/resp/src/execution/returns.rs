@@ -19,7 +19,7 @@ use crate::protocol::reply::Reply;
 
 /// The units of this module use these IDs, which no connection reaches.
 const OWNERS: Range<u64> = 1 << 62..1 << 63;
-/// How often a gateway renews the lease on the claims that it holds.
+/// How often a gateway renews the claim lease while it holds claims.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(3);
 /// Claims are cleared after this delay, so that many share a commit.
 const CLEAR_DELAY: Duration = Duration::from_millis(10);
@@ -62,7 +62,7 @@ struct Chore {
     /// A key of claims if `has_claims`, and otherwise the queue's key.
     key: Bytes,
     has_claims: bool,
-    /// Whether all claims must be requeued, because their gateway's lease has expired.
+    /// Whether all claims must be requeued, because their gateway's claim lease has expired.
     is_orphaned: bool,
     /// The number of replies whose claims connections still hold.
     held: usize,
@@ -157,7 +157,7 @@ impl Returns {
         chore.tasks.extend(tasks.into_iter().rev());
     }
 
-    /// Requeues all claims in a key whose lease has expired, unless this gateway is working on that key.
+    /// Requeues all claims in a key whose claim lease has expired, unless this gateway is working on that key.
     pub(super) fn recover(&mut self, now: Instant, key: &Bytes) {
         if !self.owners.contains_key(key) && queue_of(key).is_some() {
             self.schedule(key, true, now).is_orphaned = true;

@@ -117,7 +117,7 @@ impl Inner {
         if self.children.len() == 1 { self.children.pop() } else { None }
     }
 
-    /// Recomputes the common prefix and the key heads, after any change of the separators or fences.
+    /// Recomputes the common prefix and the key heads, after any change of the separators or fence keys.
     fn index(&mut self, fences: Fences<'_>) {
         (self.prefix, self.guard) = match (fences, &*self.separators) {
             // Every separator fits in its head, so no prefix is needed.
@@ -180,7 +180,7 @@ impl Inner {
         None
     }
 
-    /// The fences of the children from `first` to `last` together.
+    /// The fence keys of the children from `first` to `last` together.
     fn fences<'k>(separators: &'k [Box<[u8]>], first: usize, last: usize, fences: Fences<'k>) -> Fences<'k> {
         let low = first.checked_sub(1).map(|index| &*separators[index]);
         (low.or(fences.0), separators.get(last).map(|key| &**key).or(fences.1))

@@ -184,7 +184,7 @@ impl Leaf {
         }
     }
 
-    /// Adapts the prefix and the heads to new fences or, at the edge of the tree, to new keys.
+    /// Adapts the prefix and the heads to new fence keys or, at the edge of the tree, to new keys.
     fn reindex(&mut self, fences: Fences<'_>, heap: &Heap) {
         let before = self.prefix;
         self.set_prefix(fences, heap);

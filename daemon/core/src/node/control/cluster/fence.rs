@@ -28,7 +28,7 @@ pub(super) const FENCED: &str = "fenced: this cluster was created while an older
     its daemons with empty state directories, and they join the older cluster. To keep this cluster instead, stop the \
     older one and run `haystackctl found --abandon-old-data`";
 
-/// Recent evidence of an older cluster. The fence itself is in the identity file.
+/// Recent evidence of an older cluster. The cluster fence itself is in the identity file.
 #[derive(Debug)]
 pub(super) struct Fence {
     /// When the latest evidence arrived, or else when this node started to listen.
