@@ -29,6 +29,7 @@ use core::net::SocketAddr;
 
 use bytes::{BufMut, Bytes};
 
+pub use crate::codec::COUNTER_LIMIT;
 use crate::codec::{Decode, DecodeError, Encode, Reader};
 use crate::frame::MESSAGE_MAX_BYTES;
 use crate::ids::{Epoch, GroupId, LogIndex, NodeId, ViewId};
@@ -38,7 +39,6 @@ use client::{Reply, Request};
 use copies::{Inventory, Reference};
 use directory::{DirectoryMessage, PartitionMap};
 use election::{GroupHeartbeat, LEADER_CHECK_MIN, LEADER_CHECKS_LIMIT, LeaderCheck};
-pub use format::COUNTER_LIMIT;
 use format::{Addr, Amount, Blob, Boxed, Fixed, Flag, Many, Mark, Maybe, Plain, record, tagged};
 use gateways::GatewayReport;
 use inspection::{Findings, Question, RedisLoad};

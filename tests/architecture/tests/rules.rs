@@ -8,7 +8,9 @@ use std::path::{Path, PathBuf};
 
 /// The allowed workspace dependencies of each crate. Other test crates are unrestricted.
 const DIRECTIONS: &[(&str, &[&str])] = &[
-    ("wire", &[]),
+    ("wire/base", &[]),
+    ("wire/link", &["haystack-base"]),
+    ("wire", &["haystack-base", "haystack-link"]),
     ("daemon/core", &["haystack-wire"]),
     ("wire/socket", &["haystack-wire"]),
     ("daemon/resp", &["haystack-wire", "haystack-client", "haystack-password"]),
@@ -167,7 +169,7 @@ fn every_dependency_is_used() {
 #[test]
 fn protocol_crates_have_no_io_dependency() {
     let mut breaches = Vec::new();
-    for dir in ["wire", "daemon/core", "daemon/resp"] {
+    for dir in ["wire", "wire/base", "wire/link", "daemon/core", "daemon/resp"] {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
         let dependencies = manifest["dependencies"].as_table().unwrap();
@@ -209,7 +211,15 @@ fn core_components_do_not_import_each_other() {
 #[test]
 fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
     let mut breaches = Vec::new();
-    for dir in ["wire/src", "daemon/core/src", "daemon/resp/src", "tools/client/src/core", "tests/kit/src"] {
+    for dir in [
+        "wire/src",
+        "wire/base/src",
+        "wire/link/src",
+        "daemon/core/src",
+        "daemon/resp/src",
+        "tools/client/src/core",
+        "tests/kit/src",
+    ] {
         for path in sources(&root().join(dir)) {
             for (number, line) in code(&path) {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {

@@ -8,15 +8,8 @@ use core::net::{IpAddr, SocketAddr};
 use bytes::{BufMut, Bytes};
 
 use crate::codec::{Decode, DecodeError, Encode, Reader, VARINT_MAX, put_bytes, put_varint, varint_len};
-use crate::ids::{
-    Ballot, Boot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NetworkId, NodeId, SessionId, Slot,
-    Version, ViewId,
-};
+use crate::ids::{Ballot, Epoch, GroupId, HistoryId, LogIndex, SessionId, Slot, Version, ViewId};
 use crate::slot::SLOTS;
-
-/// Largest accepted counter (position, round, epoch, sequence): 2^60. Varints reach 2^62, so even a malicious counter
-/// can be incremented and still be encoded.
-pub const COUNTER_LIMIT: u64 = 1 << 60;
 
 /// The wire encoding of a field of type `T`.
 pub(crate) trait Format<T> {
@@ -58,7 +51,7 @@ impl<T: Encode + Decode> Format<Box<T>> for Boxed {
     }
 }
 
-/// A varint that the receiver may increment: at most [`COUNTER_LIMIT`].
+/// A varint that the receiver may increment: at most [`COUNTER_LIMIT`](crate::codec::COUNTER_LIMIT).
 pub(crate) struct Counter;
 
 impl Format<u64> for Counter {
@@ -69,8 +62,7 @@ impl Format<u64> for Counter {
         put_varint(out, *value);
     }
     fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<u64, DecodeError> {
-        let value = reader.varint(field)?;
-        if value <= COUNTER_LIMIT { Ok(value) } else { Err(DecodeError::TooLong(field)) }
+        reader.counter(field)
     }
 }
 
@@ -409,21 +401,6 @@ macro_rules! wrapped {
     };
 }
 
-/// Sixteen raw bytes.
-struct Raw;
-
-impl Format<[u8; 16]> for Raw {
-    fn len(&self, _: &[u8; 16]) -> usize {
-        16
-    }
-    fn put<B: BufMut>(&self, value: &[u8; 16], out: &mut B) {
-        out.put_slice(value);
-    }
-    fn get(&self, reader: &mut Reader<'_>, field: &'static str) -> Result<[u8; 16], DecodeError> {
-        reader.array(field)
-    }
-}
-
 /// A slot: two bytes, below 16,384.
 struct SlotNumber;
 
@@ -441,10 +418,6 @@ impl Format<u16> for SlotNumber {
 }
 
 wrapped! {
-    NodeId: Raw,
-    ClusterId: Raw,
-    NetworkId: Raw,
-    Boot: Counter,
     GroupId: Amount,
     ViewId: Amount,
     Epoch: Counter,

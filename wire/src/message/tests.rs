@@ -262,3 +262,12 @@ fn partition_map_with_maximum_nodes_and_groups_fits_in_a_message() {
     assert!(message.encoded_len() < super::MESSAGE_LIMIT / 8);
     assert_eq!(read(&encode_whole(&message)), Ok(message));
 }
+
+#[test]
+fn batch_tag_starts_no_message() {
+    let batch = Bytes::from_static(&[0, 2, 5, 9]);
+    assert!(crate::batch::is_batch(&batch));
+    assert_eq!(decode_whole::<PeerMessage>(&batch, "m"), Err(DecodeError::Invalid("PeerMessage")));
+    assert_eq!(decode_whole::<ClientMessage>(&batch, "m"), Err(DecodeError::Invalid("ClientMessage")));
+    assert_eq!(decode_whole::<ServerMessage>(&batch, "m"), Err(DecodeError::Invalid("ServerMessage")));
+}

@@ -1,8 +1,8 @@
 //! Zero-copy decoding of writes. The leader decodes every write for admission, and each replica again to apply it.
 
+use crate::codec::COUNTER_LIMIT;
 use crate::codec::{Decode as _, DecodeError, Reader};
 use crate::ids::{SessionId, Version};
-use crate::message::format::COUNTER_LIMIT;
 
 use super::{KEY_LIMIT, VALUE_LIMIT};
 

@@ -1,4 +1,6 @@
 use super::*;
+use crate::codec::COUNTER_LIMIT;
+use crate::ids::NodeId;
 
 fn put<T, F: Format<T>>(format: &F, value: &T) -> Vec<u8> {
     let mut out = Vec::new();

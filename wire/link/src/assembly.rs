@@ -1,0 +1,246 @@
+//! Reassembly of fragmented messages.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use crc32fast::Hasher;
+
+use crate::frame::Part;
+
+/// Minimum buffer growth once a message is this long. Buffers grow as data arrives, never from a length that the sender
+/// claims (docs/internals/links.md#flow-control).
+const STEP_BYTES: usize = 64 << 10;
+/// Buffers are preallocated for the previous message's length to avoid copying, but to at most this multiple of the
+/// bytes received, so that a tiny fragment cannot claim much memory.
+const PREALLOCATION_FACTOR: usize = 16;
+
+/// A partially received message.
+///
+/// In-order fragments extend the buffer and its CRC. Out-of-order fragments are stored separately.
+#[derive(Debug, Default)]
+pub(super) struct Assembly {
+    /// The message up to the first byte that is missing.
+    head: Vec<u8>,
+    crc: Hasher,
+    /// Non-overlapping out-of-order fragments by offset. A tree, because the sender controls their number.
+    early: BTreeMap<usize, Vec<u8>>,
+    /// The message's length and CRC-32, known once its final fragment has arrived.
+    end: Option<(usize, u32)>,
+    /// Expected length, for preallocation.
+    likely: usize,
+}
+
+/// The fragments are inconsistent with each other or with the CRC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Contradiction;
+
+impl Assembly {
+    /// Starts reassembling a message. `len` is the length of the previous message, and guides preallocation.
+    pub(super) fn after(len: usize) -> Self {
+        Self { likely: len + len / 8, ..Self::default() }
+    }
+
+    /// Adds a fragment and returns the number of new bytes.
+    ///
+    /// # Errors
+    /// If the fragment disagrees with earlier ones about the length or CRC of the message, or `part` is `Part::Whole`.
+    pub(super) fn insert(&mut self, part: Part, payload: &[u8]) -> Result<usize, Contradiction> {
+        let (offset, last) = match part {
+            Part::Whole => return Err(Contradiction),
+            Part::Piece { offset } => (offset as usize, None),
+            Part::Last { offset, crc } => (offset as usize, Some(crc)),
+        };
+        let end = offset + payload.len();
+        let highest = self.early.last_key_value().map_or(self.head.len(), |(at, piece)| at + piece.len());
+        match (self.end, last) {
+            (Some(known), Some(crc)) if known != (end, crc) => return Err(Contradiction),
+            (Some((total, _)), None) if end > total => return Err(Contradiction),
+            (None, Some(_)) if highest > end => return Err(Contradiction),
+            (None, Some(crc)) => self.end = Some((end, crc)),
+            _ => {}
+        }
+        Ok(self.keep(offset, payload))
+    }
+
+    /// Stores the bytes of a fragment and returns how many were new. Stored fragments that lie entirely within the new
+    /// fragment are replaced, so that later insertions need not scan them again.
+    fn keep(&mut self, offset: usize, payload: &[u8]) -> usize {
+        let Self { head, crc, early, likely, .. } = self;
+        let reaches = |(at, piece): (&usize, &Vec<u8>)| (*at, at + piece.len());
+        let before = early.range(..=offset).next_back().map_or(0, |piece| reaches(piece).1);
+        let start = offset.max(head.len()).max(before);
+        let end = offset + payload.len();
+        let behind = early.range(..end).next_back().map(reaches).filter(|(_, reach)| *reach > end);
+        let end = behind.map_or(end, |(at, _)| at);
+        if start >= end {
+            return 0;
+        }
+        let mut new = end - start;
+        while let Some(at) = early.range(start..end).next().map(|(at, _)| *at) {
+            new -= early.remove(&at).map_or(0, |piece| piece.len());
+        }
+        let bytes = &payload[start - offset..end - offset];
+        if start > head.len() {
+            early.insert(start, bytes.to_vec());
+            return new;
+        }
+        append(head, crc, bytes, *likely);
+        while let Some(first) = early.first_entry()
+            && *first.key() == head.len()
+        {
+            append(head, crc, &first.remove(), *likely);
+        }
+        new
+    }
+
+    /// Bytes received, each counted once.
+    pub(super) fn buffered(&self) -> usize {
+        self.head.len() + self.early.values().map(Vec::len).sum::<usize>()
+    }
+
+    /// Number of out-of-order fragments.
+    pub(super) fn scattered(&self) -> usize {
+        self.early.len()
+    }
+
+    /// Whether no piece is missing.
+    pub(super) fn is_complete(&self) -> bool {
+        self.end.is_some_and(|(total, _)| self.head.len() == total)
+    }
+
+    /// Returns the reassembled message.
+    ///
+    /// # Errors
+    /// If the message is incomplete or its CRC does not match.
+    pub(super) fn finish(self) -> Result<Bytes, Contradiction> {
+        let (total, crc) = self.end.ok_or(Contradiction)?;
+        let mut head = self.head;
+        if head.len() != total || self.crc.finalize() != crc {
+            return Err(Contradiction);
+        }
+        if head.capacity() - total > total / 4 {
+            // The length estimate was too high. Free the excess, since the message may be kept for long.
+            head.shrink_to_fit();
+        }
+        Ok(Bytes::from(head))
+    }
+}
+
+/// Appends `bytes` to the contiguous prefix and updates its CRC.
+fn append(head: &mut Vec<u8>, crc: &mut Hasher, bytes: &[u8], likely: usize) {
+    let len = head.len() + bytes.len();
+    if len > head.capacity() {
+        let likely = likely.min(PREALLOCATION_FACTOR * len);
+        if likely >= len {
+            head.reserve_exact(likely - head.len());
+        } else if head.len() >= STEP_BYTES {
+            head.reserve_exact(bytes.len().max(STEP_BYTES).max(head.len() / 2));
+        }
+    }
+    head.extend_from_slice(bytes);
+    crc.update(bytes);
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_base::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn shuffled_and_duplicated_fragments_reassemble() {
+        for seed in 0..40 {
+            let mut rng = Rng::from_u64(seed);
+            let total = 1 + rng.below(200_000) as usize;
+            let message: Vec<u8> = (0..total).map(|at| (at * 31 + seed as usize) as u8).collect();
+            let crc = crc32fast::hash(&message);
+            let mut pieces = Vec::new();
+            let mut at = 0;
+            while at < total {
+                let len = (1 + rng.below(9_000) as usize).min(total - at);
+                pieces.push((at, len));
+                at += len;
+            }
+            pieces.extend(pieces.clone());
+            let mut assembly = Assembly::default();
+            let mut new = 0;
+            while !pieces.is_empty() {
+                let (offset, len) = pieces.swap_remove(rng.below(pieces.len() as u64) as usize);
+                let bytes = &message[offset..offset + len];
+                let offset = offset as u32;
+                let last = offset as usize + len == total;
+                let part = if last { Part::Last { offset, crc } } else { Part::Piece { offset } };
+                new += assembly.insert(part, bytes).unwrap();
+                assert_eq!(assembly.buffered(), new);
+                assert_eq!(assembly.is_complete(), new == total);
+            }
+            assert_eq!(assembly.finish().unwrap(), message);
+        }
+    }
+
+    #[test]
+    fn fragment_at_high_offset_allocates_nothing_for_the_gap() {
+        let mut assembly = Assembly::default();
+        assembly.insert(Part::Piece { offset: 16 << 20 }, &[7; 100]).unwrap();
+        let early: usize = assembly.early.values().map(Vec::capacity).sum();
+        assert_eq!((assembly.head.capacity(), early), (0, 100));
+    }
+
+    #[test]
+    fn buffer_is_preallocated_from_previous_message_length() {
+        let mut assembly = Assembly::after(100_000);
+        let mut insert = |offset, len| {
+            assembly.insert(Part::Piece { offset }, &vec![7; len]).unwrap();
+            assembly.head.capacity()
+        };
+        assert_eq!(insert(0, 1), PREALLOCATION_FACTOR, "a byte does not take much");
+        assert_eq!([insert(1, 9_999), insert(10_000, 90_000)], [112_500; 2]);
+    }
+
+    #[test]
+    fn overlapping_fragments_use_only_the_accounted_memory() {
+        let mut assembly = Assembly::default();
+        let mut counted = 0;
+        for offset in 1..2000 {
+            counted += assembly.insert(Part::Piece { offset }, &[7; 1000]).unwrap();
+        }
+        let kept: usize = assembly.early.values().map(Vec::capacity).sum();
+        assert_eq!((kept, assembly.buffered()), (counted, counted));
+        counted +=
+            assembly.insert(Part::Last { offset: 0, crc: crc32fast::hash(&[7; 3000]) }, &[7; 3000]).unwrap();
+        assert_eq!(counted, 3000);
+        assert_eq!(assembly.finish().unwrap(), &[7; 3000][..]);
+    }
+
+    #[test]
+    fn inconsistent_fragments_are_rejected() {
+        let mut assembly = Assembly::default();
+        assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]).unwrap();
+        assert_eq!(assembly.insert(Part::Piece { offset: 15 }, &[0; 6]), Err(Contradiction));
+        assert_eq!(assembly.insert(Part::Last { offset: 10, crc: 2 }, &[0; 10]), Err(Contradiction));
+        assert_eq!(assembly.insert(Part::Last { offset: 5, crc: 1 }, &[0; 10]), Err(Contradiction));
+        assembly.insert(Part::Piece { offset: 0 }, &[0; 10]).unwrap();
+        assert!(assembly.is_complete());
+        assert_eq!(assembly.finish(), Err(Contradiction), "the CRC is wrong");
+        let mut assembly = Assembly::default();
+        assembly.insert(Part::Piece { offset: 15 }, &[0; 6]).unwrap();
+        assert_eq!(assembly.insert(Part::Last { offset: 10, crc: 1 }, &[0; 10]), Err(Contradiction));
+    }
+
+    /// This test would take minutes if insertion were linear in the number of fragments.
+    #[test]
+    fn reassembly_handles_a_million_out_of_order_fragments() {
+        const MANY: u32 = 400_000;
+        let mut assembly = Assembly::default();
+        let mut insert = |offset| assembly.insert(Part::Piece { offset }, &[7]).unwrap();
+        let outside = (0..MANY).flat_map(|at| [1 + 2 * at, 4 * MANY + 2 * at]);
+        let between = (0..MANY / 2).map(|at| 3 * MANY - 2 * at);
+        let new: usize = outside.chain(between).map(&mut insert).sum();
+        assert_eq!(new, 1_000_000);
+        assert_eq!((assembly.scattered(), assembly.buffered()), (new, new));
+        // A fragment that covers all others replaces them.
+        let all = vec![7; 6 * MANY as usize];
+        assert_eq!(assembly.insert(Part::Piece { offset: 0 }, &all), Ok(all.len() - new));
+        assert_eq!((assembly.scattered(), assembly.buffered()), (0, all.len()));
+    }
+}

@@ -1,0 +1,174 @@
+//! Handshake state and dispatch shared by initiator and responder. See [`super`] for the exchange.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use haystack_base::codec::DecodeError;
+use haystack_base::ids::LinkEnd;
+use haystack_base::rng::Rng;
+use haystack_base::time::{Duration, Instant};
+
+use super::config::EndpointConfig;
+use super::endpoint::Endpoint;
+use super::half_open::HalfOpens;
+use super::initiator::Dial;
+use super::reset::ResetLimiter;
+use super::session::{Link, Party};
+use super::{LinkEvent, LinkId};
+use crate::datagram::{ConnectionId, DropReason, HELLO_MIN_BYTES, LongKind, put_version_negotiation};
+use crate::keys::Role;
+use crate::seal::{CookieKey, LongSealer};
+
+/// First pause between two HELLOs (docs/reference/protocol.md#handshake).
+pub(super) const HELLO_PAUSE: Duration = Duration::from_millis(100);
+/// Longest pause between two HELLOs (docs/reference/protocol.md#handshake).
+pub(super) const HELLO_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A peer that was heard within this time is taken to be running. Peers send at least three keepalives a second.
+const DUPLICATE_HEARD_WITHIN: Duration = Duration::from_secs(1);
+
+/// An endpoint's handshake state.
+#[derive(Debug)]
+pub(super) struct Handshakes {
+    pub(super) sealer: LongSealer,
+    pub(super) cookies: CookieKey,
+    pub(super) dials: BTreeMap<SocketAddr, Dial>,
+    pub(super) half_open: HalfOpens,
+    /// Whether the single expiry timer for all half-open handshakes is set.
+    pub(super) half_open_timed: bool,
+    pub(super) resets: ResetLimiter,
+}
+
+impl Handshakes {
+    pub(super) fn new(config: &EndpointConfig, rng: &mut Rng) -> Self {
+        let sealer =
+            LongSealer::new(config.network, config.local, config.role, config.keys.clone(), rng.bytes())
+                .expect("the keys allow the role");
+        Self {
+            sealer,
+            cookies: CookieKey::new(rng.bytes()),
+            dials: BTreeMap::new(),
+            half_open: HalfOpens::default(),
+            half_open_timed: false,
+            resets: ResetLimiter::default(),
+        }
+    }
+
+    /// Whether a half-open handshake uses this connection ID.
+    pub(super) fn knows(&self, id: ConnectionId) -> bool {
+        self.half_open.get(id).is_some()
+    }
+}
+
+/// Derives the nonzero number of a new session from the responder's random bytes.
+pub(super) fn session_of(random_b: &[u8; 16]) -> u64 {
+    random_b.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)).max(1)
+}
+
+impl Endpoint {
+    /// Authenticates and dispatches a long-header datagram.
+    #[inline(never)]
+    pub(super) fn handle_long(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        datagram: &mut [u8],
+        (version, kind): (u8, u8),
+        (dst_cid, src_cid): (ConnectionId, ConnectionId),
+    ) {
+        if !self.config.limits.versions.contains(version) {
+            let padded = datagram.len() >= HELLO_MIN_BYTES;
+            if kind == LongKind::Hello as u8 && padded && self.config.accepts {
+                return self.refuse_version(from, src_cid, dst_cid);
+            }
+            self.stats.dropped[DropReason::Version.index()] += 1;
+            return;
+        }
+        let opened = match self.handshakes.sealer.open(datagram) {
+            Ok(opened) => opened,
+            Err(reason) => {
+                self.stats.dropped[reason.index()] += 1;
+                return;
+            }
+        };
+        // Drop datagrams that carry our own node ID. Gossip from a different boot is let through, so that membership
+        // can detect a node that runs on a copy of our disk.
+        let (sender, local) = (opened.header.sender(), self.config.local);
+        if sender.node == local.node && (sender.boot == local.boot || opened.header.kind != LongKind::Gossip)
+        {
+            self.stats.drop_conflict += 1;
+        } else if opened.header.kind != LongKind::Gossip && self.is_gone(opened.header.sender()) {
+            // A process declared dead gets no link. Its gossip is still accepted, so that it can learn of its removal.
+            self.stats.drop_gone += 1;
+        } else if opened.header.kind != LongKind::Gossip
+            && opened.header.role == Role::Peer
+            && self.config.role == Role::Peer
+            && (!self.accepts_peers || self.duplicate_of(now, from, sender).is_some())
+        {
+            self.stats.drop_possible_copy += 1;
+        } else {
+            match opened.header.kind {
+                LongKind::Hello => self.handle_hello(now, from, &opened),
+                LongKind::Retry => self.handle_retry(now, from, &opened),
+                LongKind::Welcome => self.handle_welcome(now, from, &opened),
+                LongKind::Gossip => self.handle_gossip(from, &opened),
+                // CONFIRM is never sent, since any short datagram completes the handshake.
+                LongKind::Confirm | LongKind::Reset | LongKind::VerNeg => {
+                    self.stats.dropped[DropReason::Kind.index()] += 1;
+                }
+            }
+        }
+    }
+
+    /// Suspends or resumes handshakes with peers. Clients and gossip are not affected.
+    pub const fn set_accepts_peers(&mut self, accepts: bool) {
+        self.accepts_peers = accepts;
+    }
+
+    /// Returns the address of another live process with `sender`'s node ID, if there is one. While that process keeps
+    /// responding, it retains its link and `sender`'s handshakes are refused.
+    pub fn duplicate_of(&self, now: Instant, from: SocketAddr, sender: LinkEnd) -> Option<SocketAddr> {
+        let link = self.link(self.table.to(sender.node)?)?;
+        let responds = now.saturating_since(link.last_heard) < DUPLICATE_HEARD_WITHIN;
+        (link.remote != sender && link.addr != from && responds).then_some(link.addr)
+    }
+
+    pub(super) fn refuse_version(&mut self, from: SocketAddr, src_cid: ConnectionId, dst_cid: ConnectionId) {
+        self.stats.version_mismatch += 1;
+        let mut out = Vec::new();
+        put_version_negotiation(&mut out, src_cid, dst_cid, self.config.limits.versions);
+        self.post(from, out);
+    }
+
+    /// The session held with a process, 0 for none.
+    pub(super) fn session_with(&self, remote: LinkEnd, role: Role) -> u64 {
+        self.table.by_end.get(&(remote, role)).and_then(|id| self.link(*id)).map_or(0, |link| link.session)
+    }
+
+    pub(super) fn party(&self, remote: LinkEnd, role: Role) -> Party {
+        Party { remote, role, of_client: role != Role::Peer || self.config.role != Role::Peer }
+    }
+
+    /// Creates a link for a new session. `None` if the link limit is reached.
+    pub(super) fn begin_session(
+        &mut self,
+        now: Instant,
+        addr: SocketAddr,
+        party: Party,
+        session: u64,
+    ) -> Option<LinkId> {
+        if !self.has_room(party.role) {
+            self.stats.drop_links_full += 1;
+            return None;
+        }
+        let limits = &self.config.limits;
+        let id = self.table.insert(|id| Link::new(id, now, party, session, addr, limits));
+        self.stats.links += 1;
+        self.events.push_back(LinkEvent::Up { link: id, remote: party.remote, role: party.role, addr });
+        Some(id)
+    }
+}
+
+/// The error for a handshake datagram that lacks a required parameter.
+pub(super) const fn missing() -> DecodeError {
+    DecodeError::Truncated("handshake parameters")
+}

@@ -1,0 +1,69 @@
+//! Limits reassembly memory. Peers and clients have separate budgets, so clients cannot block peer messages.
+
+use haystack_base::time::{Duration, Instant};
+
+use super::LinkId;
+use super::endpoint::Endpoint;
+use crate::keys::Role;
+
+/// How long a peer keeps the exclusive right to exceed the budget without making progress.
+const PEER_PAUSE: Duration = Duration::from_secs(1);
+/// How long a client may exceed the budget: enough for 4 MiB at 7 Mbit/s.
+const CLIENT_TURN: Duration = Duration::from_secs(5);
+
+/// The reassembly memory of all peer links or of all client links.
+#[derive(Debug, Default)]
+pub(super) struct Incomplete {
+    /// Buffered bytes.
+    pub(super) kept: usize,
+    /// The only link that may buffer more while the budget is exceeded, and when that right expires. Exempting one link
+    /// guarantees that some message completes.
+    turn: Option<(LinkId, Instant)>,
+}
+
+impl Endpoint {
+    const fn incomplete(&mut self, role: Role) -> &mut Incomplete {
+        &mut self.incomplete[if matches!(role, Role::Peer) { 0 } else { 1 }]
+    }
+
+    /// Whether the link must not buffer more now. Disconnects a client that is still over budget at its deadline, since
+    /// it could otherwise hold the memory forever.
+    pub(super) fn must_wait(&mut self, now: Instant, id: LinkId, role: Role) -> bool {
+        let Some((owner, until)) = self.incomplete(role).turn else { return false };
+        if owner == id {
+            return false;
+        }
+        if until > now {
+            return true;
+        }
+        self.incomplete(role).turn = None;
+        if role != Role::Peer {
+            self.close(now, owner);
+        }
+        false
+    }
+
+    /// Records a change in a link's buffered bytes. The link that exceeds the budget becomes the only one that may
+    /// buffer more.
+    pub(super) fn note_kept(&mut self, now: Instant, id: LinkId, role: Role, before: usize, after: usize) {
+        if before == after {
+            return;
+        }
+        let most = self.config.limits.assembly_bytes;
+        let all = self.incomplete(role);
+        all.kept = all.kept - before + after;
+        all.turn = match all.turn {
+            _ if all.kept <= most => None,
+            Some(turn) if turn.0 != id || role != Role::Peer => Some(turn),
+            _ => Some((id, now + if role == Role::Peer { PEER_PAUSE } else { CLIENT_TURN })),
+        };
+    }
+
+    /// Releases the `kept` bytes of a link that has ended.
+    pub(super) fn forget_kept(&mut self, id: LinkId, role: Role, kept: usize) {
+        let most = self.config.limits.assembly_bytes;
+        let all = self.incomplete(role);
+        all.kept -= kept;
+        all.turn = all.turn.filter(|(owner, _)| *owner != id && all.kept > most);
+    }
+}

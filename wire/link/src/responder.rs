@@ -1,0 +1,254 @@
+//! The responder's side of the handshake.
+
+use std::net::SocketAddr;
+
+use haystack_base::time::{Duration, Instant};
+
+use super::endpoint::{Endpoint, Timer};
+use super::half_open::HalfOpen;
+use super::handshake::{HELLO_PAUSE_MAX, Handshakes, missing, session_of};
+use super::path::{Agreed, Path, base_id, is_fresh};
+use super::{DownReason, LinkId};
+use crate::datagram::{ConnectionId, DropReason, LongHeader, LongKind, Parameters};
+use crate::keys::Role;
+use crate::seal::{Association, Envelope, OpenedLong, Sealer};
+
+/// Lifetime of a half-open handshake: the longest assumed packet delay (docs/internals/links.md#lifetime).
+const HALF_OPEN_KEPT: Duration = Duration::from_secs(10);
+/// Extra half-open slots reserved for peers: enough for dozens of peers to restart several times.
+pub(super) const HALF_OPEN_PEER_RESERVE: usize = 256;
+/// Minimum interval between scans for expired half-open handshakes.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Endpoint {
+    /// Returns whether to drop a HELLO, and counts the drop.
+    fn ignore_hello(&mut self, from: SocketAddr, header: &LongHeader) -> bool {
+        let calling = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());
+        let peers = self.config.role == Role::Peer && header.role == Role::Peer;
+        let counter = if !self.config.accepts {
+            &mut self.stats.drop_not_accepting
+        } else if peers && calling && self.config.local.node < header.sender().node {
+            &mut self.stats.drop_simultaneous
+        } else {
+            return false;
+        };
+        *counter += 1;
+        true
+    }
+
+    pub(super) fn handle_hello(&mut self, now: Instant, from: SocketAddr, opened: &OpenedLong<'_>) {
+        let OpenedLong { header, parameters } = opened;
+        if self.ignore_hello(from, header) {
+            return;
+        }
+        let (Some(versions), Some(random_a)) = (parameters.versions, parameters.random) else {
+            self.stats.dropped[DropReason::Malformed(missing()).index()] += 1;
+            return;
+        };
+        let Some(version) = self.config.limits.versions.agree(versions) else {
+            return self.refuse_version(from, header.src_cid, header.dst_cid);
+        };
+        let remote = header.sender();
+        let cookie = parameters.cookie.unwrap_or_default();
+        if !self.handshakes.cookies.check(now, from, remote, cookie) {
+            return self.send_retry(now, from, header);
+        }
+        if !self.table.by_end.contains_key(&(remote, header.role)) && !self.has_room(header.role) {
+            self.stats.drop_links_full += 1;
+            return;
+        }
+        if self.handshakes.half_open.of(remote, header.role).is_some_and(|(_, half)| half.is_after(header)) {
+            self.stats.drop_outdated_handshake += 1;
+            return;
+        }
+        // Simultaneous open: the node with the higher ID defers its own handshake.
+        if let Some(dial) = self.handshakes.dials.get(&from)
+            && dial.attempt.is_some()
+        {
+            self.set_dial_timer(from, Some(now + HELLO_PAUSE_MAX));
+        }
+        if let Some((local_id, half)) = self.handshakes.half_open.of(remote, header.role) {
+            if half.from == from && half.remote_id == header.src_cid && half.random_a == random_a {
+                return self.send_welcome(local_id);
+            }
+        } else if self.handshakes.half_open.len() >= self.half_open_max(header.role) {
+            // Stay silent: the initiator retries on its timer, whereas a reply would make it retry at once.
+            self.stats.half_open_full += 1;
+            return;
+        }
+        self.begin_half_open(now, from, header, version, random_a, parameters);
+    }
+
+    /// The limit on half-open handshakes. It is higher for peers, so that clients cannot lock them out.
+    const fn half_open_max(&self, role: Role) -> usize {
+        self.config.limits.half_open + if matches!(role, Role::Peer) { HALF_OPEN_PEER_RESERVE } else { 0 }
+    }
+
+    fn begin_half_open(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        header: &LongHeader,
+        version: u8,
+        random_a: [u8; 16],
+        parameters: &Parameters<'_>,
+    ) {
+        let remote = header.sender();
+        let random_b = self.rng.bytes();
+        let association = Association {
+            version,
+            network: self.config.network,
+            initiator: remote,
+            responder: self.config.local,
+            random_a,
+            random_b,
+        };
+        let Ok((rx, tx)) = Sealer::derive(&self.config.keys, header.key_id, &association) else { return };
+        let local_id = self.new_connection_id();
+        let offered = self.session_with(remote, header.role);
+        let half = HalfOpen {
+            from,
+            remote,
+            role: header.role,
+            key: header.key_id,
+            version,
+            remote_id: header.src_cid,
+            random_a,
+            hello_id: (header.process_random, header.counter),
+            random_b,
+            offered,
+            reset_token: parameters.reset_token,
+            features: self.config.limits.features.shared(parameters.features),
+            expires: now + HALF_OPEN_KEPT,
+            tx,
+            rx,
+        };
+        if !core::mem::replace(&mut self.handshakes.half_open_timed, true) {
+            self.timers.insert((half.expires, Timer::HalfOpen));
+        }
+        self.handshakes.half_open.insert(local_id, half);
+        self.stats.half_open = self.handshakes.half_open.len() as u64;
+        self.send_welcome(local_id);
+    }
+
+    fn send_retry(&mut self, now: Instant, from: SocketAddr, header: &LongHeader) {
+        let cookie = self.handshakes.cookies.mint(now, from, header.sender());
+        let envelope = Envelope {
+            kind: LongKind::Retry,
+            // Use the initiator's version, since it may not support our newest.
+            version: header.version,
+            dst_cid: header.src_cid,
+            src_cid: ConnectionId(0),
+            key_id: header.key_id,
+            receiver: Some(header.sender()),
+        };
+        let parameters = Parameters { cookie: Some(&cookie), ..Parameters::default() };
+        let mut out = Vec::new();
+        if self.handshakes.sealer.seal(&mut out, &envelope, &parameters).is_ok() {
+            self.stats.retry_out += 1;
+            self.post_low_priority(from, out);
+        }
+    }
+
+    fn send_welcome(&mut self, local_id: ConnectionId) {
+        let Handshakes { sealer, half_open, .. } = &mut self.handshakes;
+        let Some(half) = half_open.get(local_id) else { return };
+        let envelope = Envelope {
+            kind: LongKind::Welcome,
+            version: half.version,
+            dst_cid: half.remote_id,
+            src_cid: local_id,
+            key_id: half.key,
+            receiver: Some(half.remote),
+        };
+        let parameters = Parameters {
+            versions: Some(self.config.limits.versions),
+            features: Some(self.config.limits.features.0),
+            random: Some(half.random_b),
+            reset_token: self.config.keys.reset_token(self.config.network, local_id),
+            session: Some(half.offered),
+            ..Parameters::default()
+        };
+        let (to, mut out) = (half.from, Vec::new());
+        if sealer.seal(&mut out, &envelope, &parameters).is_ok() {
+            self.stats.welcome_out += 1;
+            self.post(to, out);
+        }
+    }
+
+    /// Handles a short datagram whose connection ID matches no link: a handshake's third leg, or a stray packet.
+    pub(super) fn handle_unknown(
+        &mut self,
+        now: Instant,
+        from: SocketAddr,
+        dst_cid: ConnectionId,
+        datagram: &mut [u8],
+    ) {
+        let local_id = base_id(dst_cid);
+        let Some(half) = self.handshakes.half_open.get(local_id) else {
+            self.stats.drop_unknown_connection += 1;
+            return self.send_reset(now, from, local_id, datagram.len());
+        };
+        if half.from != from {
+            self.stats.drop_unknown_connection += 1;
+            return;
+        }
+        // Authenticate a copy before changing any state. `handle_short` decrypts the original.
+        if let Err(reason) = half.rx.open(&mut datagram.to_vec()) {
+            self.stats.dropped[reason.index()] += 1;
+            return;
+        }
+        let Some(half) = self.handshakes.half_open.remove(local_id) else { return };
+        self.stats.half_open = self.handshakes.half_open.len() as u64;
+        let Some(id) = self.settle_as_responder(now, &half, is_fresh(dst_cid)) else { return };
+        let agreed = Agreed {
+            addr: from,
+            key: half.key,
+            local_id,
+            remote_id: half.remote_id,
+            tx: half.tx,
+            rx: half.rx,
+            reset_token: half.reset_token,
+            features: half.features,
+        };
+        self.attach(now, id, Box::new(Path::new(now, agreed, self.config.limits.congestion)));
+        self.finish_dial(from, id);
+        self.handle_short(now, from, id, datagram);
+    }
+
+    /// Finds or creates the link for a completed handshake. `None` if the handshake is outdated or the table is full.
+    fn settle_as_responder(&mut self, now: Instant, half: &HalfOpen, fresh: bool) -> Option<LinkId> {
+        // The initiator chose between resuming and starting a session based on the session named in our WELCOME. Drop
+        // the handshake if that session is no longer current.
+        if self.session_with(half.remote, half.role) != half.offered || (!fresh && half.offered == 0) {
+            self.stats.drop_outdated_handshake += 1;
+            return None;
+        }
+        let session = session_of(&half.random_b);
+        let party = self.party(half.remote, half.role);
+        if let Some(id) = self.table.by_end.get(&(half.remote, half.role)).copied()
+            && let Some(link) = self.link_mut(id)
+        {
+            if !fresh {
+                return Some(id);
+            }
+            if !link.confirmed {
+                link.session = session;
+                return Some(id);
+            }
+            self.end(now, id, DownReason::Replaced);
+        }
+        self.begin_session(now, half.from, party, session)
+    }
+
+    /// Removes expired half-open handshakes and schedules the next scan.
+    pub(super) fn expire_half_open(&mut self, now: Instant) {
+        let before = self.handshakes.half_open.len();
+        self.handshakes.half_open.retain(|half| half.expires > now);
+        self.stats.half_open_expired += (before - self.handshakes.half_open.len()) as u64;
+        self.stats.half_open = self.handshakes.half_open.len() as u64;
+        let next = self.handshakes.half_open.expires();
+        self.handshakes.half_open_timed = next.is_some();
+        self.timers.extend(next.map(|at| (at.max(now + SWEEP_INTERVAL), Timer::HalfOpen)));
+    }
+}

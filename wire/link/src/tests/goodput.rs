@@ -1,0 +1,86 @@
+//! Tests of goodput, overhead, latency and fairness on a simulated high-latency path.
+
+use haystack_base::time::Duration;
+
+use super::bottleneck::{Line, Measured, measure};
+use crate::{Congestion, Limits};
+
+const TIME: Duration = Duration::from_secs(20);
+
+fn by(congestion: Congestion) -> Limits {
+    Limits { congestion, ..Limits::default() }
+}
+
+/// Checks each `(loss rate, minimum goodput in Mbit/s, maximum bytes sent per byte delivered)`.
+fn hold(congestion: Congestion, bounds: [(f64, f64, f64); 4]) {
+    let measured = bounds.map(|(loss, ..)| measure(Line::long(loss), [by(congestion)], TIME)[0].clone());
+    println!("{measured:#?}");
+    for ((loss, least, most), measured) in bounds.into_iter().zip(measured) {
+        assert!(measured.goodput >= least, "{measured:?} at a loss of {loss}, and not {least} Mbit/s");
+        assert!(measured.cost <= most, "{measured:?} at a loss of {loss}, and not {most} bytes for one");
+    }
+}
+
+#[test]
+fn cubic_saturates_a_clean_path_and_backs_off_under_loss() {
+    hold(Congestion::Cubic, [(0.0, 90.0, 1.10), (0.01, 2.6, 1.11), (0.05, 0.75, 1.16), (0.2, 0.17, 1.45)]);
+}
+
+#[test]
+fn model_controller_keeps_goodput_under_random_loss() {
+    let bounds = [(0.0, 90.0), (0.01, 88.0), (0.05, 80.0), (0.2, 55.0)];
+    hold(Congestion::Model, bounds.map(|(loss, least)| (loss, least, 1.10 / (1.0 - loss))));
+}
+
+#[test]
+fn consensus_messages_are_sent_within_2_ms_during_bulk_transfer() {
+    for congestion in [Congestion::Cubic, Congestion::Model] {
+        // Startup delays a few messages. In the short run they are more than 1 % of all messages, so check p95 there.
+        for (time, percentile) in [(TIME / 4, 95), (TIME, 99)] {
+            let [measured] = measure(Line::long(0.0), [by(congestion)], time);
+            assert!(measured.held.percentile(percentile) <= Duration::from_millis(2), "{measured:?}");
+        }
+    }
+}
+
+#[test]
+fn model_controller_keeps_queueing_delay_low() {
+    let slow = Line { rate: 125_000, queue: 64_000, ..Line::long(0.0) };
+    // Allow more delay on the slow line, where transmitting a single packet at 1 Mbit/s takes 12 ms.
+    for (line, most) in [(Line::long(0.0), 15), (slow, 50)] {
+        let [measured] = measure(line, [by(Congestion::Model)], TIME);
+        assert!(measured.late.percentile(95) <= Duration::from_millis(most), "{measured:?} on {line:?}");
+        assert!(measured.goodput * 1e6 >= line.rate as f64 * 8.0 * 0.8, "{measured:?} on {line:?}");
+    }
+}
+
+/// Runs competing links over one bottleneck and asserts that each gets `least` Mbit/s.
+fn share<const LINKS: usize>(all: [Congestion; LINKS], least: f64) -> [Measured; LINKS] {
+    let measured = measure(Line::long(0.0), all.map(by), TIME);
+    assert!(measured.iter().all(|link| link.goodput >= least), "{all:?}: {measured:#?}");
+    assert!(measured.iter().map(|link| link.goodput).sum::<f64>() >= 88.0, "{all:?}: {measured:#?}");
+    measured
+}
+
+#[test]
+fn competing_links_share_the_bottleneck() {
+    share([Congestion::Cubic, Congestion::Model], 15.0);
+    share([Congestion::Cubic; 2], 30.0);
+    let two = share([Congestion::Model; 2], 30.0);
+    assert!(two.iter().all(|link| link.late.percentile(95) <= Duration::from_millis(20)), "{two:#?}");
+    share([Congestion::Model; 4], 10.0);
+}
+
+#[test]
+fn reordering_does_not_reduce_goodput() {
+    for congestion in [Congestion::Cubic, Congestion::Model] {
+        for jitter in [1, 20] {
+            let line = Line { jitter: Duration::from_millis(jitter), ..Line::long(0.0) };
+            let [measured] = measure(line, [by(congestion)], TIME / 2);
+            assert!(
+                measured.goodput >= 80.0 && measured.cost <= 1.10,
+                "{congestion}, {jitter} ms: {measured:?}"
+            );
+        }
+    }
+}
