@@ -90,6 +90,8 @@ impl Reconfiguration {
 
     /// Drops the proposal if it has expired or this replica no longer leads. Returns whether a leader's resend is due.
     pub(super) fn poll_resend(&mut self, now: Instant, leads: bool) -> bool {
+        // Dropping a proposal is safe at any time. Only a stop-sign in the log binds the group, and a new leader finds
+        // that by adoption.
         self.proposed.take_if(|proposed| !leads || now.saturating_since(proposed.renewed) >= PROPOSAL_TTL);
         let is_due = leads && now >= self.next_resend;
         if is_due {
@@ -144,6 +146,8 @@ impl Reconfiguration {
             let lag = log.lacks(now, *node, HEARD_WITHIN);
             lag.is_some_and(|bytes| bytes <= LAG_BYTES_MAX || log.accepted_by(*node) >= Some(old))
         };
+        // Writes pause from the stop-sign until a majority of the next view has the log, and the change cannot be
+        // cancelled then. So that majority must be responsive and nearly complete beforehand.
         let is_ready = self.mapped?.slots == current.slots
             && (change.division.is_none() || may_split())
             && 2 * change.replicas.iter().filter(|node| is_close(node)).count() > change.replicas.len()
@@ -164,6 +168,8 @@ impl Reconfiguration {
     /// initial state. Until it does, progress is reported under the placement that the map already has.
     fn poll_report(&mut self, current: Placement, is_held: bool) -> Option<Placement> {
         if !is_held {
+            // Once the map records a split, the old group may change its view again, and drop the log that the new
+            // group still depends on.
             return self.mapped.filter(|_| self.proposed.is_some());
         }
         self.reported = Some(current);
@@ -182,12 +188,16 @@ impl Reconfiguration {
     }
 
     pub(super) fn on_change(&mut self, now: Instant, replica: &mut Replica, change: Change, sink: &mut Sink) {
+        // The plan was made for another set of voters. This check is what makes a delayed Change, or one from a deposed
+        // coordinator, harmless.
         if change.view != replica.view() {
             return;
         }
         let differs = change.replicas != replica.replicas() || change.division.is_some();
+        // A node that is listed twice would count twice towards the next view's majority.
         let distinct = change.replicas.iter().collect::<BTreeSet<_>>().len() == change.replicas.len();
         let is_valid = differs && distinct && !change.replicas.is_empty();
+        // A view has one stop-sign. Once that is in the log, no other change can replace it here.
         if is_valid
             && replica.leads()
             && !replica.broadcast.stopped()
@@ -198,6 +208,8 @@ impl Reconfiguration {
     }
 
     pub(super) fn renew_view(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+        // The new view number is above the tombstone of a voter that has lost its replica, so that voter can join
+        // again.
         if replica.leads() && !self.is_reconfiguring(replica) {
             let change = Change {
                 plan: PlanId(0),
@@ -250,6 +262,8 @@ impl Reconfiguration {
     /// Adds the next view's new voters as learners, and sends the current view's description to those that have not
     /// acknowledged anything yet.
     pub(super) fn sync_learners(&mut self, now: Instant, replica: &mut Replica, sink: &mut Sink) {
+        // The stop-sign overrides any proposal. A new leader may have adopted one without ever seeing the Change, and
+        // must still bring its voters up to date to close the view.
         let next = match replica.stop_sign() {
             Some((_, sign)) => sign.replicas,
             None => self.proposed_voters().unwrap_or_default().to_vec(),
@@ -260,6 +274,7 @@ impl Reconfiguration {
         for node in next {
             replica.broadcast.probe_progress(now, node, LEARNER_TIMEOUT);
         }
+        // A node without a replica drops the log's messages, so repeat Learn until it has acknowledged some.
         learners.retain(|node| replica.broadcast.accepted_by(*node).is_none());
         if !learners.is_empty() {
             sink.push_back(Out::View { to: learners, message: ViewMessage::Learn(replica.began()) });
@@ -311,6 +326,7 @@ impl Reconfiguration {
         if self.learner_deadline(replica).is_none_or(|at| at > now) {
             return false;
         }
+        // Without the stop-sign, this learner was not counted when a view closed, so no view depends on its copy.
         let Some((_, sign)) = replica.stop_sign() else { return true };
         self.next_resend = now + LEARNER_ASK_PERIOD;
         let to = replica.peers_with(&sign.replicas);
@@ -323,18 +339,25 @@ impl Reconfiguration {
 /// next view and its designated leader.
 pub(super) fn close(replica: &Replica, sink: &mut Sink) -> Option<(ViewStart, Option<NodeId>)> {
     let (stop, sign) = replica.stop_sign()?;
+    // A later leader could replace an undecided stop-sign and continue this view, beside the one announced here.
     if replica.broadcast.decided() <= stop && !mutated!(replica, ClosedUndecided) {
         return None;
     }
+    // The log must include the stop-sign. These lengths are acknowledged in this ballot, and on disk if durable.
     let has_all = |node: &NodeId| replica.broadcast.accepted_by(*node).is_some_and(|len| len > stop);
     let holders = sign.replicas.iter().filter(|node| has_all(node)).count();
+    // Departing replicas discard their state when they hear of the next view. Every majority of that view must by then
+    // include a replica with all decided entries.
     let safe = holders * 2 > sign.replicas.len() || mutated!(replica, ClosedTooEarly);
     if !safe && !mutated!(replica, LeadWithoutState) {
         return None;
     }
+    // The hash lets each replica check whether its own log is the decided one when it enters the next view.
     let chain = replica.broadcast.chain(stop + 1)?;
     let stays = sign.replicas.contains(&replica.me) && replica.may_lead();
     let other = |node: &NodeId| *node != replica.me && has_all(node);
+    // The successor must have the whole log, or it could not lead. It is only a hint: if it fails, the view holds an
+    // ordinary election.
     let successor = if stays { Some(replica.me) } else { sign.replicas.iter().copied().find(other) };
     let next =
         ViewStart { view: sign.view, replicas: sign.replicas, start: stop + 1, chain, ..replica.began() };

@@ -379,6 +379,7 @@ impl Replica {
         let promised = self.broadcast.promised();
         let is_promised =
             (promised.node, promised.n) == (leader, check.n) || mutated!(self, CheckIgnoresBallot);
+        // A learner is in no majority, and a promise in another view says nothing about this one.
         check.view == self.view() && self.votes() && !self.halted && is_promised
     }
 

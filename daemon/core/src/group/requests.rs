@@ -557,6 +557,8 @@ impl Requests {
         };
         // Until the inherited entries are decided, the state may lack writes that an earlier leader acknowledged.
         let settled = mutated!(cx.replica, ReadBeforeFloor) || cx.replica.broadcast.decided() >= floor;
+        // Once the stop-sign is decided, the next view may accept writes without any promise in this one changing. A
+        // round or a lease would then confirm a stale state.
         if !settled || cx.replica.is_over() {
             return false;
         }
@@ -569,6 +571,7 @@ impl Requests {
             return false;
         }
         let Some(nonce) = cx.replica.read_round(cx.now) else { return false };
+        // Every write that was acknowledged before these reads arrived lies below this index, if the round succeeds.
         self.reads.begin(cx.now, nonce, cx.replica.broadcast.decided());
         true
     }

@@ -51,6 +51,8 @@ impl Resolver {
 
     /// Asks each overdue transaction's home partition for its decision.
     fn recoveries(&mut self, store: &Store, time: u64) -> Vec<(Slot, Call)> {
+        // A participant must not release an overdue lock by itself, since the transaction may have committed. A wrong
+        // timeout is harmless: at worst the home aborts a transaction that was only slow.
         self.overdue = store.locks().overdue_transactions(time);
         let next = self.overdue.range(after(self.last_transaction));
         let ids: Vec<TransactionId> = next.map(|(id, _)| *id).take(CALLS_MAX).collect();
@@ -70,10 +72,13 @@ impl Resolver {
                 updates
                     .into_iter()
                     .for_each(|update| by_slot.entry(slot_of(&update.key)).or_default().push(update));
+                // Repeating a `Finish` is safe, since an update applies only to the lock that it names.
                 by_slot.retain(|slot, _| !confirmed.contains(&(id.seq, *slot)));
                 let finish = |(slot, updates)| (slot, Call::Finish { id, updates, unchanged: Vec::new() });
                 calls.extend(by_slot.into_iter().map(finish).take(CALLS_MAX - calls.len()));
             }
+            // A session counts as delivered only when every update is confirmed. Its end drops the decisions, and a
+            // participant that asked afterwards would be told that the transaction aborted.
             if calls.len() == before {
                 delivered.push(*session);
             }
@@ -89,6 +94,8 @@ impl Resolver {
         let has_work = replica.store()?.has_recoverable_locks()
             || !self.deliveries.is_empty()
             || !self.overdue.is_empty();
+        // A new leader waits until it has applied its predecessors' entries, which may have finished these
+        // transactions.
         (has_work && replica.is_settled()).then_some(self.next)
     }
 
@@ -102,6 +109,8 @@ impl Resolver {
             cx.sink.push_back(Out::Call { from: cx.replica.id(), slot, call: encode_whole(&call) });
         }
         for session in delivered {
+            // `below` limits this to the decisions that were examined here. One that is still in the log keeps the
+            // session.
             if cx.clock.propose_call(cx.now, cx.replica, &Call::EndSession { session, below }).is_some() {
                 self.deliveries.remove(&session);
             }
@@ -120,6 +129,8 @@ impl Resolver {
     pub(super) fn handle_response(&mut self, replica: &Replica, response: Response) -> Option<Call> {
         match response {
             Response::Recovered { id, updates } => {
+                // The home's answer is final, so it is valid however late it arrives. `finish_call` keeps only the keys
+                // that the transaction still holds.
                 let keys = self.overdue.remove(&id).unwrap_or_default();
                 return replica.store()?.locks().finish_call(id, updates, keys);
             }

@@ -61,6 +61,7 @@ impl Transfer {
         if self.ready.as_ref().is_some_and(|(ready, _)| *ready == snapshot) {
             return true;
         }
+        // The ID names the index and the digest, so pieces from an earlier source stay valid after a change of leader.
         if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.snapshot() == snapshot) {
             fetch.set_source(source);
             return false;
@@ -122,6 +123,7 @@ impl Transfer {
                 }
             }
             PeerMessage::SnapshotPiece { snapshot, mark, rest, bytes, .. } => {
+                // A late piece of another snapshot must not be mixed into this one.
                 if let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.snapshot() == snapshot) {
                     fetch.on_piece(now, from, mark, rest, bytes);
                     fetch.ask(now, sink);
@@ -134,6 +136,8 @@ impl Transfer {
                 if fetch.on_gone(now, from) {
                     fetch.ask(now, sink);
                 } else {
+                    // The other sources are optional. The one that offered the snapshot has dropped it, and will offer
+                    // another.
                     self.drop_fetch();
                     broadcast.snapshot_lost(now, snapshot);
                 }
@@ -189,8 +193,11 @@ impl Transfer {
         match fetch.restore_piece() {
             Progress::Under => fetch.ask(now, sink),
             Progress::Whole => {
+                // The digest covers the whole state, so it verifies the result whichever sources the pieces came from.
                 let machine = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new));
                 if let Some(machine) = machine {
+                    // The state is only set aside. The broadcast installs it together with the entries that follow
+                    // (rule 4).
                     self.ready = Some((snapshot, machine));
                     broadcast.snapshot_fetched(now, snapshot);
                 } else {
@@ -213,6 +220,7 @@ impl Transfer {
             Some((ready, machine)) if ready == snapshot => machine,
             _ => panic!("snapshot at {} is installed but was not fetched", snapshot.index),
         };
+        // Any snapshot that this replica serves is frozen in the old state.
         self.serving.forget();
         self.discard(std::mem::replace(old, *new));
     }
@@ -277,6 +285,8 @@ impl Transfer {
         snapshot: SnapshotId,
     ) -> bool {
         let known = replica.replicas().contains(&from);
+        // A leader freezes only for its own broadcast. A delayed request from its predecessor must not occupy the one
+        // frozen state.
         if known && !replica.leads() {
             let applied = replica.broadcast.applied();
             self.serving.share(now, snapshot, applied, &mut replica.machine);
@@ -291,5 +301,6 @@ const fn frozen_id(snapshot: SnapshotId) -> FrozenId {
 
 /// Whether `machine`, applied up to `applied`, has exactly the state of `snapshot`.
 fn is_at(machine: &Machine, applied: LogIndex, snapshot: SnapshotId) -> bool {
+    // A replica that is past the index can still serve the snapshot if no later entry has changed its state.
     applied >= snapshot.index && machine.touched() <= snapshot.index && machine.digest() == snapshot.digest
 }

@@ -33,6 +33,7 @@ impl Group {
     /// Handles the coordinator's proposed view change. Every replica prepares for a split, but only the leader drives
     /// the change.
     pub fn on_change(&mut self, now: Instant, change: Change, sink: &mut Sink) {
+        // A Change for another view names a split that this view will not perform.
         if change.view == self.view() {
             self.splitter.request(now, change.division);
         }
@@ -49,6 +50,7 @@ impl Group {
     /// former learner may hold a stop-sign that was never decided, and would otherwise wait forever for the next view.
     pub fn needless(&self, node: NodeId) -> Option<ViewMessage> {
         let Role::Leader { ballot, ready: true } = self.replica.broadcast.role() else { return None };
+        // With a stop-sign in the log, the next view may need that node's copy.
         let idle = !self.replica.takes_part(node) && !self.replica.broadcast.stopped();
         idle.then(|| ViewMessage::Needless { group: self.id(), view: self.view(), ballot })
     }
@@ -75,6 +77,8 @@ impl Group {
 
     /// Handles another replica's announcement that a view has begun.
     pub fn on_begun(&mut self, now: Instant, start: ViewStart, successor: Option<NodeId>, sink: &mut Sink) {
+        // Views only advance: returning to one would mean voting in it without the promises made there. Skipping views
+        // is safe, since each is announced only after its predecessor has closed.
         if (start.history, start.view) > (self.history(), self.view()) {
             let votes = start.replicas.contains(&self.replica.me);
             if votes && start.history == self.history() && !self.prepare_to_leave_view(now) {
@@ -118,7 +122,9 @@ impl Group {
         takes_part: bool,
         sink: &mut Sink,
     ) {
+        // The queued outputs belong to the old view, and must not be sent under the new one's number.
         self.pump(now, sink);
+        // Another history does not continue this log, so none of this state can be carried into it.
         if !takes_part || start.history != self.history() {
             return self.retire(Some((start, successor)), sink);
         }
@@ -146,6 +152,7 @@ impl Group {
         // Apply the remaining decided entries and reply to their clients, before refusing the requests that are still
         // waiting. A split must reach the disk together with the view, or a restart would lose the new group's state.
         self.pump_without_pause(now, sink);
+        // Reads and turns were waiting for the old view's leader, whose confirmation says nothing about the new view.
         self.requests.refuse_waiting(&self.replica, &Refusal::NotLeader, sink);
         sink.push_back(Out::Entered(self.began()));
         self.succeed(now, successor, sink);
@@ -160,6 +167,7 @@ impl Group {
         };
         let Some(chain) = self.replica.broadcast.chain(stop + 1) else { return };
         let Some(child) = store.divide(stop, at, new) else { return };
+        // The new group continues from the same index and hash on every replica, so they agree without any message.
         let start = ViewStart {
             group: new,
             history: self.history(),
@@ -211,6 +219,7 @@ impl Group {
             }
         };
         self.reconfiguration.set_mapped(Some(Placement { history, view, slots }));
+        // An older map may omit this replica only because it has joined since, so the map must be ahead of it.
         if (history, view) > (self.history(), self.view()) && !replicas.contains(&self.replica.me) {
             self.retire(None, sink);
         }
@@ -259,6 +268,8 @@ impl Group {
     /// log. The caller collects the new groups with [`Self::take_child`].
     pub fn recover(&mut self, now: Instant, next: ViewStart, given: &[Division], sink: &mut Sink) {
         self.pump(now, sink);
+        // No majority is left to tell which entries were decided. Keeping all of them loses the fewest acknowledged
+        // writes.
         self.replica.broadcast.decide_all(now);
         self.pump_without_pause(now, sink);
         // A stop-sign in the log now counts as decided, like every other entry.
@@ -272,8 +283,10 @@ impl Group {
             let start = ViewStart { group: new, view: ViewId(0), replicas, slots, ..self.began() };
             self.children.push_back((start, child));
         }
+        // The indexes jump ahead so that no version or session of the lost entries is issued again.
         let next = ViewStart { start: next.start.max(end + 1), slots: self.slots(), ..next };
         self.replica.broadcast.leap(next.start, next.chain);
+        // The old leader may be cut off rather than dead, and still serve reads under its lease.
         self.defer_promises(now);
         // Release any snapshot that this replica was serving.
         self.pump(now, sink);

@@ -244,6 +244,8 @@ impl Fetch {
         bytes: Bytes,
     ) {
         self.heard = now;
+        // A part may be requested from several sources. Only the first reply is restored, or its records would count
+        // twice.
         let Some(asked) = self.asked.remove(&mark) else { return };
         let since = asked.of.iter().find(|(of, _)| *of == from).map(|(_, at)| *at);
         if let (Some(since), Some(peer)) = (since, self.sources.iter_mut().find(|peer| peer.node == from)) {
@@ -301,6 +303,7 @@ impl Fetch {
                 Err(_) => return Progress::Unusable,
             }
         }
+        // Restoring a piece can reveal further parts, so the snapshot is whole only when all three queues are empty.
         let whole = self.waiting.is_empty() && self.asked.is_empty() && self.arrived.is_empty();
         if whole { Progress::Whole } else { Progress::Under }
     }

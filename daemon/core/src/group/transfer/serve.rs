@@ -95,6 +95,7 @@ impl Serving {
             return;
         }
         self.stop_helping(machine);
+        // A snapshot that the local broadcast has asked for takes precedence, since a peer depends on it.
         if self.frozen.is_none() {
             self.coming = Some(snapshot);
             self.freeze_if_due(now, applied, machine);
@@ -141,6 +142,7 @@ impl Serving {
         machine: &Machine,
     ) -> Option<(NodeId, PeerMessage)> {
         let Pull { from, snapshot, mark, part } = self.pulls.pop_front()?;
+        // The snapshot may have been released while the request was queued, and the live state is no substitute.
         let here = self.frozen.is_some_and(|frozen| frozen.snapshot == snapshot);
         let piece = if here { machine.piece(frozen_id(snapshot), &part, limit) } else { Chunk::Gone };
         let message = match piece {

@@ -23,6 +23,7 @@ impl Worker {
 
     /// Starts the first replica of the directory, if the initial members place one here.
     pub(in crate::node) fn handle_bootstrapped(&mut self, now: Instant, list: &BootstrapProposal) {
+        // A node that has had a replica must not start an empty one, which would vote without its earlier promises.
         if directory_replicas(list).contains(&self.me) && !self.knows(GroupId::DIRECTORY) {
             let group = Group::directory(&self.config, self.me, list, now, self.rng.fork());
             self.insert(group, None);
@@ -118,6 +119,7 @@ impl Worker {
             (ViewMessage::Begun { start, .. }, None) => self.on_view_without_replica(now, start),
             (ViewMessage::Learn(start), Some(group)) => group.on_learn(now, start, &mut self.outputs),
             (ViewMessage::Learn(start), None) => {
+                // A delayed Learn must not bring back a replica in a view that is over, or that this node has left.
                 if !self.is_stale(&start) && (id == GroupId::DIRECTORY || !self.lacks_space(self.me)) {
                     self.start_replica(now, start);
                 }
@@ -174,6 +176,8 @@ impl Worker {
         // state, when it applies the split.
         let is_parent = |group: &Group| start.slots.is_some_and(|slots| group.serves(slots.first));
         if start.view > ViewId(0) || !self.groups.values().any(is_parent) {
+            // Starting empty is safe for a node that never voted in this view: it has promised nothing, and cannot lead
+            // until it has the earlier views' entries.
             self.start_replica(now, start);
         }
     }
@@ -211,6 +215,7 @@ impl Worker {
             let mut child =
                 Group::with_state(&self.config, self.me, start.clone(), state, now, self.rng.fork());
             self.outputs.push_back(Out::Entered(start));
+            // A node that has just restarted may have granted a lease in this group, and does not remember it.
             child.broadcast_mut().defer_promises(self.still_until());
             child.succeed(now, leader, &mut self.outputs);
             self.insert(child, Some(parent));
@@ -221,6 +226,7 @@ impl Worker {
     /// Removes a replica. `next` is the view that superseded it, if that is known.
     pub(super) fn on_retired(&mut self, now: Instant, id: GroupId, next: Option<ViewStart>) {
         let Some(mut old) = self.groups.remove(&id) else { return };
+        // Such a replica may hold acknowledged writes that its group has lost, so the journal saves it in quarantine.
         let overruled = old.broadcast().is_contradicted()
             || old.votes()
                 && next.iter().chain(&self.mapped_view(id)).any(|view| view.history > old.history());
@@ -229,6 +235,8 @@ impl Worker {
         }
         // If `next` is the replica's own view, the replica was discarded because it diverged.
         let is_vacated = next.as_ref() == Some(&old.began());
+        // The promises and entries of this voter are about to be lost. Voting in the same view again could contradict
+        // them, so the tombstone forbids it. A learner has cast no vote.
         if old.votes() {
             self.tombstones.insert(id, (old.history(), old.view()));
         }
@@ -322,9 +330,11 @@ impl Worker {
     }
 
     pub(super) fn place(&mut self, mut group: Group) {
+        // Leases are not stored, so after a restart any replica may still be bound by one.
         group.broadcast_mut().defer_promises(self.still_until());
         let id = group.id();
         self.outputs.push_back(Out::Created { group: id });
+        // The map may already exclude this replica, and no newer map may come to retire it.
         if let Some(map) = &self.map {
             group.on_map(map, &mut self.outputs);
         }
