@@ -2,16 +2,15 @@
 //!
 //! [`node::Node`] is the entry point, and wires the other modules together.
 
-pub mod broadcast;
 pub mod config;
-pub mod digest;
 pub mod directory;
-pub mod election;
 pub mod faults;
 pub mod group;
-pub mod membership;
-pub mod mutation;
 pub mod node;
 pub mod stats;
 pub mod storage;
-pub mod store;
+
+pub use haystack_broadcast::{digest, election, paxos as broadcast};
+pub use haystack_instrument::mutation;
+pub use haystack_membership as membership;
+pub use haystack_store as store;

@@ -17,11 +17,11 @@ use super::Context;
 use super::cluster::{Cluster, node_info};
 use crate::config::Config;
 use crate::directory::admin::{Action, action_for};
-use crate::directory::coordinator::{Coordinator, removed_members};
 use crate::directory::health::{Health, MemberStatus};
 use crate::directory::machine::{DirectoryCommand, DirectoryMachine, Effect, News};
 use crate::directory::mode::{mode_with_setting, next_mode};
 use crate::directory::placement::preferred_leaders;
+use crate::directory::{Coordinator, removed_members};
 use crate::mutation::mutated;
 
 /// How often the coordinator reviews the cluster. Detecting a failure takes seconds, so this adds little delay.

@@ -1,0 +1,47 @@
+//! Chained log hashes. If two logs have the same chain hash at an index, their entries below that index are identical.
+
+use haystack_wire::message::broadcast::{Entry, EntryKind};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// The chain hash of the empty log.
+pub const EMPTY: u64 = 0;
+
+/// Mixed into a stop-sign's seed, so that its hash differs from that of a command with the same body.
+const STOP_SIGN: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// The chain hash of a log that ends in `entry`: XXH3-64 of the body, seeded with `before`, the hash of the earlier
+/// entries. It detects bugs and accidental corruption, but not deliberate tampering.
+#[inline]
+pub fn chain(before: u64, entry: &Entry<impl AsRef<[u8]>>) -> u64 {
+    let seed = match entry.kind {
+        EntryKind::Command => before,
+        EntryKind::StopSign => before ^ STOP_SIGN,
+    };
+    xxh3_64_with_seed(entry.body.as_ref(), seed)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn chain_hash_depends_on_content_order_kind_and_boundaries() {
+        let entry = |body: &'static str| Entry { kind: EntryKind::Command, body: Bytes::from(body) };
+        let of = |entries: &[Entry]| entries.iter().fold(EMPTY, chain);
+        let (ab, c) = (entry("ab"), entry("c"));
+        assert_eq!(of(&[ab.clone(), c.clone()]), of(&[entry("ab"), entry("c")]));
+        assert_ne!(of(&[ab.clone(), c.clone()]), of(&[c.clone(), ab.clone()]));
+        assert_ne!(of(&[ab.clone(), c.clone()]), of(&[entry("a"), entry("bc")]));
+        assert_ne!(of(std::slice::from_ref(&ab)), of(&[ab.clone(), entry("")]));
+        assert_ne!(of(std::slice::from_ref(&c)), of(&[Entry { kind: EntryKind::StopSign, ..c }]));
+    }
+
+    #[test]
+    fn chain_hash_stays_seeded_xxh3_for_compatibility_between_releases() {
+        let entry = Entry { kind: EntryKind::Command, body: Bytes::from_static(b"hay") };
+        assert_eq!(chain(EMPTY, &entry), xxhash_rust::xxh3::xxh3_64(b"hay"));
+        assert_eq!(chain(1, &entry), xxh3_64_with_seed(b"hay", 1));
+    }
+}

@@ -1,0 +1,434 @@
+//! The follower's side of replication (rules 1 and 4 to 7).
+
+use std::collections::BTreeMap;
+
+use haystack_instrument::mutation::mutated;
+use haystack_wire::Instant;
+use haystack_wire::ids::{Ballot, LogIndex, NodeId};
+use haystack_wire::message::SnapshotId;
+use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
+
+use super::log::weight;
+use super::staged::{Fit, Staged};
+use super::types::Observed;
+use super::{Broadcast, Part};
+use crate::digest;
+
+/// Entries of an Accept.
+#[derive(Debug)]
+pub(super) struct AcceptPiece {
+    pub(super) first: LogIndex,
+    pub(super) chain: u64,
+    pub(super) entries: Entries,
+}
+
+impl AcceptPiece {
+    fn end(&self) -> LogIndex {
+        self.first + self.entries.len() as u64
+    }
+
+    fn weight(&self) -> u64 {
+        self.entries.iter().map(|entry| weight(&entry)).sum()
+    }
+}
+
+/// A chunk of a Sync.
+#[derive(Debug)]
+pub(super) struct SyncPiece {
+    pub(super) base: LogIndex,
+    pub(super) end: LogIndex,
+    pub(super) snapshot: Option<SnapshotId>,
+    pub(super) first: LogIndex,
+    pub(super) chain: u64,
+    pub(super) entries: Entries,
+    pub(super) decided: LogIndex,
+}
+
+/// Follower state for one promised ballot.
+#[derive(Debug, Default)]
+pub(super) struct Follower {
+    /// The Sync under way, with the leader's decided index.
+    staged: Option<(Staged, LogIndex)>,
+    /// Out-of-order Accepts, by first index.
+    gap: BTreeMap<LogIndex, AcceptPiece>,
+    gap_weight: u64,
+    /// Whether a gap must be reported although no Accept is buffered after it.
+    gap_seen: bool,
+    ack_due: bool,
+    /// Whether more of the log has reached the disk since the last flush.
+    synced_more: bool,
+    pull_due: bool,
+    promise_due: bool,
+    /// The local log length when a heartbeat last showed that the leader's log is longer. If the length is unchanged at
+    /// the next heartbeat, Accepts were lost.
+    short_at: Option<LogIndex>,
+    /// Whether this replica was still waiting for its Sync at the leader's last heartbeat. Two such heartbeats in a row
+    /// indicate a lost message.
+    waits: bool,
+    /// The index of the candidate's last Pull, and until when the reply may be in flight.
+    pub(super) pulled: Option<(LogIndex, Instant)>,
+}
+
+impl Follower {
+    /// Schedules a retransmission of the reply to the leader.
+    pub(super) const fn repeat(&mut self, to_leader: bool) {
+        self.ack_due |= to_leader;
+        self.pull_due |= to_leader;
+        self.promise_due |= to_leader;
+        if to_leader {
+            self.pulled = None;
+        }
+    }
+
+    pub(super) const fn handle_synced(&mut self, promised: bool, accepted: bool) {
+        self.promise_due |= promised;
+        self.synced_more |= accepted;
+    }
+
+    fn buffer(&mut self, piece: AcceptPiece, most: u64) -> bool {
+        let size = piece.weight();
+        if self.gap.get(&piece.first).is_some_and(|there| there.end() >= piece.end()) {
+            return true;
+        }
+        // Evict the highest indexes, which are needed last.
+        while self.gap_weight + size > most {
+            match self.gap.last_key_value() {
+                Some((last, _)) if *last > piece.first => {
+                    self.gap_weight -= self.gap.pop_last().map_or(0, |(_, piece)| piece.weight());
+                }
+                _ => return false,
+            }
+        }
+        self.gap_weight += size;
+        if let Some(replaced) = self.gap.insert(piece.first, piece) {
+            self.gap_weight -= replaced.weight();
+        }
+        true
+    }
+
+    /// Removes and returns the first buffered chunk, unless a gap separates it from a log of length `len`.
+    fn reachable(&mut self, len: LogIndex) -> Option<AcceptPiece> {
+        if *self.gap.first_key_value()?.0 > len {
+            return None;
+        }
+        let (_, piece) = self.gap.pop_first()?;
+        self.gap_weight -= piece.weight();
+        Some(piece)
+    }
+
+    fn buffered_end(&self) -> Option<LogIndex> {
+        self.gap.values().map(AcceptPiece::end).max()
+    }
+}
+
+impl Broadcast {
+    /// Rule 1: promises only a higher ballot. A repeated Prepare resets nothing, so duplicates are safe.
+    pub(super) fn on_prepare(&mut self, now: Instant, from: NodeId, ballot: Ballot) {
+        if ballot.node != from {
+            self.counters.drop_misrouted += 1;
+        } else if ballot < self.promised {
+            self.nack(from);
+        } else if ballot > self.promised {
+            if self.must_wait(now, from, ballot) {
+                return;
+            }
+            self.promised = ballot;
+            self.follow();
+            self.send_promise();
+        } else if self.accepted_round < ballot {
+            self.send_promise();
+        } else if let Part::Follower(follower) = &mut self.part {
+            // This replica has already synced in this ballot, so the leader needs an Accepted, not a Promise.
+            follower.ack_due = true;
+        }
+    }
+
+    /// Becomes a follower of `promised`, dropping the previous ballot's state except fetched snapshots.
+    pub(super) fn follow(&mut self) {
+        if !matches!(self.part, Part::Follower(_)) {
+            self.counters.deposed += 1;
+        }
+        self.part = Part::Follower(Follower::default());
+    }
+
+    fn send_promise(&mut self) {
+        if !self.is_promise_synced() && !mutated!(self, PromiseUnsynced) {
+            return;
+        }
+        let message = BroadcastMessage::Promise {
+            ballot: self.promised,
+            accepted_round: self.accepted_round,
+            len: self.len(),
+            decided: self.decided,
+        };
+        self.send(self.promised.node, message);
+    }
+
+    /// Whether to process a leader's message: `ballot` must be the promised ballot, and `from` must own it.
+    fn admits(&mut self, from: NodeId, ballot: Ballot) -> bool {
+        if ballot.node != from {
+            self.counters.drop_misrouted += 1;
+        } else if ballot == self.promised {
+            return matches!(self.part, Part::Follower(_));
+        } else if ballot < self.promised {
+            self.nack(from);
+        } else {
+            self.counters.drop_unpromised += 1;
+        }
+        false
+    }
+
+    /// Rule 5: appends only after this ballot's Sync. The log is then a prefix of the leader's and needs no truncation.
+    pub(super) fn on_accept(&mut self, from: NodeId, ballot: Ballot, piece: AcceptPiece, decided: LogIndex) {
+        if !self.admits(from, ballot) {
+            return;
+        }
+        if self.accepted_round != ballot {
+            self.counters.drop_unsynced += 1;
+            if mutated!(self, DecideUnsynced) {
+                self.set_decided(decided.min(self.len()));
+            }
+            return;
+        }
+        self.accept(piece, decided);
+    }
+
+    fn accept(&mut self, piece: AcceptPiece, decided: LogIndex) {
+        self.extend(piece);
+        self.learn_decided(decided);
+        if let Part::Follower(follower) = &mut self.part {
+            follower.ack_due = true;
+        }
+    }
+
+    /// Appends the chunk's new entries, or buffers the chunk if it follows a gap.
+    fn extend(&mut self, piece: AcceptPiece) {
+        let Part::Follower(follower) = &mut self.part else { return };
+        let len = self.log.len();
+        if piece.first > len {
+            follower.gap_seen = true;
+            if piece.entries.is_empty() {
+                return;
+            }
+            let piece = AcceptPiece { entries: piece.entries.detached(), ..piece };
+            if follower.buffer(piece, self.limits.gap) {
+                self.counters.gap_buffered += 1;
+            } else {
+                self.counters.drop_gap_full += 1;
+            }
+            return;
+        }
+        self.append(piece);
+        while let Part::Follower(follower) = &mut self.part
+            && let Some(piece) = follower.reachable(self.log.len())
+        {
+            self.counters.gap_filled += 1;
+            self.append(piece);
+        }
+    }
+
+    /// Appends the new entries of a contiguous chunk. Overlapping entries must be identical (rule 5).
+    fn append(&mut self, AcceptPiece { first, chain, mut entries }: AcceptPiece) {
+        if mutated!(self, OverlapTruncates) && first < self.len() {
+            self.truncate(first.max(self.decided));
+        }
+        let len = self.log.len();
+        self.assert_chain(first, chain);
+        if first < len {
+            self.counters.overlapped += u64::from(!entries.is_empty());
+            let (known, mut running) = ((len - first).min(entries.len() as u64), chain);
+            for (count, entry) in (1..=known).zip(entries.iter()) {
+                running = digest::chain(running, &entry);
+                self.assert_chain(first + count, running);
+            }
+            entries = entries.slice(known as usize..entries.len());
+        }
+        self.log.extend(&entries, |before, entry| digest::chain(before, &entry));
+    }
+
+    /// Asserts that the local log matches the leader's below `index` (rule 5).
+    fn assert_chain(&self, index: LogIndex, chain: u64) {
+        if let Some(own) = self.log.chain(index) {
+            assert!(own == chain, "two logs of one ballot differ below {index}");
+        }
+    }
+
+    /// Rule 7: advances `decided`. The index must come from the leader of `accepted_round`, since only then is the
+    /// local log known to be a prefix of the sender's.
+    fn learn_decided(&mut self, decided: LogIndex) {
+        self.set_decided(decided.min(self.len()).max(self.decided));
+    }
+
+    /// Handles a standalone update of the decided index (rule 7).
+    pub(super) fn on_decided(&mut self, from: NodeId, ballot: Ballot, decided: LogIndex) {
+        if !self.admits(from, ballot) {
+            return;
+        }
+        if self.accepted_round == ballot {
+            self.learn_decided(decided);
+        } else {
+            self.counters.drop_unsynced += 1;
+        }
+    }
+
+    /// Rule 4: stages a Sync and applies it atomically. A partial log with the new `accepted_round` could win an
+    /// adoption while lacking decided entries.
+    #[inline(never)]
+    pub(super) fn on_sync(&mut self, from: NodeId, ballot: Ballot, piece: SyncPiece) {
+        if !self.admits(from, ballot) {
+            return;
+        }
+        if piece.end < piece.base || piece.snapshot.is_some_and(|snapshot| snapshot.index != piece.base) {
+            self.counters.drop_implausible += 1;
+            return;
+        }
+        let SyncPiece { base, snapshot, first, .. } = piece;
+        if self.accepted_round == ballot && snapshot.is_none_or(|snapshot| snapshot.index <= self.len()) {
+            if mutated!(self, LateSyncTruncates) && snapshot.is_none() {
+                self.truncate(first.max(self.decided));
+            }
+            self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
+            return;
+        }
+        if self.accepted_round < ballot && piece.end < self.decided && self.durability.is_some() {
+            return self.contradict();
+        }
+        let continues = match snapshot {
+            Some(snapshot) => snapshot.index > self.decided,
+            None => base >= self.decided && base <= self.len(),
+        };
+        if !continues {
+            self.counters.drop_sync_below_decided += 1;
+            return;
+        }
+        if mutated!(self, AcceptedRoundEarly) && snapshot.is_none() && first == base {
+            self.truncate(base);
+            self.accepted_round = ballot;
+            self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
+            return;
+        }
+        self.stage(from, piece);
+        self.complete_sync();
+    }
+
+    /// Stages a chunk of the Sync identified by `(ballot, base, end)`. A newer Sync has a higher `(end, base)`, so
+    /// chunks with a lower pair are stale and are dropped.
+    fn stage(&mut self, from: NodeId, piece: SyncPiece) {
+        let SyncPiece { base, end, snapshot, first, chain, entries, decided } = piece;
+        let Part::Follower(follower) = &mut self.part else { return };
+        follower.pull_due = true;
+        if let Some((staged, _)) = &follower.staged {
+            if (end, base) < (staged.end, staged.base) {
+                self.counters.drop_sync_replaced += 1;
+                return;
+            }
+            if (end, base) > (staged.end, staged.base) || staged.snapshot != snapshot {
+                follower.staged = None;
+            }
+        }
+        let (staged, known) = follower.staged.get_or_insert_with(|| {
+            let staged = match snapshot {
+                Some(snapshot) => Staged::on_snapshot(snapshot, end),
+                None => {
+                    let chain = self.log.chain(base).expect("a base within the log, above what is decided");
+                    Staged::on_log(base, chain, end)
+                }
+            };
+            (staged, LogIndex::ZERO)
+        });
+        *known = (*known).max(decided);
+        match staged.take(first, chain, &entries, self.limits.stage) {
+            Fit::Extended => {}
+            Fit::Repeated => self.counters.drop_repeated += 1,
+            Fit::Gap => self.counters.drop_piece_gap += 1,
+            Fit::Full => self.counters.drop_stage_full += 1,
+            Fit::Foreign => return self.contradict(),
+        }
+        if let Some(snapshot) = snapshot {
+            self.want(from, snapshot);
+        }
+    }
+
+    /// Applies the staged Sync if it is complete.
+    pub(super) fn complete_sync(&mut self) {
+        let fetched = self.snapshots.fetched();
+        let Part::Follower(follower) = &mut self.part else { return };
+        let Some((staged, decided)) = follower.staged.take_if(|(staged, _)| staged.is_whole(fetched)) else {
+            return;
+        };
+        follower.pull_due = false;
+        follower.ack_due = true;
+        let round = self.promised;
+        if self.accepted_round == round && staged.base <= self.len() {
+            // Accepts of this ballot brought the log up to the snapshot's index during the fetch, so the Sync is
+            // obsolete.
+            self.counters.drop_repeated += 1;
+            return;
+        }
+        self.stalled = 0;
+        self.counters.synced += 1;
+        self.counters.synced_snapshot += u64::from(staged.snapshot.is_some());
+        self.counters.synced_truncating += u64::from(staged.base < self.len());
+        self.commit(staged, round);
+        self.learn_decided(decided);
+    }
+
+    /// Uses the leader's heartbeat to detect a lost Decided, Accept or Promise.
+    pub(super) fn follower_observes(&mut self, _now: Instant, from: NodeId, seen: Observed) {
+        let ballot = self.promised;
+        let Part::Follower(follower) = &mut self.part else { return };
+        if from != ballot.node || seen.promised != ballot {
+            return;
+        }
+        if self.accepted_round < ballot {
+            // The Promise or the Sync may be lost, or just in flight. Resend only at the second such heartbeat.
+            follower.promise_due |= follower.waits;
+            follower.waits = !follower.waits;
+        } else if seen.accepted_round == ballot {
+            let short = (seen.len > self.log.len()).then_some(self.log.len());
+            let stuck = short.is_some() && short == follower.short_at;
+            follower.short_at = short;
+            follower.ack_due |= stuck;
+            follower.gap_seen |= stuck;
+            self.learn_decided(seen.decided);
+        }
+    }
+
+    /// Replies to the leader's messages from this loop iteration, with one cumulative Accepted (rule 6) or with a Pull
+    /// that reports how much of a Sync is staged.
+    pub(super) fn flush_follower(&mut self) {
+        let end = self.len();
+        let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));
+        let skips_disk = if self.votes { as_voter } else { as_learner };
+        let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
+        let (len, is_whole) = (on_disk.unwrap_or_default(), on_disk == Some(end));
+        let (ballot, synced) = (self.promised, self.accepted_round == self.promised);
+        let Part::Follower(follower) = &mut self.part else { return };
+        let ack_due = std::mem::take(&mut follower.ack_due) && synced;
+        let synced_more = std::mem::take(&mut follower.synced_more) && synced && on_disk.is_some();
+        let pull_due = std::mem::take(&mut follower.pull_due);
+        let promise_due = std::mem::take(&mut follower.promise_due) && !synced;
+        let gap_seen = is_whole && (std::mem::take(&mut follower.gap_seen) || !follower.gap.is_empty());
+        let staged = follower.staged.as_ref().map(|(staged, _)| staged.next());
+        let credit = self.limits.gap.saturating_sub(follower.gap_weight);
+        let len =
+            if mutated!(self, AckAcrossGap) { len.max(follower.buffered_end().unwrap_or(len)) } else { len };
+        if ballot.node == self.me {
+            return;
+        }
+        // If a disk sync is pending, the acknowledgement is deferred until it completes.
+        if synced_more || ack_due && is_whole {
+            let missing = gap_seen.then_some(len);
+            self.send(ballot.node, BroadcastMessage::Accepted { ballot, len, missing, credit });
+        } else if ack_due && !self.is_backed() {
+            // Writing a snapshot to disk can be slow. Send a Pull meanwhile, so that the leader assumes that the fetch
+            // is still running and retains its log.
+            self.send(ballot.node, BroadcastMessage::Pull { ballot, from: end });
+        }
+        match staged {
+            Some(from) if pull_due => self.send(ballot.node, BroadcastMessage::Pull { ballot, from }),
+            None if promise_due => self.send_promise(),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! Replication to each follower: a Sync aligns its log with the leader's, then Accepts follow under flow control.
+
+use haystack_instrument::mutation::mutated;
+use haystack_wire::Instant;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::message::SnapshotId;
+use haystack_wire::message::broadcast::BroadcastMessage;
+
+use super::adopt::Promised;
+use super::leader::{Leader, Peer};
+use super::types::{Limits, Output, Recipients};
+use super::{Broadcast, Part};
+
+/// A follower's replication phase.
+#[derive(Debug)]
+pub(super) enum Flow {
+    /// The follower has not promised this ballot, and gets Prepares.
+    Unpromised,
+    /// The follower needs a snapshot that is not frozen yet or has expired. It gets Prepares, and a new Sync when it
+    /// responds.
+    Waiting,
+    /// The follower receives log entries.
+    Open(Stream),
+}
+
+/// The replication progress of one follower.
+#[derive(Debug)]
+pub(super) struct Stream {
+    /// The Sync in progress.
+    plan: Option<Plan>,
+    /// The follower has accepted or staged all entries below this index.
+    pub(super) confirmed: LogIndex,
+    /// The index of the next entry to send.
+    pub(super) next: LogIndex,
+    /// Whether to send a probe even without new entries.
+    poke: bool,
+    /// Whether the stream is paused until the probe is answered.
+    held: bool,
+    /// The start of the last reported gap, to which `next` was rewound. Prevents a duplicate report from causing a
+    /// second retransmission.
+    rewound: Option<LogIndex>,
+}
+
+/// The parameters of a Sync, which makes the follower's log equal to the leader's up to `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Plan {
+    base: LogIndex,
+    end: LogIndex,
+    snapshot: Option<SnapshotId>,
+}
+
+/// Describes a message, so that followers at the same position can share it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Outgoing {
+    plan: Option<Plan>,
+    first: LogIndex,
+    last: LogIndex,
+}
+
+impl Stream {
+    const fn new(plan: Option<Plan>, from: LogIndex) -> Self {
+        Self { plan, confirmed: from, next: from, poke: true, held: false, rewound: None }
+    }
+
+    pub(super) fn snapshot(&self) -> Option<SnapshotId> {
+        self.plan.and_then(|plan| plan.snapshot)
+    }
+
+    pub(super) fn on_snapshot(&self) -> bool {
+        self.snapshot().is_some()
+    }
+
+    /// Schedules one probe after a timeout, and pauses the stream if a Sync is under way. Retransmitting at once could
+    /// duplicate a large entry that is still in flight.
+    pub(super) const fn probe(&mut self) {
+        self.poke = true;
+        self.rewound = None;
+        self.held = self.plan.is_some();
+    }
+
+    /// The log index at which the next message starts. A probe stays within the pending Sync, even if Accepts beyond
+    /// its end were already sent.
+    fn position(&self) -> LogIndex {
+        let end = self.plan.filter(|_| self.held).map(|plan| plan.end);
+        end.map_or(self.next, |end| end.min(self.next))
+    }
+
+    /// Makes the next flush send a message even without new entries, so that the follower learns the decided index.
+    pub(super) const fn announce(&mut self) {
+        self.poke = true;
+    }
+
+    /// Whether a Sync is under way.
+    pub(super) const fn syncs(&self) -> bool {
+        self.plan.is_some()
+    }
+}
+
+/// Rule 3: where the follower's log may start to differ. Logs of the same round agree on their common length; otherwise
+/// only the decided prefix is certain.
+fn sync_start(promised: &Promised, leader: &Leader, len: LogIndex, without_min: bool) -> LogIndex {
+    if promised.accepted_round != leader.adopted_round {
+        return promised.decided;
+    }
+    let shared = if without_min { len } else { leader.read_floor };
+    promised.decided.max(promised.len.min(shared))
+}
+
+impl Broadcast {
+    /// Plans a follower's catch-up. It starts at the follower's length in this ballot or at the index given by rule 3,
+    /// and uses a snapshot if those entries are compacted.
+    pub(super) fn plan(&mut self, now: Instant, peer: usize) {
+        let len = self.len();
+        let without_min = mutated!(self, SyncStartWithoutMin);
+        let Part::Leader(leader) = &self.part else { return };
+        let follower = &leader.peers[peer];
+        let acked = follower.acked;
+        let from = match (acked, &follower.promise) {
+            (Some(acked), _) => acked,
+            (None, Some(promised)) => sync_start(promised, leader, len, without_min),
+            (None, None) => return,
+        };
+        // A follower's decided index can exceed the leader's log length only after a disk rollback. Send a Sync anyway,
+        // so that the follower detects the contradiction.
+        let from = if self.durability.is_some() { from.min(len) } else { from };
+        let flow = if from >= self.compacted() {
+            let plan = acked.is_none().then_some(Plan { base: from, end: len, snapshot: None });
+            Flow::Open(Stream::new(plan, from))
+        } else {
+            match self.offer_snapshot(now, from) {
+                Some(id) => {
+                    self.counters.snapshot_plans += 1;
+                    let plan = Plan { base: id.index, end: len, snapshot: Some(id) };
+                    Flow::Open(Stream::new(Some(plan), id.index))
+                }
+                None => Flow::Waiting,
+            }
+        };
+        let Part::Leader(leader) = &mut self.part else { return };
+        let follower = &mut leader.peers[peer];
+        follower.flow = flow;
+        follower.retry.answered(now, &self.limits, true);
+    }
+
+    /// Handles a follower's report that it has staged its Sync up to `from`.
+    pub(super) fn follower_staged(&mut self, now: Instant, peer: usize, from: LogIndex) {
+        let Part::Leader(leader) = &mut self.part else { return };
+        let follower = &mut leader.peers[peer];
+        let Flow::Open(stream) = &mut follower.flow else {
+            self.plan(now, peer);
+            return;
+        };
+        let Some(plan) = stream.plan else { return };
+        if from < plan.base || from > plan.end {
+            self.counters.drop_repeated += 1;
+            return;
+        }
+        let more = from > stream.confirmed;
+        if more {
+            follower.retry.answered(now, &self.limits, true);
+            if peer < self.voters {
+                // Only a voter's progress counts, since a learner cannot help to decide.
+                self.progress_at = now;
+            }
+        } else if stream.held {
+            // The probe's reply shows no progress, so resend from the reported position. Either later chunks were lost,
+            // or `confirmed` came from a delayed reply to an earlier Sync.
+            stream.next = from;
+        }
+        if more || stream.held {
+            stream.confirmed = from;
+        }
+        stream.next = stream.next.max(stream.confirmed);
+        // A reply that shows progress may have been sent before the probe arrived, so it does not prove that the
+        // remaining chunks were lost. Probes are cheap, so send another.
+        stream.held &= more && from < stream.next.min(plan.end);
+        stream.poke |= stream.held;
+        if plan.snapshot.is_some() {
+            self.snapshots.touch(now);
+        }
+    }
+
+    /// Updates a follower's send position after an acknowledgement.
+    pub(super) fn follower_accepted(
+        &mut self,
+        now: Instant,
+        peer: usize,
+        missing: Option<LogIndex>,
+        more: bool,
+    ) {
+        let start = self.compacted();
+        let Part::Leader(leader) = &mut self.part else { return };
+        let follower = &mut leader.peers[peer];
+        let Some(acked) = follower.acked else { return };
+        let Flow::Open(stream) = &mut follower.flow else {
+            self.plan(now, peer);
+            return;
+        };
+        if let Some(plan) = stream.plan {
+            if acked >= plan.end {
+                stream.plan = None;
+            } else if acked >= start {
+                // The follower completed an earlier, shorter Sync, so Accepts can carry the rest.
+                stream.plan = None;
+                stream.confirmed = acked;
+                stream.next = acked;
+            } else {
+                return;
+            }
+        }
+        follower.copies.take_if(|_| self.log.weight_between(acked, self.decided) <= self.tails.lagging / 2);
+        stream.held = false;
+        stream.confirmed = stream.confirmed.max(acked);
+        stream.next = stream.next.max(acked);
+        if let Some(missing) = missing
+            && missing < stream.next
+            && stream.rewound != Some(missing)
+        {
+            self.counters.rewound += 1;
+            stream.next = missing;
+            stream.rewound = Some(missing);
+        }
+        let outstanding = stream.next > acked;
+        let behind = stream.next < start;
+        if more || !outstanding {
+            follower.retry.answered(now, &self.limits, outstanding);
+        }
+        if behind {
+            self.plan(now, peer);
+        }
+    }
+
+    /// Sends as much as each follower's window allows. Followers at the same position share a message.
+    pub(super) fn flush_leader(&mut self, now: Instant) {
+        self.note_flush(now);
+        if self.is_majority(1) {
+            // Without other voters, no acknowledgement will trigger the decision.
+            self.advance_decided(now);
+        }
+        self.replan_overtaken(now);
+        if self.must_release_decided() {
+            self.release_decided();
+        }
+        loop {
+            let Part::Leader(leader) = &self.part else { return };
+            let count = leader.peers.len();
+            let Some((lead, outgoing)) = (0..count).find_map(|peer| Some((peer, self.next_for(peer)?)))
+            else {
+                break;
+            };
+            let message = self.message(outgoing, leader.announced.decided);
+            let mut to = Recipients::new();
+            for peer in lead..count {
+                if peer == lead || self.next_for(peer) == Some(outgoing) {
+                    self.sent(now, peer, outgoing);
+                    to.push(self.peers[peer]);
+                }
+            }
+            let is_all = to.len() == count && outgoing.plan.is_none() && outgoing.last == self.len();
+            self.outputs.push_back(Output::Send { to, message });
+            if is_all {
+                break;
+            }
+        }
+        let Part::Leader(leader) = &mut self.part else { return };
+        if leader.peers.iter().any(|peer| peer.is_stale(self.decided)) {
+            let Limits { announce, announce_busy, .. } = self.limits;
+            leader
+                .announce_at
+                .get_or_insert(now + if leader.announced.is_busy { announce_busy } else { announce });
+        } else {
+            leader.announce_at = None;
+        }
+    }
+
+    /// Whether to announce the decided index now: a batch is full, or a follower is outside steady-state replication.
+    fn must_release_decided(&self) -> bool {
+        let Part::Leader(leader) = &self.part else { return false };
+        let is_streaming = |peer: &Peer| match &peer.flow {
+            Flow::Open(stream) => !stream.poke && !stream.syncs(),
+            Flow::Unpromised | Flow::Waiting => true,
+        };
+        let held = self.log.weight_below(self.len()).saturating_sub(leader.announced.weight);
+        held >= self.limits.announce_batch || self.stopped() || !leader.peers.iter().all(is_streaming)
+    }
+
+    /// Starts the progress timeout when the first undecided entry is sent.
+    fn note_flush(&mut self, now: Instant) {
+        let len = self.len();
+        let Part::Leader(leader) = &mut self.part else { return };
+        if self.decided >= leader.flushed {
+            self.progress_at = now;
+        }
+        leader.flushed = len;
+    }
+
+    /// Plans a snapshot transfer for each follower whose next entry has been compacted.
+    fn replan_overtaken(&mut self, now: Instant) {
+        for peer in 0..self.peers.len() {
+            if let Part::Leader(leader) = &self.part
+                && let Flow::Open(stream) = &leader.peers[peer].flow
+                && stream.position() < self.log.start()
+            {
+                self.counters.outrun += 1;
+                self.plan(now, peer);
+            }
+        }
+    }
+
+    /// The next message for a follower, if its window allows one.
+    #[inline(always)]
+    fn next_for(&self, peer: usize) -> Option<Outgoing> {
+        let Part::Leader(leader) = &self.part else { return None };
+        let follower = &leader.peers[peer];
+        let Flow::Open(stream) = &follower.flow else { return None };
+        let window = self.limits.window.min(follower.credit);
+        if stream.plan.is_none() && !stream.poke && !stream.held {
+            // In the steady state, the follower has been sent everything, or one message can carry the rest.
+            if stream.next >= self.len() {
+                return None;
+            }
+            if self.log.weight_from(stream.confirmed.min(stream.next)) <= window.min(self.limits.chunk) {
+                return Some(Outgoing { plan: None, first: stream.next, last: self.len() });
+            }
+        }
+        self.next_within(stream, window)
+    }
+
+    /// The next message of a stream that may have `window` bytes of entries in flight.
+    fn next_within(&self, stream: &Stream, window: u64) -> Option<Outgoing> {
+        let (first, len) = (stream.position(), self.len());
+        let plan = stream.plan.filter(|plan| first < plan.end || stream.poke && first == plan.end);
+        // Accepts may be pipelined after a Sync, unless the follower must first install a snapshot.
+        let limit = match plan.or(stream.plan.filter(|plan| plan.snapshot.is_some())) {
+            Some(plan) => plan.end,
+            None => len,
+        };
+        let sent = self.log.weight_between(stream.confirmed, first);
+        // With nothing in flight, allow one message of any size, or a large entry could never be sent.
+        let room = if sent == 0 { u64::MAX } else { window.saturating_sub(sent) };
+        let mut last = self.log.chunk_end(first, limit.max(first), self.limits.chunk.min(room));
+        if stream.held || self.log.weight_between(first, last) > room {
+            last = first;
+        }
+        (last > first || stream.poke).then_some(Outgoing { plan, first, last })
+    }
+
+    fn message(&self, Outgoing { plan, first, last }: Outgoing, decided: LogIndex) -> BroadcastMessage {
+        let ballot = self.accepted_round;
+        let chain = self.log.chain(first).expect("a position within the log");
+        let entries = self.log.slice(first, last);
+        match plan {
+            Some(Plan { base, end, snapshot }) => {
+                BroadcastMessage::Sync { ballot, from: base, end, snapshot, first, chain, entries, decided }
+            }
+            None => BroadcastMessage::Accept { ballot, first, chain, entries, decided },
+        }
+    }
+
+    fn sent(&mut self, now: Instant, peer: usize, outgoing: Outgoing) {
+        let Part::Leader(leader) = &mut self.part else { return };
+        let follower = &mut leader.peers[peer];
+        let Flow::Open(stream) = &mut follower.flow else { return };
+        stream.poke = false;
+        stream.next = stream.next.max(outgoing.last);
+        follower.sent = now;
+        follower.decided_sent = leader.announced.decided;
+        if stream.plan.is_some() || stream.next > stream.confirmed {
+            follower.retry.arm(now);
+        }
+    }
+}

@@ -1,0 +1,412 @@
+//! Mutations: switches that each break one rule, to prove that the tests detect it.
+//!
+//! Without the feature `mutations` no switch can be set and `mutated!` is the constant `false`.
+
+/// Declares each mutation once, so that none can be missing from [`Mutation::all`].
+macro_rules! mutations {
+    ($(#[$about:meta] $area:ident { $($(#[$doc:meta])+ $name:ident,)+ })+) => {
+        /// One broken rule (docs/internals/testing.md#mutations).
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        #[repr(u8)]
+        pub enum Mutation {
+            $($($(#[$doc])+ $name,)+)+
+        }
+
+        impl Mutation {
+            $(#[$about] pub const $area: &[Self] = &[$(Self::$name),+];)+
+
+            /// All mutations.
+            pub fn all() -> impl Iterator<Item = Self> {
+                [$(Self::$area),+].into_iter().flatten().copied()
+            }
+        }
+    };
+}
+
+mutations! {
+    /// Mutations of log replication.
+    BROADCAST {
+        /// Rule 5: a follower truncates its log when an Accept overlaps it.
+        OverlapTruncates,
+        /// Rule 6: a follower acknowledges entries after a gap.
+        AckAcrossGap,
+        /// Rule 7: a follower adopts the decided index before its log is synchronized.
+        DecideUnsynced,
+        /// Rule 3: the leader picks a Sync's start index without considering that its adopted log may be shorter than
+        /// the follower's.
+        SyncStartWithoutMin,
+        /// Rule 2: the longest log is adopted, whatever its round.
+        AdoptByLength,
+        /// Rule 4: a follower sets `accepted_round` and truncates its log on the first piece of a Sync instead of the
+        /// last.
+        AcceptedRoundEarly,
+        /// Rule 4: a follower truncates its log on a late Sync of the round that it has already accepted.
+        LateSyncTruncates,
+        /// Rule 4: a candidate writes each fetched piece of the adopted log into its own log, instead of waiting for
+        /// all pieces.
+        AdoptUnstaged,
+        /// Rule 4: a follower installs a snapshot as soon as it is fetched, without waiting for the Sync to complete.
+        SnapshotOutsideSync,
+        /// Rule 1: a candidate does not promise its own ballot.
+        LeaderSkipsPromise,
+        /// Rule 8: a ballot is used again.
+        BallotReused,
+        /// Rule 6: an acknowledgement counts whatever its ballot.
+        AckWithoutBallot,
+        /// Rule 2: when the replica with the best log stalls, the candidate adopts the next best log but still counts
+        /// the stalled replica's promise.
+        StalledPromiseCounts,
+        /// Rule 9: entries are appended after a stop-sign.
+        AppendPastStop,
+    }
+    /// Mutations of reads, sessions and outcomes.
+    GROUP {
+        /// Reads: a leader answers without asking whether it still leads.
+        ReadUnconfirmed,
+        /// Reads: a read is confirmed by a heartbeat round that started before the read arrived.
+        ReadNonceReused,
+        /// Reads: the confirmation of a round also serves the rounds that began after it.
+        LaterRoundsConfirmed,
+        /// Reads: a voter confirms a leader check although it has promised a newer ballot.
+        CheckIgnoresBallot,
+        /// Reads: a new leader answers before it knows what its predecessors have decided.
+        ReadBeforeFloor,
+        /// Sessions: an operation that is in the log twice takes effect twice.
+        DuplicateApplied,
+        /// Outcomes: a deposed leader reports its appended writes as definitely failed.
+        AppendedToldFailed,
+    }
+    /// Mutations of view changes.
+    VIEWS {
+        /// A replica entering a view drops its undecided entries, although the view's start proves them decided.
+        ViewDropsTail,
+        /// A view is closed before a majority of the next view has the log, and a replica without the log may lead.
+        LeadWithoutState,
+        /// A view is closed as soon as its stop-sign is decided, before a majority of the next view has the log.
+        ClosedTooEarly,
+        /// A leader serves reads after the stop-sign is decided.
+        ReadAfterStop,
+        /// A view is closed before its stop-sign is decided.
+        ClosedUndecided,
+        /// A replica entering a view keeps undecided entries from a deposed leader.
+        ViewKeepsTail,
+        /// A learner's acknowledgement counts towards a majority.
+        LearnerCounts,
+    }
+    /// Mutations of replica placement.
+    PLACEMENT {
+        /// A repair gives one host a majority of a group's replicas while another host is down.
+        RepairIgnoresHost,
+        /// Rebalancing acts on every difference between nodes, however small.
+        NoHysteresis,
+    }
+    /// Mutations of leases.
+    LEASES {
+        /// A replica promises another ballot during a lease that it granted.
+        PromiseWhileLent,
+        /// The leader times its lease from the reply instead of from the request.
+        LeaseFromAnswer,
+        /// The leader ignores clock drift.
+        LeaseWithoutDrift,
+        /// A leader keeps using a lease that it released for a leader transfer.
+        LeaseGivenBackKept,
+        /// The lease is checked against a time from before the read arrived.
+        LeaseCheckedEarly,
+    }
+    /// Mutations of durable mode and feature levels.
+    DURABILITY {
+        /// A node sends messages before its boot number is in the manifest.
+        BootUnsynced,
+        /// A candidate sends Prepare and counts itself before its own promise is on disk.
+        PrepareUnsynced,
+        /// A replica sends Promise before the promised ballot is on disk.
+        PromiseUnsynced,
+        /// A voter acknowledges entries that are not on disk.
+        AcceptUnsynced,
+        /// A learner acknowledges entries that are not on disk.
+        LearnerUnsynced,
+        /// A leader counts its unsynced entries towards a decision.
+        OwnVoteUnsynced,
+        /// A leader counts its unsynced entries when it closes or reports a view.
+        OwnCopyUnsynced,
+        /// An installed snapshot is acknowledged before its checkpoint is committed.
+        SnapshotUnsynced,
+        /// A checkpoint is committed without syncing its file.
+        CheckpointUnsynced,
+        /// The ballots of a Sync reach the disk one transaction before its entries.
+        SyncNotAtomic,
+        /// Entering a view is not logged.
+        ViewUnlogged,
+        /// A split is logged without the child's replica.
+        SplitUnlogged,
+        /// A split is logged as decided while the replica is still preparing it, so a replay drops the child's keys.
+        SplitLoggedEarly,
+        /// Tombstones are not logged.
+        TombstoneUnlogged,
+        /// A forced recovery is announced before it is on disk.
+        RecoveryUnsynced,
+        /// A completed disk sync is credited to the current view and round, even if it was started in an earlier one.
+        StaleCompletion,
+        /// A restarted node promises at once, although it may have granted a lease.
+        NoLeaseWait,
+        /// At startup, the node creates empty replicas from the map before it has loaded the stored ones.
+        LoadingSeatedEmpty,
+        /// After a split, the parent's checkpoint and log may be deleted while the child still needs them.
+        ParentUnpinned,
+        /// Log segments are released when a checkpoint begins, instead of when it is committed.
+        SegmentFreedEarly,
+        /// A checkpoint claims one entry more than it holds.
+        CheckpointOffByOne,
+        /// New and renamed files are used without syncing the directory.
+        NoDirectorySync,
+        /// Damage in the last extent is treated as a torn write.
+        DamageCutAsTorn,
+        /// Only a transaction's last batch is synced.
+        TwoBatchesUnsynced,
+        /// A restarted node relies on the log's last batch without rewriting it, although it may exist only in the page
+        /// cache.
+        LastBatchNotCopied,
+        /// A failed sync is retried.
+        SyncRetried,
+        /// A node ignores a peer's evidence that its disk was rolled back.
+        WitnessIgnored,
+        /// A node contacts the peers that it remembers without checking whether its state directory is a copy.
+        CopyUnvetted,
+        /// The feature level is raised although a node does not support it.
+        LevelRaisedEarly,
+    }
+    /// Mutations of expiry, transactions, prefixes and watches.
+    OPERATIONS {
+        /// Expiry: a leader stamps entries with its own uptime.
+        ClockFromUptime,
+        /// Expiry: a read treats a key as expired based on the leader's clock, before the log has recorded that time.
+        ExpiredWithoutTick,
+        /// Expiry: a new deadline for an existing key is acknowledged but not set.
+        RenewalIgnored,
+        /// Transactions: a transaction that is in the log twice takes effect twice.
+        ExecutedTwice,
+        /// Transactions: a read does not wait for a locked key.
+        ReadIgnoresLock,
+        /// Transactions: a write does not wait for a locked key.
+        WriteIgnoresLock,
+        /// Transactions: an undecided transaction is reported as aborted, but can still commit.
+        RecoveredWithoutFence,
+        /// Transactions: an update is applied a second time after a duplicate Prepare has locked its key again.
+        UpdateIgnoresLockVersion,
+        /// Transactions: an idle session expires while it holds commit decisions that other partitions have not learned
+        /// yet.
+        DecisionExpires,
+        /// Prefixes: a page is served although a split has moved some of the requested slots to another partition.
+        PageIgnoresSplit,
+        /// Watches: a split's child starts without the recorded changes.
+        SplitDropsHistory,
+        /// Watches: a change is dropped from the history, and watchers at earlier positions are not told that they
+        /// missed it.
+        HistoryDroppedSilently,
+    }
+    /// Mutations of forwarded commands.
+    FORWARDING {
+        /// A transaction commits although the number of one of its receipts is used or fenced.
+        ReceiptUnchecked,
+        /// A transaction commits without caching the replies of its receipts.
+        ReceiptNotStored,
+        /// The replies of receipts are cached although a condition of their transaction has failed.
+        ReceiptStoredOnFailure,
+        /// A partition accepts a receipt for a slot that it does not own.
+        ReceiptOfForeignSlot,
+        /// An origin sends a payload again although an earlier attempt is unanswered.
+        PayloadResent,
+    }
+    /// Mutations of automatic splits.
+    SPLITS {
+        /// A partition is split although one slot has nearly all of its bytes or load.
+        SplitsHotSlot,
+        /// A partition is split for its load although many requests have keys on both sides of the cut.
+        SplitIgnoresSpans,
+        /// A slot above the size limit stays in one partition with other slots, although other nodes could take those.
+        DominantSlotKeepsNeighbours,
+    }
+    /// Mutations of point-in-time backups.
+    BACKUPS {
+        /// A partition resumes writes as soon as it is frozen, without waiting until the other partitions are frozen
+        /// too.
+        ReleasedEarly,
+        /// A replica confirms the release of a backup's write hold without checking that it still leads.
+        ReleaseUnconfirmed,
+        /// Releasing a backup's write hold succeeds although the hold had expired and further entries were decided.
+        HoldExpiryIgnored,
+        /// The backup stores a locked key's old value although the key's transaction has committed.
+        DecisionsIgnored,
+        /// The backup applies an update a second time after a duplicate Prepare has locked its key again.
+        BackupIgnoresLockVersion,
+        /// The old values kept for a backup are dropped when their page is sent, before the client has received it.
+        OverlayDroppedEarly,
+        /// A partition that has lost its frozen state freezes a newer one and continues.
+        OnePartitionRetried,
+    }
+    /// Mutations of the measures that keep large partitions available.
+    LARGE {
+        /// A leader accepts writes at any rate while a peer copies its state.
+        CopyUnpaced,
+        /// A large partition keeps no more log than a small partition.
+        TailUnscaled,
+        /// A replica splits its store in one step, however large the store is.
+        SplitAtOnce,
+    }
+    /// Mutations of large commits.
+    STAGING {
+        /// A `Stage` locks its keys without testing them.
+        StageUntested,
+        /// A key is unlocked by its first piece instead of its last.
+        PieceUnlocksEarly,
+        /// A home decides a commit that it has aborted.
+        AbortedCommitDecided,
+        /// A slice applies parts that were staged after the decision.
+        LatePartApplied,
+        /// A home forgets a commit after its first slice.
+        CommitForgottenEarly,
+        /// A backup freezes a home whose commit is partly applied.
+        BackupDuringCommit,
+        /// A partition splits although it has a staged move.
+        SplitDuringMove,
+    }
+    /// Mutations of the storage of collections.
+    ROWS {
+        /// The tree's inner nodes still count a row that an edit has removed.
+        StaleSubtreeCount,
+        /// A new collection may get the ID of rows that still exist.
+        CollectionIdReused,
+        /// A split assigns rows by the hash of their keys instead of by their collection's slot.
+        SplitIgnoresRowSlot,
+        /// A backup reads the current rows of a collection instead of the frozen ones.
+        BackupRowsUnfrozen,
+    }
+    /// Mutations of the Redis gateway, which only the simulator can enable.
+    GATEWAY {
+        /// Independent writes share a commit although one of their keys is watched.
+        MergeIgnoresWatchers,
+        /// The merged commands of a pipeline run in reverse order.
+        PipelineReordered,
+        /// When a job commits only the first commands of a pipeline, the others are dropped.
+        PipelineTailDropped,
+        /// Pipelined reads of several partitions are answered without a check that their values existed together.
+        PipelinedReadsUnvalidated,
+        /// A write across partitions locks keys without checking that all its partitions are available.
+        PartitionsNotProbed,
+        /// After a conflict, a job tries again without taking a turn.
+        TurnNotTaken,
+        /// A leader holds a `Wait` although its key has changed since the gateway read it.
+        WaitIgnoresState,
+        /// A blocking pop of unknown outcome is tried again instead of being resolved.
+        PopRepeated,
+        /// A claim is cleared as soon as its pop is committed.
+        ClaimClearedEarly,
+        /// A commit moves a consumer group past an entry without making the entry pending.
+        DeliveryNotPending,
+        /// A commit omits the removal of a consumer group's pending entries.
+        AcknowledgedEntryKept,
+        /// A job that has taken a turn commits without checking the versions that it read.
+        TurnReplacesValidation,
+        /// A job posts its messages separately, before it knows whether its commit succeeds.
+        PublishBeforeCommit,
+        /// A commit tests only that a watched key is absent, not that it has stayed so.
+        WatchUnguarded,
+        /// A job commits a pass that has wrongly guessed data to be absent.
+        GuessCommitted,
+        /// A commit does not check the versions of the keys that its commands missed at first.
+        DiscoveredKeyUnchecked,
+        /// A suspended script gets the stored state of a key that an earlier command of its job has written.
+        SupplyOmitsWrites,
+        /// A suspended script gets rows of another version than those that it has.
+        SupplyMixesVersions,
+        /// A job without writes does not validate the keys that it has read on demand.
+        SupplyUnvalidated,
+        /// A repeated request for a turn joins the end of the leader's queue.
+        RetryLosesPlace,
+        /// A job keeps its turn while its read of a discovered key waits for a lock.
+        TurnKeptWhileStalled,
+        /// A gateway that withdraws closes a connection without replies, although its pipeline may have written.
+        WithdrawalHidesWrite,
+        /// A gateway withdraws as soon as its requests are late.
+        WithdrawalImpatient,
+        /// A command on a lost partition fails the rest of its pipeline.
+        LossFailsPipeline,
+        /// A command that had no effect gets `TRYAGAIN`, although others of its pipeline may have written.
+        ResendInvited,
+        /// A pipeline runs although it repeats one that its client has given up on.
+        ResendApplied,
+        /// A failed `EXEC` gets an error and nothing else, although its client may take that for a conflict.
+        FailedExecMisread,
+        /// An executor commits forwarded units without their receipts.
+        ReceiptOmitted,
+        /// An executor returns a unit to its origin although its commit may still apply.
+        UncertainUnitDeclined,
+        /// An executor reports the replies of a commit that a fenced receipt has failed.
+        FencedCommitReported,
+        /// A transaction is forwarded, and leaves its watched keys behind.
+        WatchForwarded,
+        /// A connection's commands wait for its uncertain forwarded unit only in the partition that numbered it.
+        ForwardOvertaken,
+        /// A pop stays parked beyond its time.
+        ParkedPopKept,
+        /// Every unit runs at its origin.
+        UnitNotForwarded,
+    }
+}
+
+/// A set of at most one [`Mutation`], empty unless the feature `mutations` is on.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Mutations {
+    #[cfg(feature = "mutations")]
+    enabled: Option<Mutation>,
+}
+
+impl Mutations {
+    /// The empty set, which breaks no rule.
+    pub fn none() -> Self {
+        Self::default()
+    }
+
+    /// The set with only the mutation called `name`. `None` if the name is unknown or the `mutations` feature is off.
+    pub fn named(name: &str) -> Option<Self> {
+        let found = Mutation::all().find(|mutation| format!("{mutation:?}") == name);
+        #[cfg(feature = "mutations")]
+        return found.map(Self::only);
+        #[cfg(not(feature = "mutations"))]
+        return found.and(None);
+    }
+
+    /// Breaks one rule.
+    #[cfg(feature = "mutations")]
+    pub const fn only(mutation: Mutation) -> Self {
+        Self { enabled: Some(mutation) }
+    }
+
+    /// Whether the rule is broken.
+    #[cfg(feature = "mutations")]
+    #[inline]
+    pub const fn contains(self, mutation: Mutation) -> bool {
+        matches!(self.enabled, Some(enabled) if enabled as u8 == mutation as u8)
+    }
+}
+
+/// `mutated!(self, OverlapTruncates)`: whether that rule is broken here; the constant `false` without the feature.
+#[cfg(feature = "mutations")]
+#[macro_export]
+macro_rules! mutated {
+    ($of:expr, $mutation:ident) => {
+        $of.mutations.contains($crate::mutation::Mutation::$mutation)
+    };
+}
+
+/// `mutated!(self, OverlapTruncates)`: whether that rule is broken here; the constant `false` without the feature.
+#[cfg(not(feature = "mutations"))]
+#[macro_export]
+macro_rules! mutated {
+    ($of:expr, $mutation:ident) => {{
+        let _ = $of.mutations;
+        false
+    }};
+}
+
+pub use crate::mutated;

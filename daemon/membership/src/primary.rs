@@ -1,0 +1,207 @@
+//! Chooses the daemon that Sentinel ports name as the primary (docs/internals/failover.md#the-sentinel-primary).
+//!
+//! Every daemon serves every key, so a stale or divided choice is safe, and it needs no consensus. Only the coordinator
+//! chooses, so two nodes that cannot hear each other do not keep deposing each other.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use haystack_wire::Instant;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::gateways::{GatewayReport, PrimaryChoice};
+
+/// A daemon that has been silent for this long is not named.
+const SILENT_AFTER: Duration = Duration::from_millis(700);
+/// The grace period of a primary whose report is missing.
+const DEFAULT_GRACE: Duration = Duration::from_secs(3);
+/// How long the first choice waits for further daemons to serve.
+const FIRST_PATIENCE: Duration = Duration::from_millis(500);
+/// How much longer a node waits for the coordinator, before it names a substitute.
+const COORDINATOR_PATIENCE: Duration = Duration::from_millis(1200);
+
+/// One node's view of the choice of the primary.
+#[derive(Debug)]
+pub struct Primary {
+    me: NodeId,
+    /// This node's report to its peers.
+    pub own: GatewayReport,
+    /// The latest report of each linked peer.
+    peers: BTreeMap<NodeId, GatewayReport>,
+    /// When to replace the chosen daemon, unless it serves again by then.
+    replace_at: Option<Instant>,
+    /// The daemon to name. `None` while one is being chosen.
+    pub named: Option<NodeId>,
+}
+
+impl Primary {
+    /// The state of the node `me` before any report.
+    pub fn new(me: NodeId) -> Self {
+        Self { me, own: GatewayReport::default(), peers: BTreeMap::new(), replace_at: None, named: None }
+    }
+
+    /// Whether no daemon is known to have served Redis clients.
+    pub fn is_unused(&self) -> bool {
+        self.own == GatewayReport::default() && self.peers.is_empty() && self.named.is_none()
+    }
+
+    /// Records a peer's report, and adopts its choice if that is later.
+    pub fn handle_report(&mut self, from: NodeId, report: GatewayReport) {
+        self.peers.insert(from, report);
+        if report.choice > self.own.choice {
+            (self.own.choice, self.replace_at) = (report.choice, None);
+        }
+    }
+
+    /// The peers that have stopped serving. One that has never served reports no grace period.
+    pub fn withdrawn(&self) -> impl Iterator<Item = NodeId> {
+        self.peers.iter().filter(|(_, it)| !it.is_serving && it.grace_ms > 0).map(|(node, _)| *node)
+    }
+
+    /// Drops a peer's report.
+    pub fn forget(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+    }
+
+    /// Updates the choice and the named daemon. `silence` is `None` for a live node to which this one needs no link.
+    pub fn review(
+        &mut self,
+        now: Instant,
+        is_coordinator: bool,
+        silence: impl Fn(NodeId) -> Option<Duration>,
+    ) {
+        let silence = |node| if node == self.me { Some(Duration::ZERO) } else { silence(node) };
+        let is_heard = |node| silence(node).is_some_and(|it| it < SILENT_AFTER);
+        let reports = || self.peers.iter().chain([(&self.me, &self.own)]);
+        let candidates = || reports().filter(|(node, it)| it.is_serving && is_heard(**node));
+        let chosen = self.own.choice.map(|choice| choice.node);
+        let report = reports().find(|(node, _)| Some(**node) == chosen).map(|(_, report)| report);
+        let hears_primary = candidates().any(|(node, _)| Some(*node) == chosen);
+        let vouches = |(node, it): (&NodeId, &GatewayReport)| {
+            it.hears_primary && it.choice == self.own.choice && is_heard(*node)
+        };
+        // Some libraries resend their running commands when the primary changes, so it must have answered those.
+        let grace = report.map_or(DEFAULT_GRACE, |it| Duration::from_millis(it.grace_ms.into()));
+        let patience = match chosen {
+            None => candidates().next().map(|_| FIRST_PATIENCE),
+            Some(node) if is_heard(node) && report.is_some_and(|it| !it.is_serving) => Some(grace),
+            Some(node) if hears_primary || silence(node).is_none() || self.peers.iter().any(vouches) => None,
+            // This counts from now, since a long silence may be due to a stall of this node.
+            Some(_) => Some(grace.saturating_sub(SILENT_AFTER)),
+        };
+        self.replace_at = patience.map(|it| self.replace_at.map_or(now + it, |at| at.min(now + it)));
+        self.named = match self.replace_at {
+            None => chosen,
+            Some(at) if is_coordinator && at <= now => {
+                // The clients of a substitute should not have to move again.
+                let busiest = candidates()
+                    .max_by_key(|(node, it)| (Some(**node) == self.named, it.operations, it.partitions))
+                    .map(|(node, _)| *node);
+                if let Some(node) = busiest {
+                    let term = self.own.choice.map_or(0, |choice| choice.term + 1);
+                    (self.own.choice, self.replace_at) = (Some(PrimaryChoice { term, node }), None);
+                }
+                busiest
+            }
+            // Nodes that hear each other agree on the lowest ID.
+            Some(at) if at + COORDINATOR_PATIENCE <= now => candidates().map(|(node, _)| *node).min(),
+            Some(_) => None,
+        };
+        self.own.hears_primary = hears_primary;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STEP: Duration = Duration::from_millis(100);
+
+    /// Three serving nodes, of which the first coordinates and the last leads the most traffic.
+    struct Trio {
+        nodes: [Primary; 3],
+        now: Instant,
+        heard: [[Instant; 3]; 3],
+        coordinator: Option<usize>,
+    }
+
+    impl Trio {
+        fn settled() -> Self {
+            let nodes = [0, 1, 2].map(|at| Primary {
+                own: GatewayReport {
+                    is_serving: true,
+                    grace_ms: 3000,
+                    operations: at.into(),
+                    ..GatewayReport::default()
+                },
+                ..Primary::new(NodeId([at; 16]))
+            });
+            let mut trio =
+                Self { nodes, now: Instant::ZERO, heard: Default::default(), coordinator: Some(0) };
+            assert_eq!(trio.run(10, |_, _| true), [Some(2); 3]);
+            trio
+        }
+
+        /// Returns the node that each one names afterwards.
+        fn run(&mut self, steps: u32, is_linked: impl Fn(usize, usize) -> bool) -> [Option<u8>; 3] {
+            for _ in 0..steps {
+                self.now += STEP;
+                for at in 0..3 {
+                    for from in (0..3).filter(|from| *from != at && is_linked(at.min(*from), at.max(*from))) {
+                        let Primary { me, own, .. } = self.nodes[from];
+                        self.nodes[at].handle_report(me, own);
+                        self.heard[at][from] = self.now;
+                    }
+                    let silence = |node: NodeId| {
+                        Some(self.now.saturating_since(self.heard[at][usize::from(node.0[0])]))
+                    };
+                    self.nodes[at].review(self.now, self.coordinator == Some(at), silence);
+                }
+            }
+            self.nodes.each_ref().map(|it| it.named.map(|node| node.0[0]))
+        }
+    }
+
+    #[test]
+    fn the_choice_outlasts_a_stall_and_changes_of_traffic_and_coordinator() {
+        let mut trio = Trio::settled();
+        (trio.nodes[0].own.operations, trio.coordinator) = (1000, Some(1));
+        assert_eq!(trio.run(28, |_, high| high != 2), [None, None, Some(2)]);
+        assert_eq!(trio.run(100, |_, _| true), [Some(2); 3]);
+    }
+
+    #[test]
+    fn a_silent_primary_is_replaced_for_good() {
+        let mut trio = Trio::settled();
+        assert_eq!(trio.run(33, |_, high| high != 2)[..2], [Some(1); 2]);
+        assert_eq!(trio.run(100, |_, _| true), [Some(1); 3]);
+    }
+
+    #[test]
+    fn a_primary_that_stops_serving_is_replaced_once_it_has_drained() {
+        let mut trio = Trio::settled();
+        trio.nodes[2].own.is_serving = false;
+        assert_eq!(trio.run(20, |_, _| true), [None; 3]);
+        trio.nodes[0].handle_report(NodeId([3; 16]), GatewayReport::default());
+        assert_eq!(trio.nodes[0].withdrawn().collect::<Vec<_>>(), [NodeId([2; 16])]);
+        trio.nodes[0].forget(NodeId([3; 16]));
+        trio.nodes[2].own.grace_ms = 200;
+        assert_eq!(trio.run(3, |_, _| true), [Some(1); 3]);
+    }
+
+    #[test]
+    fn without_a_coordinator_the_survivors_agree_on_a_substitute() {
+        let mut trio = Trio::settled();
+        trio.coordinator = None;
+        assert_eq!(trio.run(45, |_, high| high != 2)[..2], [Some(0); 2]);
+        trio.coordinator = Some(1);
+        assert_eq!(trio.run(10, |_, high| high != 2)[..2], [Some(0); 2]);
+    }
+
+    #[test]
+    fn a_primary_that_any_peer_hears_stays() {
+        let mut trio = Trio::settled();
+        for cut in [(0, 2), (1, 2)] {
+            assert_eq!(trio.run(100, |low, high| (low, high) != cut), [Some(2); 3]);
+        }
+    }
+}

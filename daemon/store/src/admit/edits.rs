@@ -1,0 +1,133 @@
+//! Validates edits of collections, and estimates their memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use haystack_wire::message::client::{Refusal, VALUE_LIMIT};
+use haystack_wire::message::data::{Action, Op, Transaction};
+use haystack_wire::message::rows::{Base, EDITED_ROWS_MAX, Edit, ROW_BYTES_MAX, RowState};
+use haystack_wire::slot::slot_of;
+
+use super::{Admitter, bytes_of, record_bytes};
+use crate::layout::ROW_PREFIX_MAX;
+use crate::limits::RECORD_OVERHEAD;
+use crate::tables::Table;
+
+/// The memory of a row apart from its subkey and value.
+const ROW_OVERHEAD: u64 = ROW_PREFIX_MAX as u64 + RECORD_OVERHEAD;
+/// The most bytes in a stored head apart from its metadata.
+const HEAD_BYTES: u64 = 35;
+
+fn edits(ops: &[Op]) -> impl Iterator<Item = (&Bytes, &Edit)> + Clone {
+    ops.iter()
+        .filter_map(|op| if let Action::Edit(edit) = &op.action { Some((&op.key, &**edit)) } else { None })
+}
+
+/// Whether each edit is the only write to its key, and each move has a source of its own that the operations replace.
+fn is_well_formed(ops: &[Op]) -> bool {
+    if let [op] = ops {
+        return !matches!(&op.action, Action::Edit(edit) if matches!(edit.base, Base::Moved(_)));
+    }
+    let (mut writes, mut replaced) = (BTreeMap::<&Bytes, u32>::new(), BTreeSet::new());
+    for Op { key, action } in ops.iter().filter(|op| !op.action.is_read()) {
+        *writes.entry(key).or_default() += 1;
+        if matches!(action, Action::Put { .. } | Action::Delete)
+            || matches!(action, Action::Edit(edit) if edit.base != Base::Own)
+        {
+            replaced.insert(key);
+        }
+    }
+    edits(ops).all(|(key, edit)| {
+        writes[key] == 1
+            && match &edit.base {
+                Base::Moved(source) => {
+                    source != key && slot_of(source) == slot_of(key) && replaced.remove(source)
+                }
+                Base::Empty | Base::Own => true,
+            }
+    })
+}
+
+/// The keys whose rows the transaction moves to other keys. Replacing such a key frees nothing.
+pub(super) fn move_sources(transaction: &Transaction) -> BTreeSet<&Bytes> {
+    let all = edits(&transaction.then).chain(edits(&transaction.otherwise));
+    all.filter_map(|(_, edit)| if let Base::Moved(source) = &edit.base { Some(source) } else { None })
+        .collect()
+}
+
+/// The memory of a collection without rows.
+fn empty_bytes(key: &[u8], metadata: &[u8]) -> u64 {
+    record_bytes(key, &[]) + record_bytes(key, metadata) + HEAD_BYTES
+}
+
+fn row_bytes(subkey: &[u8], value: Option<&[u8]>) -> u64 {
+    value.map_or(0, |value| (subkey.len() + value.len()) as u64 + ROW_OVERHEAD)
+}
+
+/// The most memory that an edit can add.
+pub(super) fn added_by(key: &[u8], edit: &Edit) -> u64 {
+    empty_bytes(key, &edit.metadata)
+        + edit.rows.iter().map(|row| row_bytes(&row.subkey, row.value.as_deref())).sum::<u64>()
+}
+
+/// The memory that storing claims takes beyond what their elements took in their queue.
+pub(super) fn claim_overhead(key: &[u8], edit: &Edit) -> u64 {
+    const HEADER_BYTES_MAX: u64 = 17;
+    let claims = edit.rows.iter().filter(|row| row.value.is_some()).count() as u64;
+    empty_bytes(key, &edit.metadata) + claims * HEADER_BYTES_MAX
+}
+
+impl Admitter<'_> {
+    /// Refuses a transaction whose edits break the rules of [`Action::Edit`] or [`Base::Moved`], or are too large.
+    pub(super) fn check_edits(&self, transaction: &Transaction) -> Result<(), Refusal> {
+        // A row can hold a field and a value.
+        let limit = ROW_BYTES_MAX - 2 * VALUE_LIMIT.saturating_sub(self.limits().value);
+        for ops in [&transaction.then, &transaction.otherwise] {
+            let mut rows = edits(ops).flat_map(|(_, edit)| &edit.rows);
+            if rows.clone().count() > EDITED_ROWS_MAX || !is_well_formed(ops) {
+                return Err(Refusal::Malformed);
+            }
+            if rows.any(|row| row.value.as_ref().is_some_and(|value| value.len() > limit)) {
+                return Err(Refusal::TooLarge { limit: limit as u64 });
+            }
+        }
+        Ok(())
+    }
+
+    /// The memory that deleting a key frees, on the scale of [`added_by`].
+    pub(super) fn held_by(&self, key: &[u8]) -> u64 {
+        match self.keys.collections().get(key) {
+            Some(old) => empty_bytes(key, &old.head.metadata) + old.head.bytes + old.rows() * ROW_OVERHEAD,
+            None => bytes_of(self.keys.rows.records().get(key)),
+        }
+    }
+
+    /// The memory that an edit adds to its key and removes from it, in the applied state.
+    pub(super) fn balance_of(&self, key: &[u8], edit: &Edit) -> (u64, u64) {
+        let added = added_by(key, edit);
+        match (&edit.base, self.keys.collections().get(key).filter(|old| old.head.kind == edit.kind)) {
+            (Base::Own, Some(old)) => {
+                let distinct: BTreeSet<_> =
+                    edit.rows.iter().map(|RowState { index, subkey, .. }| (*index, subkey)).collect();
+                let replaced = distinct.into_iter().map(|(index, subkey)| {
+                    row_bytes(
+                        subkey,
+                        self.keys
+                            .rows
+                            .table(Table::Rows)
+                            .get(&old.id.row_key(index, subkey))
+                            .map(|row| row.value),
+                    )
+                });
+                (added, empty_bytes(key, &old.head.metadata) + replaced.sum::<u64>())
+            }
+            _ => (added, self.held_by(key)),
+        }
+    }
+
+    /// The memory of the rows that an edit takes from another key. Replacing that key does not free them.
+    pub(super) fn moved_by(&self, edit: &Edit) -> u64 {
+        let Base::Moved(source) = &edit.base else { return 0 };
+        self.keys.collections().get(source).map_or(0, |moved| moved.head.bytes + moved.rows() * ROW_OVERHEAD)
+    }
+}

@@ -1,0 +1,197 @@
+//! Keys that own ordered rows (docs/internals/collections.md).
+//!
+//! A collection is an empty record, a row of [`Table::Heads`] under the same key, and any number of rows in
+//! [`Table::Rows`]. The head holds the collection's ID, with which the keys of its rows begin.
+
+mod edit;
+mod fetch;
+mod garbage;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_wire::message::rows::{Head, Index, Row};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::deadlines::Deadlines;
+use crate::layout::{Collection, CollectionId, RowKey};
+use crate::rows::Rows;
+use crate::tables::Table;
+use crate::tree::{Lookup, Record};
+
+pub use fetch::{FETCH_BYTES_MAX, FetchBudget};
+
+/// Rows that are prefetched together. Their memory must fit the first-level cache.
+const PREFETCHED_ROWS: usize = 32;
+
+/// Reads the collections.
+#[derive(Clone, Copy, Debug)]
+pub struct Collections<'a>(pub(super) &'a Rows);
+
+impl<'a> Collections<'a> {
+    /// How many keys hold collections.
+    pub fn count(self) -> u64 {
+        self.0.table(Table::Heads).len()
+    }
+
+    /// How many rows there are, including those of deleted collections that are not freed yet.
+    pub fn row_count(self) -> u64 {
+        self.0.table(Table::Rows).len()
+    }
+
+    /// Whether the key holds a collection, even one that has expired and is not freed yet.
+    #[inline]
+    pub fn is_collection(self, key: &[u8]) -> bool {
+        self.0.row(Table::Heads, key).is_some()
+    }
+
+    /// The summary of the key's collection. `None` if the key is absent, has expired or holds a string.
+    pub fn head(self, key: &[u8]) -> Option<Head> {
+        self.get(key).filter(|_| !Deadlines(self.0).is_expired(key)).map(|collection| collection.head)
+    }
+
+    /// All rows in one index of the key's collection, in order.
+    pub fn rows_of(self, key: &[u8], index: Index) -> impl Iterator<Item = Row> {
+        self.get(key).into_iter().flat_map(move |collection| {
+            let prefix = collection.id.row_key(index, &[]);
+            self.0.table(Table::Rows).iter_from(&prefix).map_while(move |row| {
+                Some(Row {
+                    subkey: Bytes::copy_from_slice(row.key.strip_prefix(&prefix[..])?),
+                    value: row.share(),
+                })
+            })
+        })
+    }
+
+    /// The key's collection, even if it has expired.
+    pub(super) fn get(self, key: &[u8]) -> Option<Collection> {
+        Collection::decode(&self.0.row(Table::Heads, key)?)
+    }
+
+    /// Checks that every head belongs to an empty record and counts its rows correctly, and that every row belongs to
+    /// exactly one collection or is garbage. Reads all rows, so only tests call it.
+    ///
+    /// # Errors
+    /// The rule that is broken.
+    pub fn check(self) -> Result<(), &'static str> {
+        let (mut ids, mut owned) = (Vec::new(), 0);
+        for row in self.0.table(Table::Heads).iter(None) {
+            let Collection { id, head } = Collection::decode(&row).ok_or("a head cannot be decoded")?;
+            if self.0.records().get(row.key).is_none_or(|record| !record.value.is_empty()) {
+                return Err("a head has no empty record");
+            }
+            let (mut counts, mut bytes) = ([0; 2], 0);
+            for row in self.rows_with_id(id) {
+                let (_, index, subkey) =
+                    CollectionId::split_row_key(row.key).ok_or("a row has an invalid key")?;
+                counts[index as usize] += 1;
+                bytes += (subkey.len() + row.value.len()) as u64;
+            }
+            if (counts, bytes) != ([head.names, head.order], head.bytes) {
+                return Err("a head does not match its rows");
+            }
+            let rank = |id: CollectionId| self.0.table(Table::Rows).rank(&id.first_key());
+            if rank(id) + head.names + head.order != rank(CollectionId { number: id.number + 1, ..id }) {
+                return Err("the tree's counts do not match its rows");
+            }
+            ids.push(id);
+            owned += head.names + head.order;
+        }
+        for id in self.garbage_ids() {
+            ids.push(id);
+            owned += self.rows_with_id(id).count() as u64;
+        }
+        ids.sort_unstable();
+        if ids.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err("two collections have the same ID");
+        }
+        if owned == self.row_count() { Ok(()) } else { Err("a row has no owner and is not garbage") }
+    }
+
+    fn rows_with_id(self, id: CollectionId) -> impl Iterator<Item = Record<'a>> {
+        self.0.table(Table::Rows).iter_from(&id.first_key()).take_while(move |row| id.owns(row.key))
+    }
+
+    fn prefetch_rows(self, keys: &[RowKey]) {
+        if keys.len() > 1 {
+            Lookup::prefetch_all(keys.iter().map(|key| self.0.table(Table::Rows).lookup(key)));
+        }
+    }
+
+    /// How many deleted collections still have rows.
+    pub fn garbage(self) -> u64 {
+        self.0.table(Table::Garbage).len()
+    }
+
+    /// Whether a leader should propose ticks that free garbage. While a frozen state needs the rows, freeing would only
+    /// move them to its overlay.
+    pub fn can_free_garbage(self) -> bool {
+        let next = || self.0.table(Table::Garbage).iter(None).next();
+        self.garbage() > 0
+            && !self
+                .0
+                .overlays
+                .backups
+                .iter()
+                .any(|backup| next().is_some_and(|row| backup.needs_garbage(&row)))
+            && self.0.overlays.bytes() <= self.0.limits.overlay / 4
+    }
+
+    fn garbage_ids(self) -> impl Iterator<Item = CollectionId> {
+        self.0
+            .table(Table::Garbage)
+            .iter(None)
+            .filter_map(|row| Some(CollectionId::split_row_key(row.key)?.0))
+    }
+}
+
+/// The hash by which [`Editor::take_edits`] reports a key.
+pub fn edit_hash(key: &[u8]) -> u64 {
+    xxh3_64(key)
+}
+
+/// Creates, edits and deletes collections.
+#[derive(Debug, Default)]
+pub struct Editor {
+    /// The number in the next collection's ID. It is 0 exactly if the tables of collections are empty.
+    pub(super) next_number: u64,
+    /// The work that the current entry has spent on freeing the small collections that it deletes.
+    freed_at_once: u64,
+    /// The hashes of the recently edited collections, while clients of a leader wait for edits. Not replicated.
+    edits: Option<BTreeSet<u64>>,
+}
+
+impl Editor {
+    /// The editor for the new half of a split, whose rows are `half`.
+    pub(super) fn divide(&mut self, rows: &Rows, half: &Rows) -> Self {
+        let mut other = Self { next_number: self.next_number, ..Self::default() };
+        self.settle(rows);
+        other.settle(half);
+        other
+    }
+
+    /// Ends a log entry or a split. A partition without collections and garbage returns to the state, and the snapshot
+    /// format, of one that never had any.
+    pub(super) fn settle(&mut self, rows: &Rows) {
+        self.freed_at_once = 0;
+        if Table::COLLECTIONS.iter().all(|table| rows.table(*table).len() == 0) {
+            self.next_number = 0;
+        }
+    }
+
+    /// The keys that were edited since the last call. The first call starts the tracking.
+    pub fn take_edits(&mut self) -> BTreeSet<u64> {
+        self.edits.replace(BTreeSet::new()).unwrap_or_default()
+    }
+
+    /// Stops recording edits, and drops those recorded so far.
+    pub fn stop_tracking_edits(&mut self) {
+        self.edits = None;
+    }
+
+    pub(crate) fn note_edit(&mut self, key: &[u8]) {
+        if let Some(edits) = &mut self.edits {
+            edits.insert(edit_hash(key));
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Applies edits. Every edit has a defined result, even one that a leader would refuse.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::message::data::Change;
+use haystack_wire::message::rows::{Base, Edit, Head, Index, RowState, Type};
+use haystack_wire::slot::slot_of;
+
+use super::garbage::cost;
+use super::{Collections, Editor, PREFETCHED_ROWS};
+use crate::layout::{Collection, CollectionId};
+use crate::rows::Rows;
+use crate::tables::Table;
+
+/// An edit frees this many times as much garbage as it adds rows, so that freeing always keeps up.
+const FREED_PER_ADDED: u64 = 2;
+
+impl Editor {
+    /// Applies an edit to the key's head and rows. [`Self::move_collections`] must have run for the transaction.
+    pub(crate) fn edit(&mut self, rows: &mut Rows, key: &[u8], edit: &Edit) {
+        let kept =
+            Collections(rows).get(key).filter(|old| edit.base != Base::Empty && old.head.kind == edit.kind);
+        let mut collection = kept.unwrap_or_else(|| {
+            self.retire(rows, key);
+            self.create(rows, key, edit.kind)
+        });
+        let before = cost(collection.rows(), collection.head.bytes);
+        rows.stats.rows_changed += edit.rows.len() as u64;
+        let mut keys = Vec::new();
+        for batch in edit.rows.chunks(PREFETCHED_ROWS) {
+            keys.clear();
+            keys.extend(batch.iter().map(|row| collection.id.row_key(row.index, &row.subkey)));
+            // Lists and streams change at their ends, which are in the CPU cache already.
+            if !matches!(edit.kind, Type::List | Type::Stream) {
+                Collections(rows).prefetch_rows(&keys);
+            }
+            keys.iter()
+                .zip(batch)
+                .for_each(|(key, row)| Self::edit_row(rows, &mut collection.head, key, row));
+        }
+        collection.head.metadata = edit.metadata.clone();
+        rows.set_row(Table::Heads, key, Some(&collection.encode()));
+        Self::free_garbage(
+            rows,
+            FREED_PER_ADDED * cost(collection.rows(), collection.head.bytes).saturating_sub(before),
+        );
+    }
+
+    pub(crate) fn create(&mut self, rows: &Rows, key: &[u8], kind: Type) -> Collection {
+        let number = if mutated!(rows.limits, CollectionIdReused) {
+            Collections(rows).count()
+        } else {
+            self.next_number
+        };
+        self.next_number += 1;
+        Collection {
+            id: CollectionId { slot: slot_of(key), number },
+            head: Head { kind, metadata: Bytes::new(), names: 0, order: 0, bytes: 0 },
+        }
+    }
+
+    pub(crate) fn edit_row(
+        rows: &mut Rows,
+        head: &mut Head,
+        key: &[u8],
+        RowState { index, subkey, value }: &RowState,
+    ) {
+        let old = rows.set(Some(Table::Rows), key, value.as_ref()).map(|(_, len)| len);
+        let count = if *index == Index::Names { &mut head.names } else { &mut head.order };
+        let bytes = |len: Option<usize>| len.map_or(0, |len| (subkey.len() + len) as u64);
+        *count = (*count + u64::from(value.is_some())).saturating_sub(old.is_some().into());
+        head.bytes = (head.bytes + bytes(value.as_ref().map(Bytes::len))).saturating_sub(bytes(old));
+        if mutated!(rows.limits, StaleSubtreeCount) && old.is_some() && value.is_none() {
+            rows.trees.tables[Table::Rows as usize].miscount(key);
+        }
+    }
+
+    /// Gives each key whose edit has a [`Base::Moved`] the head of its source, before any of the changes is applied. The
+    /// key gets no head if the move is invalid.
+    pub(crate) fn move_collections<'c>(
+        &mut self,
+        rows: &mut Rows,
+        changes: impl Iterator<Item = (&'c Bytes, &'c Change)> + Clone,
+    ) {
+        // A source that is not replaced would lose its rows and keep its version.
+        let replaced: BTreeSet<&Bytes> =
+            changes.clone().filter(|(_, change)| change.replaces_rows()).map(|(key, _)| key).collect();
+        // All heads are detached first, since a target may be the source of another move.
+        let mut moves = Vec::new();
+        for (key, source) in changes.filter_map(|(key, change)| Some((key, change.moved_from()?))) {
+            let moved = Collections(rows)
+                .get(source)
+                .filter(|moved| moved.id.slot == slot_of(key) && replaced.contains(source));
+            if moved.is_some() {
+                rows.set_row(Table::Heads, source, None);
+                self.note_edit(source);
+            }
+            moves.push((key, moved));
+        }
+        for (key, moved) in moves {
+            self.retire(rows, key);
+            rows.set_row(Table::Heads, key, moved.map(|moved| moved.encode()).as_deref());
+        }
+    }
+}

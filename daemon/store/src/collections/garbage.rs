@@ -1,0 +1,81 @@
+//! Frees the rows of deleted collections in bounded steps. These constants affect the replicated state, so changing one
+//! needs a new feature level.
+
+use haystack_wire::message::rows::Type;
+
+use super::{Collections, Editor};
+use crate::layout::{CollectionId, RowKey};
+use crate::rows::Rows;
+use crate::tables::Table;
+
+/// Freeing this many bytes costs as much as freeing one row.
+const BYTES_PER_ROW: u64 = 512;
+/// The highest [`cost`] of a collection that is freed by the entry that deletes it.
+const AT_ONCE_MAX: u64 = 256;
+/// The highest total [`cost`] of the collections that one entry frees in that way.
+const AT_ONCE_PER_ENTRY_MAX: u64 = 4096;
+/// The rows that a tick frees in place of one expired key.
+const ROWS_PER_KEY: u64 = 8;
+
+/// The work of freeing rows, in units of one short row.
+pub(super) const fn cost(rows: u64, bytes: u64) -> u64 {
+    rows + bytes / BYTES_PER_ROW
+}
+
+impl Editor {
+    /// Removes the key's head, if it has one, in a time that does not depend on the number of rows.
+    #[inline(never)]
+    pub(crate) fn retire(&mut self, rows: &mut Rows, key: &[u8]) {
+        let Some(collection) = Collections(rows).get(key) else { return };
+        rows.set_row(Table::Heads, key, None);
+        // Only the readers of a consumer group stop waiting when their key disappears.
+        if collection.head.kind == Type::Stream {
+            self.note_edit(key);
+        }
+        let cost = cost(collection.rows(), collection.head.bytes);
+        if cost <= AT_ONCE_MAX && self.freed_at_once + cost <= AT_ONCE_PER_ENTRY_MAX {
+            self.freed_at_once += cost;
+            Self::free_rows(rows, collection.id, u64::MAX);
+        } else {
+            rows.set_row(Table::Garbage, &collection.id.first_key(), Some(&[]));
+        }
+    }
+
+    /// Frees garbage with the budget that a tick has for this many expired keys.
+    pub(crate) fn free_garbage_for_keys(rows: &mut Rows, keys: usize) {
+        Self::free_garbage(rows, keys as u64 * ROWS_PER_KEY);
+    }
+
+    /// Frees garbage up to a [`cost`] of about `budget`.
+    pub(super) fn free_garbage(rows: &mut Rows, mut budget: u64) {
+        while budget > 0 && Collections(rows).garbage() > 0 {
+            let Some(id) = Collections(rows).garbage_ids().next() else { return };
+            if let Some(row) = rows.trees.tables[Table::Garbage as usize].get(&id.first_key()) {
+                rows.overlays.backups.iter_mut().for_each(|backup| backup.skip_old_garbage(id, &row));
+            }
+            rows.overlays.set_freeing_garbage(true);
+            budget = Self::free_rows(rows, id, budget);
+            rows.overlays.set_freeing_garbage(false);
+            if Collections(rows).rows_with_id(id).next().is_none() {
+                rows.set_row(Table::Garbage, &id.first_key(), None);
+            }
+        }
+    }
+
+    /// Removes a collection's first rows, and returns what is left of the budget.
+    fn free_rows(rows: &mut Rows, id: CollectionId, mut budget: u64) -> u64 {
+        let mut keys = Vec::new();
+        for row in Collections(rows).rows_with_id(id) {
+            keys.push(RowKey::from_slice(row.key));
+            budget = budget.saturating_sub(cost(1, row.size() as u64));
+            if budget == 0 {
+                break;
+            }
+        }
+        rows.stats.rows_changed += keys.len() as u64;
+        for key in keys {
+            rows.set_row(Table::Rows, &key, None);
+        }
+        budget
+    }
+}

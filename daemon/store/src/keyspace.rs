@@ -1,0 +1,188 @@
+//! Keys with their deadlines, locks, collections and watchers. [`Keyspace`] keeps these components consistent with each other.
+
+mod census;
+mod commit;
+mod expiry;
+mod participant;
+mod read;
+mod sizes;
+mod slice;
+mod stage;
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::ids::{GroupId, LogIndex, Slot, Version};
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::{Change, Expiry, Feed, TransactionId};
+
+use crate::collections::{Collections, Editor};
+use crate::deadlines::{Deadlines, set_expiry};
+use crate::large::LargeCommits;
+use crate::layout::LockRow;
+use crate::limits::RECORD_OVERHEAD;
+use crate::locks::{Locker, Locks};
+use crate::rows::Rows;
+use crate::tables::Table;
+use crate::tree::Lookup;
+use crate::watches::{Happened, Recorder, Watches};
+
+pub(super) use commit::{Remotes, local_keys, remotes};
+pub use read::{Listing, Obstacle, Page};
+
+/// The state of a partition apart from its sessions.
+#[derive(Debug)]
+pub struct Keyspace {
+    pub(super) rows: Rows,
+    pub(super) locker: Locker,
+    pub(super) editor: Editor,
+    pub(super) recorder: Recorder,
+}
+
+impl Keyspace {
+    pub(super) fn new(rows: Rows) -> Self {
+        Self { locker: Locker::of(&rows), editor: Editor::default(), recorder: Recorder::default(), rows }
+    }
+
+    /// See [`Rows::divide`].
+    pub(super) fn divide(&mut self, index: LogIndex, at: Slot, new: GroupId) -> Option<Self> {
+        let rows = self.rows.divide(index, at, new)?;
+        self.locker = Locker::of(&self.rows);
+        let (editor, recorder) = (self.editor.divide(&self.rows, &rows), self.recorder.divide(at));
+        Some(Self { locker: Locker::of(&rows), editor, recorder, rows })
+    }
+
+    pub(super) const fn locks(&self) -> Locks<'_> {
+        Locks(&self.rows)
+    }
+
+    pub(super) const fn large_commits(&self) -> LargeCommits<'_> {
+        LargeCommits(&self.rows)
+    }
+
+    pub(super) const fn deadlines(&self) -> Deadlines<'_> {
+        Deadlines(&self.rows)
+    }
+
+    pub(super) const fn collections(&self) -> Collections<'_> {
+        Collections(&self.rows)
+    }
+
+    pub(super) fn watches(&self) -> Watches<'_> {
+        self.recorder.watches(&self.rows)
+    }
+
+    /// Whether the partition has any collection, or rows of a deleted one.
+    pub const fn has_collections(&self) -> bool {
+        self.editor.next_number != 0
+    }
+
+    /// The memory of deadlines, locks, watches, long posts and the parts of large commits.
+    pub fn table_bytes(&self) -> u64 {
+        if self.rows.clock == 0 {
+            return 0;
+        }
+        self.rows.bytes_of_tables(Table::TIMED)
+            + self.rows.bytes_of_tables(Table::LEVEL_5)
+            + self.locker.reserved()
+            + self.recorder.subscriptions.bytes()
+    }
+
+    /// The memory of keys, values and collections.
+    pub fn record_bytes(&self) -> u64 {
+        let rows = if self.has_collections() { self.rows.bytes_of_tables(Table::COLLECTIONS) } else { 0 };
+        self.rows.records().bytes() + self.rows.records().len() * RECORD_OVERHEAD + rows
+    }
+
+    /// The tree lookup to prefetch before `key` is read.
+    pub fn read_lookup<'a>(&'a self, key: &'a [u8]) -> Lookup<'a> {
+        self.rows.records().lookup(key)
+    }
+
+    /// Prefetches the records and deadlines of these keys, unless there is only one.
+    pub fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
+        if keys.clone().nth(1).is_none() {
+            return;
+        }
+        for rows in [self.rows.records(), self.rows.table(Table::Deadlines)] {
+            if rows.len() > 0 {
+                Lookup::prefetch_all(keys.clone().map(|key| rows.lookup(key)));
+            }
+        }
+    }
+
+    /// Also prefetches the locks of these keys, of which a large commit has too many to stay in the cache.
+    fn prefetch_locked<'k>(&self, keys: impl Iterator<Item = &'k Bytes> + Clone) {
+        Lookup::prefetch_all(keys.clone().map(|key| self.rows.table(Table::Locks).lookup(key)));
+        self.prefetch_keys(keys);
+    }
+
+    /// Locks a key that is not locked.
+    pub(super) fn lock(&mut self, key: &[u8], lock: &LockRow) {
+        self.free_if_expired(key);
+        self.locker.lock(&mut self.rows, key, lock);
+    }
+
+    /// See [`Locker::unlock`].
+    pub(super) fn unlock(&mut self, id: TransactionId, key: &[u8]) -> Option<Version> {
+        self.locker.unlock(&mut self.rows, id, key)
+    }
+
+    /// Sets or removes a user's record, and returns its previous version. The key loses its collection.
+    #[inline]
+    fn set_record(&mut self, key: &[u8], value: Option<&Bytes>) -> Option<Version> {
+        let (version, len) = self.rows.set(None, key, value)?;
+        if len == 0 {
+            self.editor.retire(&mut self.rows, key);
+        }
+        Some(version)
+    }
+
+    /// Changes an unlocked key.
+    pub(super) fn change(&mut self, key: &[u8], change: &Change) {
+        match change {
+            Change::Put { value, expiry } => {
+                self.set_record(key, Some(value));
+                set_expiry(&mut self.rows, key, *expiry);
+                let happened =
+                    if value.len() > VALUE_LIMIT { Happened::Long(value) } else { Happened::Put(value) };
+                self.recorder.record(&mut self.rows, key, happened);
+            }
+            Change::Expire(_)
+                if mutated!(self.rows.limits, RenewalIgnored) || self.rows.records().get(key).is_none() => {}
+            Change::Edit(edit) => {
+                self.editor.note_edit(key);
+                self.editor.edit(&mut self.rows, key, edit);
+                self.touch_collection(key, edit.expiry);
+            }
+            Change::Touch(expiry) if self.collections().is_collection(key) => {
+                self.touch_collection(key, *expiry)
+            }
+            Change::Touch(_) => {}
+            Change::Expire(expiry) => set_expiry(&mut self.rows, key, *expiry),
+            Change::Delete => {
+                set_expiry(&mut self.rows, key, Expiry::Never);
+                if self.set_record(key, None).is_some() {
+                    self.recorder.record(&mut self.rows, key, Happened::Deleted);
+                } else {
+                    // The net change to an absent key is a deletion only if the transaction has set the key first.
+                    self.rows.removals.note(key, self.rows.current_version().index);
+                }
+            }
+        }
+    }
+
+    /// Adds an entry to a feed, if the feed is watched.
+    pub(super) fn post(&mut self, feed: Feed, key: &[u8], payload: &Bytes) {
+        self.recorder.add_to_feed(&mut self.rows, feed, key, payload);
+    }
+
+    /// Writes a collection's empty record, which gives the collection a new version.
+    pub(super) fn touch_collection(&mut self, key: &[u8], expiry: Expiry) {
+        self.rows.set(None, key, Some(&Bytes::new()));
+        set_expiry(&mut self.rows, key, expiry);
+        if self.watches().is_watched(key) {
+            let edited = self.collections().get(key).map(|collection| Happened::Edited(collection.head.kind));
+            self.recorder.record(&mut self.rows, key, edited.unwrap_or(Happened::Put(&[])));
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Advances the partition's clock, and frees what has expired. Times are microseconds on that clock.
+
+use bytes::Bytes;
+use haystack_wire::message::data::{Expiry, Feed, KEYS_MAX};
+
+use super::Keyspace;
+use crate::deadlines::set_expiry;
+use crate::tables::{Table, leading_number};
+use crate::tree::COPIED_MAX;
+use crate::watches::Happened;
+
+/// The maximum number of rows that one log entry frees, even if it requests more.
+const FREE_MAX: usize = 1024;
+// The watch history numbers an entry's changes in 16 bits. Each key of a transaction can expire and then be set.
+const _: () = assert!(2 * KEYS_MAX + FREE_MAX <= u16::MAX as usize);
+/// Deadlines more than a year ahead get no timer yet, because timers count nanoseconds and could overflow.
+const TIMER_HORIZON: u64 = 365 * 24 * 3600 * 1_000_000;
+/// A log entry stops freeing expired keys once their total length reaches this, so that its changes fit in one reply to
+/// a watcher.
+const FREE_KEY_BYTES: usize = 64 * 1024;
+/// This many bytes of a value beyond [`COPIED_MAX`] count as one byte of its key, since returning memory to the kernel takes time.
+const VALUE_BYTES_PER_KEY_BYTE: usize = 1024;
+/// The maximum number of expired keys that [`Keyspace::count`] subtracts, which bounds its scan.
+pub(crate) const UNCOUNTED_MAX: usize = 4096;
+
+impl Keyspace {
+    /// How many keys have a deadline, including those that have expired and are not freed yet.
+    pub fn expiring(&self) -> u64 {
+        self.rows.table(Table::Deadlines).len()
+    }
+
+    /// Whether any state depends on the clock's progress, or waits for ticks to free it.
+    #[inline]
+    pub fn is_timed(&self) -> bool {
+        self.rows.clock != 0
+            && (!self.recorder.subscriptions.is_empty()
+                || Table::TIMED.iter().any(|table| self.rows.table(*table).len() > 0)
+                || self.has_collections() && self.collections().garbage() > 0
+                || self.rows.table(Table::Feeds).len() > 0
+                || self.rows.table(Table::Parts).len() > 0)
+    }
+
+    /// Whether garbage or long posts take memory that ticks will free within seconds.
+    pub fn frees_memory_soon(&self) -> bool {
+        self.collections().can_free_garbage() || self.rows.table(Table::LongPosts).len() > 0
+    }
+
+    /// The earliest time at which garbage, an expired key or an outdated watch change can be freed, if within a year.
+    pub fn next_due(&self) -> Option<u64> {
+        if self.collections().can_free_garbage() {
+            return Some(self.rows.clock);
+        }
+        let due = self
+            .deadlines()
+            .scheduled()
+            .next()
+            .into_iter()
+            .chain(self.watches().history_deadlines().next())
+            .chain(self.watches().feed_deadlines().next())
+            .chain(self.watches().payload_deadline())
+            .min();
+        due.filter(|due| *due <= self.rows.clock + TIMER_HORIZON)
+    }
+
+    /// How many rows can be freed at `time`, counted up to `limit`. Garbage always counts as `limit`.
+    pub fn due(&self, time: u64, limit: usize) -> usize {
+        if self.collections().can_free_garbage() {
+            return limit;
+        }
+        let is_due = |deadline: &u64| *deadline <= time;
+        let keys = self.deadlines().scheduled().take_while(is_due);
+        keys.chain(self.watches().history_deadlines().take_while(is_due))
+            .chain(self.watches().feed_deadlines().take_while(is_due))
+            .chain(self.watches().payload_deadline().filter(is_due))
+            .take(limit)
+            .count()
+    }
+
+    /// How many keys exist at `time`. Too high if more than `UNCOUNTED_MAX` expired keys are waiting to be freed.
+    pub fn count(&self, time: u64) -> u64 {
+        let expired =
+            self.deadlines().scheduled().take_while(|deadline| *deadline <= time).take(UNCOUNTED_MAX);
+        self.rows.records().len() - expired.count() as u64
+    }
+
+    pub(crate) fn advance_clock(&mut self, time: u64) {
+        let before = self.rows.clock;
+        self.rows.clock = before.max(time);
+        self.recorder.subscriptions.expire(before, self.rows.clock);
+    }
+
+    /// Removes the key if it has expired. Called before every change to a key, so that no change builds on an expired
+    /// value.
+    pub(crate) fn free_if_expired(&mut self, key: &[u8]) {
+        if self.deadlines().is_expired(key) {
+            self.free_key(key);
+        }
+    }
+
+    /// Returns the length of the freed value.
+    fn free_key(&mut self, key: &[u8]) -> usize {
+        let before = self.rows.records().bytes();
+        set_expiry(&mut self.rows, key, Expiry::Never);
+        self.set_record(key, None);
+        self.recorder.record(&mut self.rows, key, Happened::Expired);
+        self.recorder.add_to_feed(&mut self.rows, Feed::Expiries, key, &Bytes::new());
+        self.rows.stats.keys_expired += 1;
+        ((before - self.rows.records().bytes()) as usize).saturating_sub(key.len())
+    }
+
+    /// Frees up to `limit` expired keys and outdated changes, oldest first. Returns the unused part of the limit.
+    pub(crate) fn free_due(&mut self, limit: usize) -> usize {
+        let (mut left, mut bytes) = (limit.min(FREE_MAX), 0);
+        while left > 0
+            && bytes < FREE_KEY_BYTES
+            && let Some(row) = self.rows.table(Table::Schedule).iter(None).next()
+            && leading_number(row.key) <= self.rows.clock
+        {
+            let key = Table::Schedule.user_key(row.key).to_vec();
+            let long = Some(self.free_key(&key)).filter(|len| *len > COPIED_MAX).unwrap_or(0);
+            (left, bytes) = (left - 1, bytes + key.len() + long / VALUE_BYTES_PER_KEY_BYTE);
+        }
+        if left > 0 {
+            self.recorder.drop_due_payloads(&mut self.rows);
+        }
+        while left > 0
+            && self.watches().history_deadlines().next().is_some_and(|deadline| deadline <= self.rows.clock)
+        {
+            self.recorder.drop_oldest_change(&mut self.rows);
+            left -= 1;
+        }
+        self.recorder.drop_due_feed_entries(&mut self.rows, left)
+    }
+}

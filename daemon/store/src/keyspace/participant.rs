@@ -1,0 +1,89 @@
+//! A participant's side of a cross-partition transaction: locking keys, and applying the home partition's decision to
+//! them.
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::message::client::{Outcome, Refusal, VALUE_LIMIT};
+use haystack_wire::message::data::{
+    Locked, PATIENCE_MAX_MS, Response, TRANSACTION_BYTES_MAX, TransactionId, Update, Wanted,
+};
+use haystack_wire::slot::slot_of;
+use smallvec::SmallVec;
+
+use super::Keyspace;
+use crate::layout::LockRow;
+
+impl Keyspace {
+    pub(crate) fn prepare(
+        &mut self,
+        id: TransactionId,
+        patience_ms: u32,
+        growth: u32,
+        keys: &[Wanted],
+    ) -> Outcome {
+        if let Err(refusal) = self.rows.owns_all(keys.iter().map(|wanted| &wanted.key)) {
+            return self.rows.refuse_slot(refusal);
+        }
+        if self.locks().first_conflict(id, keys).is_some() {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
+        let state = |wanted: &Wanted| {
+            let locked = Locked {
+                lock: self.locks().lock_of(id, &wanted.key).unwrap_or(self.rows.current_version()),
+                item: self.item(&wanted.key, wanted.needs_value, self.rows.clock),
+            };
+            let is_empty =
+                wanted.needs_value && locked.item.as_ref().is_some_and(|item| item.value.is_empty());
+            if is_empty && self.collections().is_collection(&wanted.key) {
+                locked.marked_as_collection()
+            } else {
+                locked
+            }
+        };
+        let locked: Vec<Locked> = keys.iter().map(state).collect();
+        let has_long_value =
+            locked.iter().filter_map(|it| it.item.as_ref()).any(|item| item.value.len() > VALUE_LIMIT);
+        let response = Response::Prepared(locked);
+        if has_long_value || response.encoded_len() > TRANSACTION_BYTES_MAX {
+            return Response::TooLarge.into();
+        }
+        let overdue = self.rows.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000;
+        let lock = LockRow::new(id, overdue, u64::from(growth).div_ceil(keys.len().max(1) as u64));
+        for Wanted { key, .. } in keys {
+            if !self.locks().is_locked(key) {
+                self.lock(key, &lock);
+            }
+        }
+        self.rows.stats.prepares += 1;
+        response.into()
+    }
+
+    pub(crate) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
+        if let Err(refusal) = self.rows.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
+            return self.rows.refuse_slot(refusal);
+        }
+        if self.large_commits().has_parts(id) {
+            return Outcome::Refused(Refusal::Forbidden);
+        }
+        self.prefetch_keys(updates.iter().map(|update| &update.key));
+        let mut changes = SmallVec::<[_; 8]>::new();
+        for Update { key, lock, change } in updates {
+            if self
+                .unlock(id, key)
+                .is_some_and(|held| held == *lock || mutated!(self.rows.limits, UpdateIgnoresLockVersion))
+            {
+                changes.push((key, change));
+            }
+        }
+        if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
+            self.editor.move_collections(&mut self.rows, changes.iter().copied());
+        }
+        changes.into_iter().for_each(|(key, change)| self.change(key, change));
+        for key in unchanged {
+            self.unlock(id, key);
+        }
+        Response::Finished { id, slot: updates.first().map(|update| slot_of(&update.key)) }.into()
+    }
+}

@@ -1,0 +1,211 @@
+//! Reads keys and pages. Each `time` parameter is the leader's estimate of the partition's clock, and is never behind
+//! the clock of the applied state.
+
+use bytes::{Bytes, BytesMut};
+use haystack_instrument::mutation::mutated;
+use haystack_wire::ids::{LogIndex, Version};
+use haystack_wire::message::client::{Pair, Versioned};
+use haystack_wire::message::data::{Date, Item, Listed, Observed};
+
+use super::Keyspace;
+use crate::layout::{holder, remaining_ms};
+use crate::limits::{BYTES_PER_SKIP, PAGE_LIMIT, PAIR_OVERHEAD};
+use crate::tables::Table;
+use crate::tree::Record;
+
+/// Why a linearizable read must wait.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    /// A transaction has locked this key, and may already have committed a change to it.
+    Lock(Bytes),
+    /// Like [`Self::Lock`], but a lock that is taken at or after this index is no obstacle.
+    EarlierLock(Bytes, LogIndex),
+    /// A key's deadline has passed, but it expires only once an entry with this time stamp is decided.
+    Clock(u64),
+}
+
+/// The result of reading one page of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Page {
+    /// Keys, and whether more may follow.
+    Entries(Vec<Listed>, bool),
+    /// The scan found only expired keys that are not freed yet. It stopped at this key, after which the next page
+    /// starts.
+    Skipped(Bytes),
+}
+
+/// The parameters of a request for one page of keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Listing<'a> {
+    /// Lists only the keys that start with this prefix.
+    pub prefix: &'a [u8],
+    /// Lists only the keys that sort after this key.
+    pub after: Option<&'a [u8]>,
+    /// Approximate bytes to return, up to [`PAGE_LIMIT`]. At least one key is returned.
+    pub limit: usize,
+    /// Whether to return values.
+    pub values: bool,
+}
+
+impl Keyspace {
+    /// Borrows a key's value and version.
+    pub fn view(&self, key: &[u8]) -> Option<(&[u8], Version)> {
+        self.rows
+            .records()
+            .get(key)
+            .filter(|_| !self.deadlines().is_expired(key))
+            .map(|record| (record.value, record.version))
+    }
+
+    /// A key's value and version. Values below about 2 KiB are copied, larger ones shared.
+    pub fn get(&self, key: &[u8]) -> Option<Versioned> {
+        let record = self.rows.records().get(key).filter(|_| !self.deadlines().is_expired(key))?;
+        Some(Versioned { value: record.share(), version: record.version })
+    }
+
+    /// Like [`Self::get`], but also returns the key's remaining time to live at `time`.
+    pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
+        let record = self.rows.records().get(key)?;
+        let deadline = self.deadlines().get(key);
+        let decided = if mutated!(self.rows.limits, ExpiredWithoutTick) { time } else { self.rows.clock };
+        if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
+            return None;
+        }
+        let value = if needs_value { record.share() } else { Bytes::new() };
+        Some(Item { value, version: record.version, ttl_ms: self.ttl_ms(deadline, time), date: None })
+    }
+
+    /// Like [`Self::item`], but for an absent key returns a position since which it has not been set.
+    pub fn observe(&self, key: &[u8], needs_value: bool, time: u64) -> Observed {
+        let absent = || {
+            let expired = self.rows.records().get(key).map(|record| record.version.index + 1);
+            Observed::Absent { unset_from: self.rows.removals.bound(key).max(expired.unwrap_or_default()) }
+        };
+        self.item(key, needs_value, time).map_or_else(absent, Observed::Present)
+    }
+
+    /// The date of a key's deadline, if it was given as one.
+    pub fn date(&self, key: &[u8]) -> Option<Date> {
+        self.deadlines().date(key)
+    }
+
+    fn ttl_ms(&self, deadline: Option<u64>, time: u64) -> Option<u64> {
+        deadline.map(|deadline| remaining_ms(deadline, time.max(self.rows.clock)))
+    }
+
+    /// The reason why a read of `key` at `time` must wait, if any.
+    pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
+        if self.locks().is_locked(key) {
+            return (!mutated!(self.rows.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
+        }
+        let is_overdue =
+            self.deadlines().get(key).is_some_and(|deadline| self.rows.clock < deadline && deadline <= time);
+        (is_overdue && !mutated!(self.rows.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
+    }
+
+    /// Checks that a count at `time` covers every transaction that had committed when the log was decided up to
+    /// `confirmed`. Later locks belong to concurrent transactions, and a busy partition is never free of those.
+    /// The count also waits for the large commits that this partition has decided, since it would show some of their keys.
+    pub fn check_count(
+        &self,
+        confirmed: LogIndex,
+        time: u64,
+        is_counted: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), Obstacle> {
+        if self.deadlines().has_overdue(time) {
+            return Err(Obstacle::Clock(time));
+        }
+        let committed: Vec<_> = self.large_commits().committed().collect();
+        let obstacle = self.rows.table(Table::Locks).iter(None).find_map(|row| {
+            let is_applying =
+                || !committed.is_empty() && holder(&row).is_some_and(|id| committed.contains(&id));
+            let end = if row.version.index < confirmed {
+                confirmed
+            } else {
+                is_applying().then_some(self.rows.applied)?
+            };
+            is_counted(row.key).then(|| Obstacle::EarlierLock(row.share_key(), end))
+        });
+        obstacle.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock)).map_or(Ok(()), Err)
+    }
+
+    /// The pairs after the key `after`, or from the start, as [`Self::list`] gives them.
+    pub fn scan(&self, after: Option<&[u8]>, limit: usize) -> (Vec<Pair>, bool) {
+        let (entries, more) = self.list(Listing { prefix: &[], after, limit, values: true });
+        (entries.into_iter().map(Pair::from).collect(), more)
+    }
+
+    /// A page of the decided state in key order, regardless of locks, and whether more may follow.
+    pub fn list(&self, listing: Listing<'_>) -> (Vec<Listed>, bool) {
+        let (entries, end) = self.page(listing, None, usize::MAX, self.rows.clock);
+        (entries, end.is_some())
+    }
+
+    /// A page for a linearizable read at `time`. It ends before the first locked key.
+    ///
+    /// # Errors
+    /// If the read must wait.
+    pub fn read_page(&self, listing: Listing<'_>, time: u64) -> Result<Page, Obstacle> {
+        if self.deadlines().has_overdue(time) {
+            return Err(Obstacle::Clock(time));
+        }
+        let lock = self.rows.table(Table::Locks).range(listing.prefix, listing.after).next();
+        let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
+        let skips = (listing.limit.min(PAGE_LIMIT) / BYTES_PER_SKIP).max(1);
+        let (entries, end) = self.page(listing, lock.map(|row| row.key), skips, time);
+        match (end, lock) {
+            _ if !entries.is_empty() => Ok(Page::Entries(entries, end.is_some() || lock.is_some())),
+            (Some(key), _) => Ok(Page::Skipped(Bytes::copy_from_slice(key))),
+            (None, Some(row)) => Err(Obstacle::Lock(row.share_key())),
+            (None, None) => Ok(Page::Entries(entries, false)),
+        }
+    }
+
+    /// Reads a page of the keys below `until`, stopping early after `skips` expired keys. If more may follow, also
+    /// returns the last key scanned.
+    fn page(
+        &self,
+        listing: Listing<'_>,
+        until: Option<&[u8]>,
+        mut skips: usize,
+        time: u64,
+    ) -> (Vec<Listed>, Option<&[u8]>) {
+        let (mut left, mut page) = (listing.limit.min(PAGE_LIMIT), Vec::new());
+        let (mut last, mut end) = (None, None);
+        for record in self.rows.records().range(listing.prefix, listing.after) {
+            if until.is_some_and(|until| record.key >= until) {
+                break;
+            }
+            let size = PAIR_OVERHEAD + if listing.values { record.size() } else { record.key.len() };
+            if skips == 0 || size > left && !page.is_empty() {
+                end = last;
+                break;
+            }
+            last = Some(record.key);
+            if self.deadlines().is_expired(record.key) {
+                skips -= 1;
+            } else {
+                left = left.saturating_sub(size);
+                page.push(record);
+            }
+        }
+        // Small keys and values share one allocation.
+        let copied =
+            |record: &Record<'_>| if listing.values { record.packed_size() } else { record.key.len() };
+        let mut packed = BytesMut::with_capacity(page.iter().map(copied).sum());
+        let mut own = |bytes: &[u8]| {
+            packed.extend_from_slice(bytes);
+            packed.split().freeze()
+        };
+        let entries = page.iter().map(|record| {
+            let (key, value) = match (listing.values, record.packed_size()) {
+                (false, _) => (own(record.key), Bytes::new()),
+                (true, 0) => (record.share_key(), record.share()),
+                (true, _) => (own(record.key), own(record.value)),
+            };
+            let ttl_ms = self.ttl_ms(self.deadlines().get(record.key), time);
+            Listed { key, item: Item { value, version: record.version, ttl_ms, date: None } }
+        });
+        (entries.collect(), end)
+    }
+}

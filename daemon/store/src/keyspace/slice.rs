@@ -1,0 +1,279 @@
+//! Applies or discards the parts of a closed large commit, a slice at a time. Every part has a defined result, even one that
+//! no client would send. The constants affect the replicated state, so changing one needs a new feature level.
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::ids::LogIndex;
+use haystack_wire::layout::companion;
+use haystack_wire::message::data::{Change, Expiry, TransactionId};
+use haystack_wire::message::large::{Cut, Expected, LARGE_ROW_LIMIT, Piece, SLICE_WORK_MAX, Step, Target};
+use haystack_wire::message::rows::{Base, Edit, Index, Row, RowState, Type};
+use haystack_wire::slot::slot_of;
+
+use super::Keyspace;
+use crate::large::{Staged, keep_joined, take_joined};
+use crate::layout::{Collection, CollectionId};
+use crate::tables::Table;
+use crate::tree::COPIED_MAX;
+
+/// This many bytes are as much work as one piece or row.
+const BYTES_PER_WORK: usize = 512;
+/// A slice ends, even within a part, once it has rewritten strings of this many bytes to change their expiry.
+const TOUCHED_BYTES_MAX: usize = 512 << 10;
+
+/// One entry's work on a commit.
+struct Slice<'a> {
+    keys: &'a mut Keyspace,
+    id: TransactionId,
+    below: LogIndex,
+    /// The work that is left.
+    budget: usize,
+    touched_bytes: usize,
+    has_written_home: bool,
+}
+
+impl Keyspace {
+    /// Applies the commit's next parts if they were staged below the index `below`, and discards them otherwise. Returns
+    /// whether that completed a write in the commit's home slot.
+    pub(crate) fn slice(&mut self, id: TransactionId, mut below: LogIndex, work: u32) -> bool {
+        if below > LogIndex::ZERO && mutated!(self.rows.limits, LatePartApplied) {
+            below = self.rows.applied;
+        }
+        let budget = work.clamp(1, SLICE_WORK_MAX) as usize;
+        let mut slice = Slice { keys: self, id, below, budget, touched_bytes: 0, has_written_home: false };
+        while slice.budget > 0
+            && let Some(staged) = slice.keys.large_commits().next_part(id)
+        {
+            slice.run(&staged);
+        }
+        // A prefix must not outlive the fragments, even if they were discarded.
+        if !slice.keys.large_commits().has_parts(id) {
+            take_joined(&mut slice.keys.rows, id);
+        }
+        slice.has_written_home
+    }
+}
+
+impl Slice<'_> {
+    const fn spend(&mut self, work: usize, bytes: usize) {
+        self.budget = self.budget.saturating_sub(work + bytes / BYTES_PER_WORK);
+    }
+
+    fn run(&mut self, staged: &Staged) {
+        let pieces = &staged.part.pieces[..];
+        let is_done = match pieces {
+            _ if staged.index >= self.below => {
+                pieces.iter().for_each(|piece| self.discard(piece));
+                true
+            }
+            [piece @ Piece { step: Step::Fragment { target, len, .. }, .. }] => {
+                return self.join(piece, target, *len as usize);
+            }
+            [Piece { key, step: Step::Cut(cut), .. }] => self.cut(key, cut),
+            [Piece { key, step: Step::Move(source), .. }] => self.take_rows(key, source),
+            _ => self.apply_pieces(pieces),
+        };
+        if is_done {
+            self.remove(staged);
+        } else {
+            self.budget = 0;
+        }
+    }
+
+    fn remove(&mut self, Staged { row_key, bytes, part, .. }: &Staged) {
+        self.keys.rows.set_row(Table::Parts, row_key, None);
+        self.spend(part.pieces.iter().map(Piece::work).sum::<usize>().max(1), *bytes);
+        // A replica that is catching up pauses after a number of rows.
+        self.keys.rows.stats.rows_changed += (part.pieces.len() + bytes / BYTES_PER_WORK) as u64;
+    }
+
+    /// Whether the key has the lock that the decision relies on, and so has pieces left to apply.
+    fn holds(&self, key: &[u8]) -> bool {
+        self.keys.locks().lock_of(self.id, key).is_some_and(|lock| lock.index < self.below)
+    }
+
+    fn may_change(&self, key: &[u8]) -> bool {
+        self.holds(key) || mutated!(self.keys.rows.limits, PieceUnlocksEarly)
+    }
+
+    /// A late copy of a part releases only a lock that a late copy has taken. An earlier lock still protects other pieces.
+    fn discard(&mut self, piece: &Piece) {
+        if piece.step.locks() && !self.holds(&piece.key) {
+            self.keys.unlock(self.id, &piece.key);
+        }
+    }
+
+    /// Returns whether all pieces are applied. If not, the next slice skips those whose keys are unlocked.
+    fn apply_pieces(&mut self, pieces: &[Piece]) -> bool {
+        self.keys.prefetch_locked(pieces.iter().map(|piece| &piece.key));
+        for piece @ Piece { key, step, is_last, .. } in pieces {
+            match step {
+                _ if !self.may_change(key) => {}
+                Step::Change(Change::Edit(edit)) if !is_last => {
+                    // Watchers and waiting clients learn of the key only at its last piece.
+                    self.keys.editor.edit(&mut self.keys.rows, key, edit);
+                    self.keys.rows.set(None, key, Some(&Bytes::new()));
+                    if mutated!(self.keys.rows.limits, PieceUnlocksEarly) {
+                        self.keys.unlock(self.id, key);
+                    }
+                }
+                Step::Change(change) => {
+                    self.finish(piece, change);
+                    if self.touched_bytes >= TOUCHED_BYTES_MAX {
+                        return false;
+                    }
+                }
+                _ => drop(self.keys.unlock(self.id, key)),
+            }
+        }
+        true
+    }
+
+    /// Unlocks a key and makes its last change.
+    fn finish(&mut self, Piece { key, expected, .. }: &Piece, change: &Change) {
+        self.keys.unlock(self.id, key);
+        self.note_write(key);
+        let record = || self.keys.rows.records().get(key);
+        match change {
+            Change::Touch(expiry)
+                if !self.keys.collections().is_collection(key)
+                    && let Some(value) = record().map(|record| record.share()) =>
+            {
+                self.touched_bytes += value.len();
+                self.keys.change(key, &Change::Put { value, expiry: *expiry });
+            }
+            // The commit itself has created the key, to swap collections. No watcher knows of it.
+            Change::Delete if *expected == Expected::Absent && record().is_some() => {
+                self.keys.set_record(key, None);
+            }
+            _ => self.keys.change(key, change),
+        }
+    }
+
+    fn note_write(&mut self, key: &[u8]) {
+        self.has_written_home = self.has_written_home || slot_of(key) == self.id.home;
+    }
+
+    /// Joins the next fragments of a value, and stores the value after the last. No late copy can lie between the remaining
+    /// ones, since each has been in its place from before the decision.
+    fn join(&mut self, first: &Piece, target: &Target, len: usize) {
+        let key = &first.key;
+        let mut value = take_joined(&mut self.keys.rows, self.id);
+        value.reserve_exact(len.min(LARGE_ROW_LIMIT).saturating_sub(value.len()));
+        // Filling fresh memory takes about a millisecond per megabyte.
+        let pause_above = value.len() + COPIED_MAX;
+        while let Some(staged) = self.keys.large_commits().next_part(self.id)
+            && let [Piece { key: other, step: Step::Fragment { target: next, bytes, .. }, .. }] =
+                &staged.part.pieces[..]
+            && (other, next) == (key, target)
+            && staged.index < self.below
+        {
+            if value.len() > pause_above {
+                self.budget = 0;
+                return keep_joined(&mut self.keys.rows, self.id, slot_of(key), value);
+            }
+            value.extend_from_slice(bytes);
+            self.remove(&staged);
+            if value.len() >= len {
+                break;
+            }
+        }
+        let is_whole = value.len() == len;
+        let value = Bytes::from(value);
+        match target {
+            Target::Post(feed) if is_whole => {
+                self.keys.post(*feed, key, &value);
+                self.note_write(key);
+            }
+            Target::Value(expiry) if is_whole && self.may_change(key) => {
+                self.finish(first, &Change::Put { value, expiry: *expiry });
+            }
+            Target::Row { index, subkey } if is_whole && let Some(collection) = self.collection(key) => {
+                self.edit(
+                    key,
+                    collection,
+                    vec![RowState { index: *index, subkey: subkey.clone(), value: Some(value) }],
+                );
+            }
+            _ => {}
+        }
+    }
+
+    fn collection(&self, key: &[u8]) -> Option<Collection> {
+        self.keys.collections().get(key).filter(|_| self.may_change(key))
+    }
+
+    fn edit(&mut self, key: &[u8], Collection { head, .. }: Collection, rows: Vec<RowState>) {
+        let edit =
+            Edit { kind: head.kind, base: Base::Own, metadata: head.metadata, expiry: Expiry::Keep, rows };
+        self.keys.editor.edit(&mut self.keys.rows, key, &edit);
+    }
+
+    /// As many of a collection's rows from the row key `first` on as the budget allows, while `is_wanted` accepts their
+    /// subkeys. Each costs `work`. Also returns whether those were all.
+    fn next_rows(
+        &mut self,
+        (id, first): (CollectionId, &[u8]),
+        work: usize,
+        is_wanted: impl Fn(Index, &[u8]) -> bool,
+    ) -> (Vec<(Index, Row)>, bool) {
+        let mut found = Vec::new();
+        for row in self.keys.rows.table(Table::Rows).iter_from(first) {
+            let Some((_, index, subkey)) = CollectionId::split_row_key(row.key)
+                .filter(|(of, index, subkey)| *of == id && is_wanted(*index, subkey))
+            else {
+                break;
+            };
+            if self.budget == 0 {
+                return (found, false);
+            }
+            self.budget = self.budget.saturating_sub(work + row.size() / BYTES_PER_WORK);
+            found.push((index, Row { subkey: Bytes::copy_from_slice(subkey), value: row.share() }));
+        }
+        (found, true)
+    }
+
+    /// Returns whether the range is empty now. Removing its first rows is all the progress that needs recording.
+    fn cut(&mut self, key: &[u8], Cut { index, first, last }: &Cut) -> bool {
+        let Some(collection) = self.collection(key) else { return true };
+        let kind = collection.head.kind;
+        let work = 1 + usize::from(kind == Type::SortedSet || *index == Index::Names);
+        let from = collection.id.row_key(*index, first);
+        let (found, is_done) =
+            self.next_rows((collection.id, &from), work, |of, subkey| of == *index && subkey <= &last[..]);
+        let names = found.iter().filter_map(|(_, row)| Some((Index::Names, companion(kind, *index, row)?)));
+        let removed = found.iter().map(|(index, row)| (*index, row.subkey.clone())).chain(names);
+        self.edit(
+            key,
+            collection,
+            removed.map(|(index, subkey)| RowState { index, subkey, value: None }).collect(),
+        );
+        is_done
+    }
+
+    /// Returns whether the source has no rows left. They leave it as they arrive, so a move needs no memory.
+    fn take_rows(&mut self, key: &[u8], source: &[u8]) -> bool {
+        let (Some(to), Some(from)) = (self.collection(key), self.collection(source)) else { return true };
+        if to.head.kind != from.head.kind || key == source {
+            return true;
+        }
+        if to.id.slot == from.id.slot {
+            self.keys.rows.set_row(Table::Heads, source, None);
+            self.keys.editor.retire(&mut self.keys.rows, key);
+            self.keys.rows.set_row(Table::Heads, key, Some(&from.encode()));
+            return true;
+        }
+        let (found, is_done) = self.next_rows((from.id, &from.id.first_key()), 2, |_, _| true);
+        let states = |is_set: bool| {
+            let state = |(index, row): &(Index, Row)| RowState {
+                index: *index,
+                subkey: row.subkey.clone(),
+                value: is_set.then(|| row.value.clone()),
+            };
+            found.iter().map(state).collect()
+        };
+        self.edit(source, from, states(false));
+        self.edit(key, to, states(true));
+        is_done
+    }
+}

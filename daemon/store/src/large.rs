@@ -1,0 +1,199 @@
+//! The records and the staged parts of large commits (docs/internals/large-commits.md).
+//!
+//! | Row of [`Table::Parts`] | Key | Value |
+//! |---|---|---|
+//! | Record | 0, commit ID | [`CommitRecord`] |
+//! | Part | 1, commit ID, number, slot | [`Part`] |
+//! | Prefix of a value | 2, commit ID, slot | The fragments that earlier slices have joined |
+//!
+//! An ID ends with its home slot, so each row follows its slot in a split. A part's row is written once, and its version
+//! therefore tells when the part was staged.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Decode as _, Reader, decode_whole, encode_whole};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::data::TransactionId;
+use haystack_wire::message::large::{CommitRecord, FIRST_PLAIN_PART, LARGE_SEQ, Part, Phase};
+use haystack_wire::slot::slot_of;
+
+use crate::layout::holder;
+use crate::rows::Rows;
+use crate::tables::Table;
+use crate::tree::Record;
+
+const RECORD: u8 = 0;
+const PART: u8 = 1;
+const JOINED: u8 = 2;
+/// The bytes of a row's key up to the end of the ID.
+const PREFIX_BYTES: usize = 15;
+
+/// Sorts like the ID.
+fn prefix(kind: u8, TransactionId { session, home, .. }: TransactionId) -> Vec<u8> {
+    [&[kind][..], &session.group.0.to_be_bytes(), &session.index.0.to_be_bytes(), &home.0.to_be_bytes()]
+        .concat()
+}
+
+fn id_of(row: &Record<'_>) -> Option<TransactionId> {
+    let (group, rest) = row.key.get(1..)?.split_first_chunk()?;
+    let (index, rest) = rest.split_first_chunk()?;
+    let session =
+        SessionId { group: GroupId(u32::from_be_bytes(*group)), index: LogIndex(u64::from_be_bytes(*index)) };
+    Some(TransactionId { session, seq: LARGE_SEQ, home: Slot(u16::from_be_bytes(*rest.first_chunk()?)) })
+}
+
+fn phase_of(row: &Record<'_>) -> Option<Phase> {
+    Phase::decode(&mut Reader::new(row.value)).ok()
+}
+
+/// The key of a part's row.
+pub(super) fn part_key(id: TransactionId, part: &Part) -> Vec<u8> {
+    let slot = part.pieces.first().map_or(id.home, |piece| slot_of(&piece.key));
+    [&prefix(PART, id)[..], &part.number.to_be_bytes(), &slot.0.to_be_bytes()].concat()
+}
+
+/// Stores or removes a commit's record.
+pub(super) fn set_record(rows: &mut Rows, id: TransactionId, record: Option<&CommitRecord>) {
+    rows.set_row(Table::Parts, &prefix(RECORD, id), record.map(encode_whole).as_deref());
+}
+
+/// Keeps the fragments that are joined so far, for the next slice. They must exceed [`COPIED_MAX`](super::tree::COPIED_MAX).
+pub(super) fn keep_joined(rows: &mut Rows, id: TransactionId, slot: Slot, joined: Vec<u8>) {
+    rows.set(
+        Some(Table::Parts),
+        &[&prefix(JOINED, id)[..], &slot.0.to_be_bytes()].concat(),
+        Some(&joined.into()),
+    );
+}
+
+/// Removes what [`keep_joined`] has kept. This copies nothing, unless a frozen state shares the buffer.
+pub(super) fn take_joined(rows: &mut Rows, id: TransactionId) -> Vec<u8> {
+    let Some((row_key, joined)) = rows
+        .table(Table::Parts)
+        .range(&prefix(JOINED, id), None)
+        .next()
+        .map(|row| (row.share_key(), row.share()))
+    else {
+        return Vec::new();
+    };
+    rows.set_row(Table::Parts, &row_key, None);
+    joined.into()
+}
+
+/// A stored part.
+pub(super) struct Staged {
+    pub(super) row_key: Vec<u8>,
+    /// The entry that staged it.
+    pub(super) index: LogIndex,
+    /// Its encoded length.
+    pub(super) bytes: usize,
+    pub(super) part: Part,
+}
+
+/// Reads the records and the parts.
+#[derive(Clone, Copy, Debug)]
+pub struct LargeCommits<'a>(pub(super) &'a Rows);
+
+impl<'a> LargeCommits<'a> {
+    /// How many records and parts there are.
+    #[inline]
+    pub fn len(self) -> u64 {
+        self.0.table(Table::Parts).len()
+    }
+
+    /// Whether there are neither records nor parts.
+    #[inline]
+    pub fn is_empty(self) -> bool {
+        self.len() == 0
+    }
+
+    fn records(self) -> impl Iterator<Item = Record<'a>> {
+        self.0.table(Table::Parts).range(&[RECORD], None)
+    }
+
+    /// The commits whose home this partition is, and whether each is still open.
+    pub fn homed(self) -> impl Iterator<Item = (TransactionId, bool)> {
+        self.records().filter_map(|row| Some((id_of(&row)?, phase_of(&row)? == Phase::Open)))
+    }
+
+    /// The record of a commit whose home this partition is.
+    pub fn record(self, id: TransactionId) -> Option<CommitRecord> {
+        decode_whole(&self.0.row(Table::Parts, &prefix(RECORD, id))?.share(), "commit record").ok()
+    }
+
+    /// The entry that decided the commit under this sequence number, while the commit may still have parts.
+    pub fn decided_at(self, id: TransactionId, session: SessionId, seq: u64) -> Option<Version> {
+        let row = self.0.row(Table::Parts, &prefix(RECORD, id))?;
+        (phase_of(&row)? == Phase::Committed { session, seq }).then_some(row.version)
+    }
+
+    /// The commits that this partition has decided, and that may be only partly applied.
+    pub(super) fn committed(self) -> impl Iterator<Item = TransactionId> {
+        self.records()
+            .filter(|row| matches!(phase_of(row), Some(Phase::Committed { .. })))
+            .filter_map(|row| id_of(&row))
+    }
+
+    /// Whether a commit that this partition has decided may be only partly applied.
+    pub fn has_committed(self) -> bool {
+        self.committed().next().is_some()
+    }
+
+    /// The large commit that has locked the key.
+    pub fn holder_of(self, key: &[u8]) -> Option<TransactionId> {
+        holder(&self.0.row(Table::Locks, key)?).filter(|id| id.seq == LARGE_SEQ)
+    }
+
+    /// The keys that large commits have locked. This visits all locks, so only tests use it.
+    pub fn locks(self) -> BTreeMap<Bytes, TransactionId> {
+        let locks = self.0.table(Table::Locks).iter(None);
+        locks
+            .filter_map(|row| Some((row.share_key(), holder(&row).filter(|id| id.seq == LARGE_SEQ)?)))
+            .collect()
+    }
+
+    /// Whether this sequence number has decided a commit that has yet to write the key. Its cached reply then lacks the
+    /// key's version.
+    pub(super) fn is_applying(self, key: &[u8], session: SessionId, seq: u64) -> bool {
+        self.holder_of(key).is_some_and(|id| self.decided_at(id, session, seq).is_some())
+    }
+
+    /// The first part of each commit. Takes one lookup per commit, however many parts it has.
+    fn first_parts(self) -> impl Iterator<Item = Record<'a>> {
+        let table = self.0.table(Table::Parts);
+        core::iter::successors(table.iter_from(&[PART]).next(), move |row| {
+            table.iter(Some(&[row.key.get(..PREFIX_BYTES)?, &[u8::MAX; 6]].concat())).next()
+        })
+        .take_while(|row| row.key.starts_with(&[PART]))
+    }
+
+    /// The commits with parts in this partition, in order.
+    pub fn staged(self) -> impl Iterator<Item = TransactionId> {
+        self.first_parts().filter_map(|row| id_of(&row))
+    }
+
+    /// Whether a part may move rows between slots.
+    pub fn has_move(self) -> bool {
+        let plain = FIRST_PLAIN_PART.to_be_bytes();
+        self.first_parts().any(|row| row.key.get(PREFIX_BYTES..).is_some_and(|number| number < &plain[..]))
+    }
+
+    fn first_row(self, id: TransactionId) -> Option<Record<'a>> {
+        let prefix = prefix(PART, id);
+        self.0.table(Table::Parts).iter_from(&prefix).next().filter(|row| row.key.starts_with(&prefix))
+    }
+
+    /// Whether the transaction is a large commit with parts here. Only its slices may then release its locks.
+    #[inline]
+    pub(super) fn has_parts(self, id: TransactionId) -> bool {
+        id.seq == LARGE_SEQ && self.first_row(id).is_some()
+    }
+
+    /// The commit's part with the lowest number.
+    pub(super) fn next_part(self, id: TransactionId) -> Option<Staged> {
+        let row = self.first_row(id)?;
+        let part = decode_whole(&row.share(), "part").unwrap_or(Part { number: 0, pieces: Vec::new() });
+        Some(Staged { row_key: row.key.to_vec(), index: row.version.index, bytes: row.value.len(), part })
+    }
+}

@@ -1,0 +1,215 @@
+//! Applies decided entries. The results must depend only on the log.
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::codec::decode_whole;
+use haystack_wire::ids::{LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::client::{
+    BorrowedWrite, Command, Effect, Outcome, Refusal, SESSION_WINDOW, VALUE_LIMIT,
+};
+use haystack_wire::message::data::unstamp;
+
+use super::Store;
+use crate::overlays::Overlays;
+use crate::replies::{Answer, CachedReply};
+use crate::sessions::{Open, Session, Window, window};
+
+impl Store {
+    /// Applies the command at `index` and returns the client's outcome, as listed in [the module's
+    /// documentation](crate). An undecodable body has no effect. `ExpireSessions`, which has no client, returns
+    /// `SessionExpired`.
+    ///
+    /// # Panics
+    /// If `index` is below the applied index, which would apply an entry twice.
+    pub fn apply(&mut self, index: LogIndex, body: &[u8]) -> Outcome {
+        assert!(
+            index >= self.keys.rows.applied,
+            "entry {index} comes after {} was applied",
+            self.keys.rows.applied
+        );
+        self.keys.rows.applied = index + 1;
+        self.keys.rows.stats.entries += 1;
+        let outcome = match BorrowedWrite::of(body) {
+            Some(write) if self.keys.is_timed() => self.write_tracked(index, &write),
+            Some(write) => self.write(index, &write),
+            None => self.apply_other(index, body).unwrap_or_else(|| {
+                self.keys.rows.stats.malformed += 1;
+                // Leave the entry unapplied, so that no checkpoint skips it: a newer release may be able to decode it.
+                self.keys.rows.applied = index;
+                Outcome::Refused(Refusal::Malformed)
+            }),
+        };
+        if self.keys.has_collections() {
+            self.keys.editor.settle(&self.keys.rows);
+        }
+        self.end_overrun();
+        outcome
+    }
+
+    /// Applies a stamped entry or a session command. Returns `None` if it cannot be decoded.
+    fn apply_other(&mut self, index: LogIndex, body: &[u8]) -> Option<Outcome> {
+        if let Some((time, body)) = unstamp(body) {
+            return self.apply_stamped(index, time, body);
+        }
+        Some(match decode_whole(&Bytes::copy_from_slice(body), "command").ok()? {
+            Command::Write { .. } => return None,
+            Command::OpenSession => self.open(index),
+            Command::Resolve { session, seq, key }
+                if self.large_commits().is_applying(&key, session, seq) =>
+            {
+                Outcome::Refused(Refusal::Overloaded)
+            }
+            Command::Resolve { session, seq, key } => {
+                self.fence(session, seq, self.keys.rows.owned_slot(&key))
+            }
+            Command::ExpireSessions { sessions } => self.expire(&sessions),
+            Command::CloseSession { session, ack_below } => self.close(session, ack_below),
+        })
+    }
+
+    fn open(&mut self, index: LogIndex) -> Outcome {
+        let session = SessionId { group: self.keys.rows.group, index };
+        self.sessions.insert(session, Session::new(index));
+        self.keys.rows.stats.sessions_opened += 1;
+        Outcome::Opened { session }
+    }
+
+    fn expire(&mut self, sessions: &[SessionId]) -> Outcome {
+        for session in sessions {
+            // Keep a session whose transaction decisions other partitions may still need: see `Call::EndSession`.
+            if self.sessions.decisions(*session).next().is_none()
+                || mutated!(self.keys.rows.limits, DecisionExpires)
+            {
+                self.end(*session);
+            }
+        }
+        Outcome::SessionExpired
+    }
+
+    fn close(&mut self, id: SessionId, ack_below: u64) -> Outcome {
+        let Some(session) = self.sessions.get(id) else { return self.expired() };
+        if !session.is_answered(ack_below) {
+            return self.refuse_window();
+        }
+        self.end(id);
+        self.keys.rows.stats.sessions_closed += 1;
+        Outcome::SessionExpired
+    }
+
+    /// Ends a session if it exists.
+    pub(super) fn end(&mut self, id: SessionId) {
+        let Some(session) = self.sessions.remove(id) else { return };
+        self.keys.rows.stats.sessions_ended += 1;
+        self.keys.rows.overlays.save_session(id, &session);
+    }
+
+    pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+        let (seq, key) = (write.seq, write.change.key());
+        let slot = self.keys.rows.owned_slot(key);
+        let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
+        let ack_below = write.ack_below.max(session.ack_below);
+        if window(ack_below, seq) != Window::Inside {
+            return self.outside_window(ack_below, seq);
+        }
+        let again = session.reply(seq).map(|reply| reply.answer.outcome());
+        if let Some(outcome) = &again {
+            self.keys.rows.stats.duplicates += 1;
+            if !mutated!(self.keys.rows.limits, DuplicateApplied) {
+                return outcome.clone();
+            }
+        }
+        let slot = match slot {
+            Ok(slot) => slot,
+            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
+        };
+        let version = Version { group: self.keys.rows.group, index };
+        let (effect, retires) = self.keys.rows.write(version, &write.change);
+        if let Some(outcome) = again {
+            return outcome;
+        }
+        // No reply can carry the actual value. The CAS has had no effect, so it may be refused.
+        if matches!(&effect, Effect::Mismatch { actual: Some(actual) } if actual.value.len() > VALUE_LIMIT) {
+            return Outcome::Refused(Refusal::TooLarge { limit: VALUE_LIMIT as u64 });
+        }
+        let reply = CachedReply { seq, slot, answer: Answer::new(version, effect) };
+        let outcome = remember(index, session, &mut self.keys.rows.overlays, ack_below, reply);
+        if retires {
+            self.keys.editor.retire(&mut self.keys.rows, key);
+        }
+        outcome
+    }
+
+    pub(super) fn fence(&mut self, id: SessionId, seq: u64, slot: Result<Slot, Refusal>) -> Outcome {
+        let Some(session) = self.sessions.get(id) else { return self.unknown(slot) };
+        if seq == 0 {
+            return self.refuse_window();
+        }
+        if window(session.ack_below, seq) == Window::Below {
+            return self.outside_window(session.ack_below, seq);
+        }
+        if let Some(reply) = session.reply(seq) {
+            self.keys.rows.stats.duplicates += 1;
+            return reply.answer.outcome();
+        }
+        let slot = match slot {
+            Ok(slot) => slot,
+            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
+        };
+        self.keys.rows.stats.fences += 1;
+        // Advance the window to include `seq`. The client could only use `seq` after receiving all replies below that
+        // window.
+        let ack_below = (seq + 1).saturating_sub(SESSION_WINDOW);
+        self.remember(id, ack_below, CachedReply { seq, slot, answer: Answer::NeverApplies })
+    }
+
+    /// Caches the current entry's reply in a session that exists, and returns the outcome.
+    pub(super) fn remember(&mut self, id: SessionId, ack_below: u64, reply: CachedReply) -> Outcome {
+        let index = self.keys.rows.current_version().index;
+        let session = self.sessions.open(id).expect("the caller has looked it up");
+        remember(index, session, &mut self.keys.rows.overlays, ack_below, reply)
+    }
+
+    /// The outcome for an unknown session. `WrongGroup` takes precedence, since the key's group may know the session.
+    pub(super) fn unknown(&mut self, slot: Result<Slot, Refusal>) -> Outcome {
+        match slot {
+            Ok(_) => self.expired(),
+            Err(refusal) => self.keys.rows.refuse_slot(refusal),
+        }
+    }
+
+    fn expired(&mut self) -> Outcome {
+        self.keys.rows.stats.expired += 1;
+        Outcome::SessionExpired
+    }
+
+    /// The outcome for a `seq` outside the session's window. Below the window it is `SessionExpired` instead of a
+    /// refusal, because the operation may have been applied and its reply dropped.
+    pub(super) fn outside_window(&mut self, ack_below: u64, seq: u64) -> Outcome {
+        if seq >= ack_below {
+            return self.refuse_window();
+        }
+        self.keys.rows.stats.out_of_window += 1;
+        Outcome::SessionExpired
+    }
+
+    fn refuse_window(&mut self) -> Outcome {
+        self.keys.rows.stats.out_of_window += 1;
+        Outcome::Refused(Refusal::OutOfWindow)
+    }
+}
+
+/// Caches a reply in a session, and returns the outcome.
+fn remember(
+    index: LogIndex,
+    mut session: Open<'_>,
+    overlays: &mut Overlays,
+    ack_below: u64,
+    reply: CachedReply,
+) -> Outcome {
+    let outcome = reply.answer.outcome();
+    overlays.save_session(session.id, &session);
+    session.touch(index);
+    session.acknowledge(ack_below);
+    session.remember(reply);
+    outcome
+}

@@ -1,0 +1,169 @@
+//! Applies time-stamped entries, and caches the decisions of transactions. The results must depend only on the log.
+
+use bytes::Bytes;
+use haystack_instrument::mutation::mutated;
+use haystack_wire::codec::{Decode as _, Reader};
+use haystack_wire::ids::{LogIndex, SessionId, Slot};
+use haystack_wire::message::client::{BorrowedChange, BorrowedWrite, Effect, Outcome, Refusal};
+use haystack_wire::message::data::{Call, Expiry, Kind, Response, Transaction, TransactionId, Update};
+use haystack_wire::message::forward::{Number, Receipt};
+use haystack_wire::message::large::LargeCall;
+
+use super::Store;
+use crate::collections::Editor;
+use crate::deadlines::set_expiry;
+use crate::keyspace::{Remotes, local_keys, remotes};
+use crate::replies::{Answer, CachedReply};
+use crate::sessions::{Window, updates_of, window};
+use crate::watches::Happened;
+
+/// A shorter transaction has too few keys and values to gain from sharing one buffer.
+const SHARED_FROM_BYTES: usize = 192;
+
+impl Store {
+    /// Applies a command or call that was stamped at `time`. Returns `None`, and changes nothing, if it cannot be decoded.
+    pub(super) fn apply_stamped(&mut self, index: LogIndex, time: u64, body: &[u8]) -> Option<Outcome> {
+        if Kind::of(body) != Kind::Call {
+            let write = BorrowedWrite::of(body)?;
+            self.keys.advance_clock(time);
+            return Some(self.write_tracked(index, &write));
+        }
+        if LargeCall::matches(body) {
+            return self.apply_large(time, body);
+        }
+        // One copy of the entry spares the rows of an edit two allocations each.
+        let shared =
+            (self.keys.has_collections() && Call::is_execute(body) && body.len() > SHARED_FROM_BYTES)
+                .then(|| Bytes::copy_from_slice(body));
+        let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
+        let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
+        self.keys.advance_clock(time);
+        Some(match call {
+            Call::Execute { session, seq, ack_below, transaction, remote } => {
+                self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &[])
+            }
+            Call::ExecuteFor { receipts, session, seq, ack_below, transaction, remote } => {
+                self.execute(session, seq, ack_below, &transaction, &remotes(&remote), &receipts)
+            }
+            Call::Prepare { id, patience_ms, growth, keys } => {
+                self.keys.prepare(id, patience_ms, growth, &keys)
+            }
+            Call::Finish { id, updates, unchanged } => self.keys.finish(id, &updates, &unchanged),
+            Call::Recover { id } => self.recover(id),
+            Call::Subscribe { slots, pattern, from } => match self.keys.rows.has_slots(slots) {
+                Ok(()) => self.keys.recorder.subscribe(&self.keys.rows, &pattern, from).into(),
+                Err(refusal) => self.keys.rows.refuse_slot(refusal),
+            },
+            // The leader proposes the next three calls itself, so their outcome is unused.
+            Call::TrimHistory => {
+                self.keys.recorder.trim_history(&mut self.keys.rows);
+                Outcome::SessionExpired
+            }
+            Call::Tick { free } => {
+                let left = self.keys.free_due(free as usize);
+                Editor::free_garbage_for_keys(&mut self.keys.rows, left);
+                Outcome::SessionExpired
+            }
+            Call::EndSession { session, below } => {
+                if self.sessions.decisions(session).all(|(_, at, _)| at < below) {
+                    self.end(session);
+                }
+                Outcome::SessionExpired
+            }
+        })
+    }
+
+    /// Applies a plain PUT, CAS or DELETE in a partition that may have deadlines, locks or watchers.
+    pub(super) fn write_tracked(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
+        let key = write.change.key();
+        let is_new =
+            || self.sessions.get(write.session).is_some_and(|session| session.reply(write.seq).is_none());
+        if self.keys.locks().blocks_writes(key) && is_new() {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        self.keys.free_if_expired(key);
+        let outcome = self.write(index, write);
+        if let Outcome::Applied { at, effect } = &outcome
+            && *at == self.keys.rows.current_version()
+        {
+            let happened = match (effect, write.change) {
+                (Effect::Written, BorrowedChange::Put { value, .. } | BorrowedChange::Cas { value, .. }) => {
+                    Happened::Put(value)
+                }
+                (Effect::Deleted { previous: Some(_) }, _) => Happened::Deleted,
+                _ => return outcome,
+            };
+            set_expiry(&mut self.keys.rows, key, Expiry::Never);
+            self.keys.recorder.record(&mut self.keys.rows, key, happened);
+        }
+        outcome
+    }
+
+    fn execute(
+        &mut self,
+        id: SessionId,
+        seq: u64,
+        ack_below: u64,
+        transaction: &Transaction,
+        remotes: &Remotes<'_>,
+        receipts: &[Receipt],
+    ) -> Outcome {
+        let home = self.keys.rows.owned(transaction.home().map_or(Slot(0), |(_, slot)| slot));
+        let Some(session) = self.sessions.get(id) else { return self.unknown(home) };
+        let ack_below = ack_below.max(session.ack_below);
+        if window(ack_below, seq) != Window::Inside {
+            return self.outside_window(ack_below, seq);
+        }
+        if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
+            self.keys.rows.stats.duplicates += 1;
+            if mutated!(self.keys.rows.limits, ExecutedTwice)
+                && self.keys.rows.owns_all(local_keys(transaction, remotes)).is_ok()
+            {
+                self.keys.commit(transaction, remotes);
+            }
+            return outcome;
+        }
+        let slot = match self.keys.rows.owns_all(local_keys(transaction, remotes)).and(home) {
+            Ok(slot) => slot,
+            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
+        };
+        if local_keys(transaction, remotes).any(|key| self.keys.locks().blocks_writes(key)) {
+            return Outcome::Refused(Refusal::Overloaded);
+        }
+        let decision = if receipts.is_empty() {
+            self.keys.commit(transaction, remotes)
+        } else {
+            self.commit_for(Number { session: id, seq, ack_below, slot }, transaction, remotes, receipts)
+        };
+        let answer = Answer::Executed(Box::new((self.keys.rows.current_version(), decision)));
+        self.keys.rows.stats.transactions += 1;
+        self.remember(id, ack_below, CachedReply { seq, slot, answer })
+    }
+
+    /// Fences a transaction's sequence number, so that it cannot commit later, and returns its decision.
+    ///
+    /// A transaction whose reply is no longer cached is treated as aborted. This is safe because a reply is dropped
+    /// only after all its updates are applied.
+    fn recover(&mut self, id: TransactionId) -> Outcome {
+        let home = self.keys.rows.owned(id.home);
+        let outcome = match home {
+            Err(refusal) => return self.keys.rows.refuse_slot(refusal),
+            Ok(_) if mutated!(self.keys.rows.limits, RecoveredWithoutFence) => {
+                let reply = self.sessions.get(id.session).and_then(|session| session.reply(id.seq));
+                reply.map_or(Outcome::NeverApplies, |reply| reply.answer.outcome())
+            }
+            Ok(_) => self.fence(id.session, id.seq, home),
+        };
+        self.keys.rows.stats.recoveries += 1;
+        let updates = match outcome {
+            Outcome::Executed { decision, .. } => updates_of(&decision),
+            _ => Vec::new(),
+        };
+        Response::Recovered { id, updates }.into()
+    }
+
+    /// The updates that must reach their partitions before a session may end.
+    pub fn undelivered(&self, session: SessionId) -> impl Iterator<Item = (TransactionId, Vec<Update>)> {
+        self.sessions.decisions(session).map(|(id, _, decision)| (id, updates_of(decision)))
+    }
+}

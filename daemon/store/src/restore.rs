@@ -1,0 +1,465 @@
+//! Rebuilds a store from snapshot pieces.
+
+mod loader;
+mod long;
+
+use bytes::Bytes;
+use haystack_wire::codec::{Decode, DecodeError, Reader};
+use haystack_wire::ids::{GroupId, LogIndex, SessionId, Slot, Version};
+use haystack_wire::message::COUNTER_LIMIT;
+use haystack_wire::message::client::{Effect, KEY_LIMIT, Outcome, SESSION_WINDOW, VALUE_LIMIT, Versioned};
+use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
+use haystack_wire::message::large::LARGE_VALUE_LIMIT;
+use haystack_wire::message::snapshot::Part;
+use thiserror::Error;
+
+use crate::digest::{Digest, KeyHash};
+use crate::frozen::{FORMAT, FORMAT_COLLECTIONS, FORMAT_LARGE, FORMAT_TABLES, FrozenId};
+use crate::limits::Limits;
+use crate::locks::Locker;
+use crate::machine::Store;
+use crate::records::{Records, SlotRule};
+use crate::remains::Remains;
+use crate::removals::Removals;
+use crate::replies::{Answer, CachedReply};
+use crate::rows::Rows;
+use crate::sessions::Session;
+use crate::subscriptions::Subscriptions;
+use crate::tables::Table;
+use crate::tree::{self, COPIED_MAX, Change, Contents};
+use loader::Loader;
+use long::LongValues;
+
+/// Why a snapshot was rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum RestoreError {
+    /// A piece cannot be decoded.
+    #[error("cannot decode snapshot: {0}")]
+    Decode(#[from] DecodeError),
+    /// The data violates the snapshot's ordering or bounds.
+    #[error("malformed snapshot: {0}")]
+    Malformed(&'static str),
+    /// Some announced elements are missing.
+    #[error("the snapshot is truncated")]
+    Incomplete,
+    /// The snapshot is well-formed, but its digest does not match.
+    #[error("snapshot digest mismatch")]
+    Digest,
+}
+
+/// Builds a store from snapshot pieces as they arrive, with parts in any order. It needs about as much memory as the
+/// final store. The store is returned only when it is complete and its digest matches.
+#[derive(Debug)]
+pub struct Restore {
+    id: FrozenId,
+    store: Store,
+    /// Whether the table of contents has arrived.
+    begun: bool,
+    /// Announced sessions that have not arrived yet.
+    sessions: u64,
+    /// Announced rows that have not arrived yet, for each of [`Table::TIMED`].
+    rows: [u64; 4],
+    last_session: Option<SessionId>,
+    /// How many replies of the last session are still to come.
+    replies: u64,
+    /// The loader of the records, and then those of the tables after [`Table::TIMED`] that the snapshot has.
+    loaders: Vec<Loader>,
+    long: LongValues,
+    received: u64,
+    /// The first error, which all later calls return.
+    failed: Option<RestoreError>,
+}
+
+impl Restore {
+    /// Starts restoring snapshot `id` of a group with the slots `first..=last`. After a split, the snapshot may cover
+    /// fewer slots.
+    pub fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, id: FrozenId) -> Self {
+        let mut store = Store::new(group, first, last, limits);
+        (store.keys.rows.applied, store.keys.rows.removals) =
+            (id.index, Removals::new(store.slots(), id.index));
+        Self {
+            id,
+            store,
+            begun: false,
+            sessions: 0,
+            rows: [0; 4],
+            last_session: None,
+            replies: 0,
+            loaders: Vec::new(),
+            long: LongValues::default(),
+            received: 0,
+            failed: None,
+        }
+    }
+
+    /// Which snapshot this is.
+    pub const fn id(&self) -> FrozenId {
+        self.id
+    }
+
+    /// Bytes received so far.
+    pub const fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// Adds a piece from the start of `part`; `left` says whether more of the part follows. The table of contents must
+    /// come first. Adding it returns the list of the other parts, which may arrive in any order. No piece may be added
+    /// twice.
+    ///
+    /// # Errors
+    /// If the piece is invalid for this group. All later calls, and [`Self::finish`], then fail the same way.
+    pub fn push(&mut self, part: &Part, bytes: &[u8], left: bool) -> Result<Vec<Part>, RestoreError> {
+        self.push_hashed(part, bytes, left, PieceDigest::of(part, bytes))
+    }
+
+    /// Like [`Self::push`], for a piece whose digest another thread has computed.
+    pub fn push_hashed(
+        &mut self,
+        part: &Part,
+        bytes: &[u8],
+        left: bool,
+        digest: PieceDigest,
+    ) -> Result<Vec<Part>, RestoreError> {
+        if let Some(error) = self.failed {
+            return Err(error);
+        }
+        self.received += bytes.len() as u64;
+        self.store.keys.rows.digest = self.store.keys.rows.digest.with(digest.0);
+        let mut reader = Reader::new(bytes);
+        let result = match part {
+            Part::Contents => self.contents(&mut reader),
+            Part::Sessions { .. } => self.take_sessions(&mut reader).map(|()| Vec::new()),
+            Part::Records { from, until } => {
+                self.take_range(&mut reader, None, from, until.as_ref(), left).map(|()| Vec::new())
+            }
+            Part::Range { table, from, until } => {
+                self.take_range(&mut reader, Some(*table), from, until.as_ref(), left).map(|()| Vec::new())
+            }
+            Part::Long { table, key, offset, until } => {
+                self.take_long(&mut reader, (*table, key), *offset, until.as_ref(), left).map(|()| Vec::new())
+            }
+            Part::Table { table, .. } => self.take_rows(&mut reader, *table).map(|()| Vec::new()),
+        };
+        self.failed = result.as_ref().err().copied();
+        result
+    }
+
+    /// Verifies and returns the restored store.
+    ///
+    /// # Errors
+    /// If the snapshot is incomplete or its digest does not match.
+    pub fn finish(mut self) -> Result<Store, RestoreError> {
+        if let Some(error) = self.failed {
+            return Err(error);
+        }
+        if !self.begun
+            || self.sessions > 0
+            || self.replies > 0
+            || self.loaders.iter().any(|loader| loader.missing > 0)
+            || self.rows != [0; 4]
+        {
+            return Err(RestoreError::Incomplete);
+        }
+        if self.store.digest() != self.id.digest {
+            return Err(RestoreError::Digest);
+        }
+        let trees = [&mut self.store.keys.rows.trees.records]
+            .into_iter()
+            .chain(&mut self.store.keys.rows.trees.tables[Table::TIMED.len()..]);
+        trees.zip(self.loaders).for_each(|(records, loader)| records.fill(loader.finish()));
+        self.store.keys.locker = Locker::of(&self.store.keys.rows);
+        Ok(self.store)
+    }
+
+    /// Abandons the restore, returning its records for incremental freeing.
+    pub fn into_remains(self) -> Remains {
+        let tables = (*self.store.keys.rows.trees.tables).into_iter().flat_map(Records::into_trees);
+        let record_size = self.received / self.loaders.iter().map(Loader::len).sum::<u64>().max(1);
+        let nodes =
+            self.loaders.into_iter().fold(tree::Remains::of(tables), |nodes, loader| loader.abandon(nodes));
+        Remains { nodes, record_size }
+    }
+
+    fn contents(&mut self, reader: &mut Reader<'_>) -> Result<Vec<Part>, RestoreError> {
+        if core::mem::replace(&mut self.begun, true) {
+            return Err(RestoreError::Malformed("duplicate table of contents"));
+        }
+        let format = reader.u8("format")?;
+        if !(FORMAT..=FORMAT_LARGE).contains(&format) {
+            return Err(RestoreError::Malformed("unknown format"));
+        }
+        let (group, first, last) = (GroupId::decode(reader)?, Slot::decode(reader)?, Slot::decode(reader)?);
+        let (sessions, records) = (reader.varint("sessions")?, reader.varint("records")?);
+        let ours = self.store.keys.rows.first <= first && first <= last && last <= self.store.keys.rows.last;
+        if group != self.store.keys.rows.group || !ours {
+            return Err(RestoreError::Malformed("wrong group or slot range"));
+        }
+        (self.store.keys.rows.first, self.store.keys.rows.last) = (first, last);
+        self.store.keys.rows.removals.shrink_to(self.store.slots());
+        self.store.keys.rows.digest = Digest::new(group, first, last);
+        self.sessions = sessions;
+        self.loaders.push(Loader::new(group, records));
+        if format >= FORMAT_TABLES {
+            self.store.keys.rows.clock = reader.varint("clock")?;
+            if !(1..=COUNTER_LIMIT).contains(&self.store.keys.rows.clock) {
+                return Err(RestoreError::Malformed("invalid clock"));
+            }
+            for rows in &mut self.rows {
+                *rows = reader.varint("rows")?;
+            }
+            *self.store.keys.recorder.subscriptions = Subscriptions::decode(reader)?;
+        }
+        if format >= FORMAT_COLLECTIONS {
+            self.store.keys.editor.next_number = reader.varint("collections")?;
+            let tables = Table::LEVEL_4.len() + if format >= FORMAT_LARGE { Table::LEVEL_5.len() } else { 0 };
+            for _ in 0..tables {
+                self.loaders.push(Loader::new(group, reader.varint("rows")?));
+            }
+            let has_rows = self.loaders[1..=Table::COLLECTIONS.len()].iter().any(|loader| loader.missing > 0);
+            if !(u64::from(has_rows)..=COUNTER_LIMIT / 4).contains(&self.store.keys.editor.next_number) {
+                return Err(RestoreError::Malformed("invalid number of collections"));
+            }
+        }
+        while reader.remaining() > 0 {
+            let tree = if format >= FORMAT_COLLECTIONS { reader.u8("tree")? } else { 0 };
+            let loader =
+                self.loaders.get_mut(usize::from(tree)).ok_or(RestoreError::Malformed("unknown table"))?;
+            loader.divide(reader.bytes(KEY_LIMIT, "divider")?)?;
+        }
+        Ok(self.parts())
+    }
+
+    /// The parts that the table of contents has announced.
+    fn parts(&self) -> Vec<Part> {
+        let mut parts = vec![Part::Sessions { after: None, skip: 0 }];
+        parts.extend(self.loaders[0].ranges().map(|(from, until)| Part::Records { from, until }));
+        let tables = (0..).zip(self.rows).filter(|(_, rows)| *rows > 0);
+        parts.extend(tables.map(|(table, _)| Part::Table { table, from: Bytes::new() }));
+        for (table, loader) in
+            (Table::Heads as u32..).zip(&self.loaders[1..]).filter(|(_, loader)| loader.missing > 0)
+        {
+            parts.extend(loader.ranges().map(|(from, until)| Part::Range { table, from, until }));
+        }
+        parts
+    }
+
+    fn take_sessions(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
+        while reader.remaining() > 0 {
+            match self.last_session.filter(|_| self.replies > 0) {
+                Some(session) => self.reply(reader, session)?,
+                None => self.session(reader)?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a piece of the records, or of the table with this number.
+    fn take_range(
+        &mut self,
+        reader: &mut Reader<'_>,
+        number: Option<u32>,
+        from: &Bytes,
+        until: Option<&Bytes>,
+        left: bool,
+    ) -> Result<(), RestoreError> {
+        let (table, loader) = loader_of(&mut self.loaders, number)?;
+        let records = core::iter::from_fn(|| {
+            (reader.remaining() > 0).then(|| read_record(reader, &self.store.keys.rows, table))
+        });
+        let copies =
+            records.map(|record| record.map(|(key, version, value)| (key, version, Contents::Copy(value))));
+        loader.push(copies, from, until, left)
+    }
+
+    /// Adds a piece of the long value under this table number and key.
+    fn take_long(
+        &mut self,
+        reader: &mut Reader<'_>,
+        (number, key): (Option<u32>, &Bytes),
+        offset: u32,
+        until: Option<&Bytes>,
+        left: bool,
+    ) -> Result<(), RestoreError> {
+        let ((table, loader), rows) = (loader_of(&mut self.loaders, number)?, &mut self.store.keys.rows);
+        let (key_limit, value_limit) = size_limits(table);
+        if key.len() > key_limit {
+            return Err(RestoreError::Malformed("key is too long"));
+        }
+        // An empty piece checks that the range exists.
+        loader.push(core::iter::empty(), key, until, true)?;
+        let Some((version, value)) =
+            self.long.push((number, until.cloned()), key, offset as usize, value_limit, reader)?
+        else {
+            return Ok(());
+        };
+        check_record(rows, table, key, version)?;
+        let large = rows.long_record(table, key, &value);
+        let contents = Contents::Shared(&large);
+        rows.digest.add_record(KeyHash::new(key), contents.fingerprint(), version);
+        loader.push([Ok((&key[..], version, contents))].into_iter(), key, until, left)
+    }
+
+    fn take_rows(&mut self, reader: &mut Reader<'_>, number: u32) -> Result<(), RestoreError> {
+        let table = *Table::TIMED.get(number as usize).ok_or(RestoreError::Malformed("unknown table"))?;
+        while reader.remaining() > 0 {
+            let left = &mut self.rows[table as usize];
+            *left = left.checked_sub(1).ok_or(RestoreError::Malformed("too many rows"))?;
+            let (key, version, value) = read_record(reader, &self.store.keys.rows, Some(table))?;
+            let store = &mut self.store;
+            let is_duplicate = store.keys.rows.trees.tables[table as usize].update(
+                key,
+                &mut store.keys.rows.digest,
+                |old, digest| {
+                    digest.add_record(KeyHash::new(key), value, version);
+                    (Change::Put(version, Contents::Copy(value)), old.is_some())
+                },
+            );
+            if is_duplicate {
+                return Err(RestoreError::Malformed("duplicate row"));
+            }
+        }
+        Ok(())
+    }
+
+    fn session(&mut self, reader: &mut Reader<'_>) -> Result<(), RestoreError> {
+        let id = SessionId::decode(reader)?;
+        let (ack_below, replies) = (reader.varint("ack_below")?, reader.varint("replies")?);
+        if self.last_session.is_some_and(|last| last >= id) {
+            return Err(RestoreError::Malformed("sessions not in order"));
+        }
+        if id.group == self.store.keys.rows.group && id.index >= self.id.index {
+            return Err(RestoreError::Malformed("session is newer than the snapshot"));
+        }
+        if !(1..=COUNTER_LIMIT + 1).contains(&ack_below) || replies > SESSION_WINDOW {
+            return Err(RestoreError::Malformed("invalid window"));
+        }
+        self.last_session = Some(id);
+        self.sessions = self.sessions.checked_sub(1).ok_or(RestoreError::Malformed("too many sessions"))?;
+        let session = Session { ack_below, ..Session::new(LogIndex::ZERO) };
+        self.store.sessions.insert(id, session);
+        self.replies = replies;
+        Ok(())
+    }
+
+    fn reply(&mut self, reader: &mut Reader<'_>, id: SessionId) -> Result<(), RestoreError> {
+        let (ahead, slot) = (reader.varint("seq")?, Slot::decode(reader)?);
+        let answer = Self::answer(reader)?;
+        if let Outcome::Applied { at, .. } | Outcome::Executed { at, .. } = answer.outcome()
+            && at.group == self.store.keys.rows.group
+            && at.index >= self.id.index
+        {
+            return Err(RestoreError::Malformed("reply is newer than the snapshot"));
+        }
+        if ahead >= SESSION_WINDOW {
+            return Err(RestoreError::Malformed("a reply outside its window"));
+        }
+        let session = self.store.sessions.get(id).expect("the session was just inserted");
+        let seq = session.ack_below + ahead;
+        if session.replies.last().is_some_and(|last| last.seq >= seq) {
+            return Err(RestoreError::Malformed("replies not in order"));
+        }
+        let mut session = self.store.sessions.open(id).expect("the session was just inserted");
+        session.touch(LogIndex::ZERO);
+        session.remember(CachedReply { seq, slot, answer });
+        self.replies -= 1;
+        Ok(())
+    }
+
+    fn answer(reader: &mut Reader<'_>) -> Result<Answer, RestoreError> {
+        let kind = reader.u8("reply")?;
+        if kind == 0 {
+            return Ok(Answer::NeverApplies);
+        }
+        let at = Version::decode(reader)?;
+        let effect = match kind {
+            1 => Effect::Written,
+            2 => Effect::Deleted { previous: None },
+            3 => Effect::Deleted { previous: Some(Version::decode(reader)?) },
+            4 => Effect::Mismatch { actual: None },
+            5 => {
+                let version = Version::decode(reader)?;
+                let value = reader.bytes(VALUE_LIMIT, "value")?;
+                Effect::Mismatch { actual: Some(Versioned { value, version }) }
+            }
+            6 => {
+                return Ok(Answer::Executed(Box::new((
+                    at,
+                    reader.bytes(TRANSACTION_BYTES_MAX, "decision")?,
+                ))));
+            }
+            _ => return Err(RestoreError::Malformed("invalid reply")),
+        };
+        Ok(Answer::new(at, effect))
+    }
+}
+
+/// The table with this number and its loader, or the loader of the records.
+fn loader_of(
+    loaders: &mut [Loader],
+    number: Option<u32>,
+) -> Result<(Option<Table>, &mut Loader), RestoreError> {
+    let tables = [None].into_iter().chain(Table::ALL.into_iter().skip(Table::TIMED.len()).map(Some));
+    (tables.zip(loaders).find(|(table, _)| table.map(|table| table as u32) == number))
+        .ok_or(RestoreError::Malformed("part is not in the table of contents"))
+}
+
+/// The most bytes in a key and in a value, of the records or of `table`.
+fn size_limits(table: Option<Table>) -> (usize, usize) {
+    table.map_or((KEY_LIMIT, LARGE_VALUE_LIMIT), Table::size_limits)
+}
+
+/// Decodes and validates the key, version and value of a record, or of a row of `table`.
+fn read_record<'a>(
+    reader: &mut Reader<'a>,
+    rows: &Rows,
+    table: Option<Table>,
+) -> Result<(&'a [u8], Version, &'a [u8]), RestoreError> {
+    let (key, version, value) = decode_record(reader, table)?;
+    check_record(rows, table, key, version).map(|()| (key, version, value))
+}
+
+#[inline]
+fn check_record(rows: &Rows, table: Option<Table>, key: &[u8], version: Version) -> Result<(), RestoreError> {
+    if version.group == rows.group && version.index >= rows.applied {
+        return Err(RestoreError::Malformed("version is newer than the snapshot"));
+    }
+    if rows.owned(table.map_or(SlotRule::UserKeyAt(0), Table::slot_rule).slot(key)).is_err() {
+        return Err(RestoreError::Malformed("a key of another group"));
+    }
+    Ok(())
+}
+
+/// Decodes a key, a version and a value, within the size limits of the records or of `table`.
+#[inline]
+fn decode_record<'a>(
+    reader: &mut Reader<'a>,
+    table: Option<Table>,
+) -> Result<(&'a [u8], Version, &'a [u8]), DecodeError> {
+    let (key_limit, value_limit) = size_limits(table);
+    let key_len = reader.size(key_limit, "key")?;
+    let version = Version::decode(reader)?;
+    let value_len = reader.size(value_limit.min(COPIED_MAX), "value")?;
+    Ok((reader.take(key_len, "key")?, version, reader.take(value_len, "value")?))
+}
+
+/// The digest of the user's records, or of a table's range, in one piece of a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct PieceDigest(Digest);
+
+impl PieceDigest {
+    /// Hashes a piece up to the first record that cannot be decoded. [`Restore`] rejects a piece with such a record.
+    pub fn of(part: &Part, bytes: &[u8]) -> Self {
+        let (mut reader, mut digest) = (Reader::new(bytes), Digest::NOTHING);
+        let table = if let Part::Range { table, .. } = part {
+            Table::ALL.get(*table as usize).copied()
+        } else {
+            None
+        };
+        if table.is_some() || matches!(part, Part::Records { .. }) {
+            while let Ok((key, version, value)) = decode_record(&mut reader, table) {
+                digest.add_record(KeyHash::new(key), value, version);
+            }
+        }
+        Self(digest)
+    }
+}

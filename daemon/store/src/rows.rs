@@ -1,0 +1,281 @@
+//! The raw rows of a partition. Every change goes through [`Rows`], which keeps the digest and the frozen states in step.
+
+mod split;
+
+use bytes::Bytes;
+use haystack_wire::ids::{Epoch, GroupId, LogIndex, Slot, Version};
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{BorrowedChange, BorrowedExpect, Effect, Outcome, Refusal, Versioned};
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use crate::digest::{Digest, KeyHash};
+use crate::limits::{Limits, RECORD_OVERHEAD};
+use crate::overlays::Overlays;
+use crate::records::Records;
+use crate::removals::Removals;
+use crate::stats::StoreStats;
+use crate::tables::{Table, Trees};
+use crate::tree::{COPIED_MAX, Change, Contents, Large, Record, Shape};
+
+/// The records and tables of a range of slots, at a log position. It does not know what the rows mean.
+#[derive(Debug)]
+pub struct Rows {
+    pub(super) group: GroupId,
+    pub(super) first: Slot,
+    pub(super) last: Slot,
+    pub(super) limits: Limits,
+    pub(super) applied: LogIndex,
+    /// The highest time stamp applied. While it is 0, the tables are empty.
+    pub(super) clock: u64,
+    pub(super) trees: Trees,
+    pub(super) removals: Removals,
+    /// The running digest of the slot range, records and tables. Sessions have a separate digest.
+    pub(super) digest: Digest,
+    pub(super) overlays: Overlays,
+    pub(super) stats: StoreStats,
+}
+
+impl Rows {
+    pub(super) fn new(group: GroupId, first: Slot, last: Slot, limits: Limits, shape: Shape) -> Self {
+        Self {
+            group,
+            first,
+            last,
+            limits,
+            applied: LogIndex::ZERO,
+            clock: 0,
+            trees: Trees::new(group, shape, &limits),
+            removals: Removals::new(SlotRange { first, last }, LogIndex::ZERO),
+            digest: Digest::new(group, first, last),
+            overlays: Overlays::default(),
+            stats: StoreStats::default(),
+        }
+    }
+
+    /// The slots that the group owns.
+    pub const fn slots(&self) -> SlotRange {
+        SlotRange { first: self.first, last: self.last }
+    }
+
+    /// Checks that this group owns `key`, and returns its slot. Must precede every read.
+    ///
+    /// # Errors
+    /// [`Refusal::WrongGroup`] with epoch 0 if the group does not own it; the caller fills in the epoch.
+    pub fn owned_slot(&self, key: &[u8]) -> Result<Slot, Refusal> {
+        self.owned(slot_of(key))
+    }
+
+    /// Like [`Self::owned_slot`], but a partition with all slots need not hash the key.
+    pub fn check_owned(&self, key: &[u8]) -> Result<(), Refusal> {
+        if self.last.0 - self.first.0 == SLOTS - 1 { Ok(()) } else { self.owned_slot(key).map(drop) }
+    }
+
+    pub(super) fn owned(&self, slot: Slot) -> Result<Slot, Refusal> {
+        if self.first <= slot && slot <= self.last {
+            Ok(slot)
+        } else {
+            Err(Refusal::WrongGroup { slot, epoch: Epoch(0) })
+        }
+    }
+
+    pub(super) fn owns_all<'k>(&self, mut keys: impl Iterator<Item = &'k Bytes>) -> Result<(), Refusal> {
+        keys.try_for_each(|key| self.check_owned(key))
+    }
+
+    /// Checks that the partition has exactly these slots. A request for the wider range before a split would silently
+    /// miss the keys that have moved.
+    ///
+    /// # Errors
+    /// [`Refusal::WrongGroup`] with epoch 0.
+    pub fn has_slots(&self, slots: SlotRange) -> Result<(), Refusal> {
+        if slots == self.slots() {
+            return Ok(());
+        }
+        let slot = if slots.first == self.first { slots.last } else { slots.first };
+        Err(Refusal::WrongGroup { slot, epoch: Epoch(0) })
+    }
+
+    pub(super) fn refuse_slot(&mut self, refusal: Refusal) -> Outcome {
+        self.stats.wrong_group += 1;
+        Outcome::Refused(refusal)
+    }
+
+    pub(super) const fn records(&self) -> &Records {
+        &self.trees.records
+    }
+
+    pub(super) fn table(&self, table: Table) -> &Records {
+        self.trees.table(table)
+    }
+
+    /// The memory that these tables count for.
+    #[inline]
+    pub(super) fn bytes_of_tables<const N: usize>(&self, tables: [Table; N]) -> u64 {
+        tables
+            .iter()
+            .map(|table| self.table(*table))
+            .map(|rows| rows.bytes() + rows.len() * RECORD_OVERHEAD)
+            .sum()
+    }
+
+    /// Looks up a row, with a fast path for empty tables because every read and write calls it.
+    #[inline]
+    pub(super) fn row(&self, table: Table, key: &[u8]) -> Option<Record<'_>> {
+        if self.clock == 0 || self.table(table).len() == 0 { None } else { self.table(table).get(key) }
+    }
+
+    /// The version for writes of the entry being applied.
+    pub(super) fn current_version(&self) -> Version {
+        Version { group: self.group, index: LogIndex(self.applied.0 - 1) }
+    }
+
+    /// Sets a row of `table` to at most [`COPIED_MAX`] bytes, or removes it. Returns the version and the length of the previous value.
+    #[inline]
+    pub(super) fn set_row(
+        &mut self,
+        table: Table,
+        key: &[u8],
+        value: Option<&[u8]>,
+    ) -> Option<(Version, usize)> {
+        self.replace(Some(table), key, value.map(Contents::Copy))
+    }
+
+    /// Like [`Self::set_row`], for a value of any length, and for a user's record if there is no `table`. The caller must retire
+    /// the collection that the record may stand for. A value beyond [`COPIED_MAX`] keeps its whole buffer alive.
+    #[inline]
+    pub(super) fn set(
+        &mut self,
+        table: Option<Table>,
+        key: &[u8],
+        value: Option<&Bytes>,
+    ) -> Option<(Version, usize)> {
+        match value {
+            Some(value) if value.len() > COPIED_MAX => self.share(table, key, value),
+            _ => self.replace(table, key, value.map(|value| Contents::Copy(value))),
+        }
+    }
+
+    #[cold]
+    fn share(&mut self, table: Option<Table>, key: &[u8], value: &Bytes) -> Option<(Version, usize)> {
+        self.replace(table, key, Some(Contents::Shared(&self.long_record(table, key, value))))
+    }
+
+    /// Prepares a value beyond [`COPIED_MAX`] for storing.
+    pub(super) fn long_record(&self, table: Option<Table>, key: &[u8], value: &Bytes) -> Large {
+        // Such a row is the growing prefix of a value, which is hashed once it is complete.
+        if table == Some(Table::Parts) {
+            return Large::unhashed(key, value);
+        }
+        // A touch and a recorded change have the same value as the user's record.
+        Large::new(key, value, self.records().get(table.map_or(key, |table| table.user_key(key))))
+    }
+
+    fn replace(
+        &mut self,
+        table: Option<Table>,
+        key: &[u8],
+        value: Option<Contents<'_>>,
+    ) -> Option<(Version, usize)> {
+        let mut change = Changing {
+            table,
+            key: KeyHash::new(key),
+            version: self.current_version(),
+            overlays: &mut self.overlays,
+        };
+        let rows = table.map_or(&mut self.trees.records, |table| &mut self.trees.tables[table as usize]);
+        rows.update(key, &mut self.digest, |old, digest| match value {
+            Some(value) => (change.put(old, value, digest), old.map(|old| (old.version, old.value.len()))),
+            None => {
+                if let (None, Some(old)) = (table, &old) {
+                    self.removals.note(key, old.version.index);
+                }
+                change.leave(old, digest);
+                (Change::Remove, old.map(|old| (old.version, old.value.len())))
+            }
+        })
+    }
+
+    /// Applies a PUT, CAS or DELETE with one lookup. Also returns whether the key held a collection that must be retired.
+    #[inline]
+    pub(super) fn write(&mut self, version: Version, write: &BorrowedChange<'_>) -> (Effect, bool) {
+        let key = write.key();
+        let mut change =
+            Changing { table: None, key: KeyHash::new(key), version, overlays: &mut self.overlays };
+        let mut was_collection = false;
+        let effect = self.trees.records.update(key, &mut self.digest, |old, digest| {
+            was_collection = old.is_some_and(|old| old.value.is_empty())
+                && self.trees.tables[Table::Heads as usize].get(key).is_some();
+            change.decide(old, was_collection, write, digest)
+        });
+        self.stats.writes += 1;
+        if let Effect::Deleted { previous: Some(previous) } = effect {
+            self.removals.note(key, previous.index);
+        }
+        let retires = was_collection && !matches!(effect, Effect::Mismatch { .. });
+        (effect, retires)
+    }
+}
+
+/// Whether the stored record satisfies a CAS condition.
+pub(super) fn is_as_expected(expect: BorrowedExpect<'_>, found: Option<&Record<'_>>) -> bool {
+    match (expect, found) {
+        (BorrowedExpect::Absent, found) => found.is_none(),
+        (BorrowedExpect::Value(value), Some(found)) => value == found.value,
+        (BorrowedExpect::Version(version), Some(found)) => version == found.version,
+        (_, None) => false,
+    }
+}
+
+/// The context for changing one record or table row.
+struct Changing<'s> {
+    table: Option<Table>,
+    key: KeyHash,
+    version: Version,
+    overlays: &'s mut Overlays,
+}
+
+impl Changing<'_> {
+    /// Computes a write's change and effect from the existing record.
+    fn decide<'w>(
+        &mut self,
+        old: Option<Record<'_>>,
+        is_collection: bool,
+        write: &BorrowedChange<'w>,
+        digest: &mut Digest,
+    ) -> (Change<'w>, Effect) {
+        let found =
+            |old: Option<Record<'_>>| old.map(|old| Versioned { value: old.share(), version: old.version });
+        match *write {
+            BorrowedChange::Put { value, .. } => {
+                (self.put(old, Contents::Copy(value), digest), Effect::Written)
+            }
+            BorrowedChange::Cas { expect, value, .. } => {
+                if is_as_expected(expect, old.as_ref())
+                    && !(is_collection && matches!(expect, BorrowedExpect::Value(_)))
+                {
+                    (self.put(old, Contents::Copy(value), digest), Effect::Written)
+                } else {
+                    (Change::Keep, Effect::Mismatch { actual: found(old) })
+                }
+            }
+            BorrowedChange::Delete { .. } => {
+                let previous = old.as_ref().map(|old| old.version);
+                self.leave(old, digest);
+                (Change::Remove, Effect::Deleted { previous })
+            }
+        }
+    }
+
+    fn put<'w>(&mut self, old: Option<Record<'_>>, value: Contents<'w>, digest: &mut Digest) -> Change<'w> {
+        self.leave(old, digest);
+        digest.add_record(self.key, value.fingerprint(), self.version);
+        Change::Put(self.version, value)
+    }
+
+    /// Removes the old record from the digest and saves it for frozen states.
+    fn leave(&mut self, old: Option<Record<'_>>, digest: &mut Digest) {
+        let Some(old) = old else { return };
+        digest.remove_record(self.key, old.fingerprint(), old.version);
+        self.overlays.save_record(self.table, &old);
+    }
+}

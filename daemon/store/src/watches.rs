@@ -1,0 +1,90 @@
+//! What watchers read: the subscriptions, the history of watched keys, and the feeds.
+
+mod feeds;
+mod history;
+mod payloads;
+
+use haystack_wire::ids::{LogIndex, Slot};
+use haystack_wire::message::data::{PATTERN_BYTES_MAX, Pattern, WATCHERS_MAX};
+
+use crate::rows::Rows;
+use crate::subscriptions::Subscriptions;
+
+pub(super) use history::Happened;
+
+/// The pattern length at which the limits on the number and on the bytes of subscriptions are reached together.
+const PATTERN_SHARE: usize = PATTERN_BYTES_MAX / WATCHERS_MAX;
+
+/// Whether a watcher can be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// The history has every change that the watcher needs.
+    Complete,
+    /// All changes are recorded, but the subscription needs renewal.
+    Ending,
+    /// Some changes are no longer recorded.
+    Lost,
+}
+
+/// Reads the subscriptions, the history and the feeds.
+#[derive(Clone, Copy, Debug)]
+pub struct Watches<'a> {
+    rows: &'a Rows,
+    subscriptions: &'a Subscriptions,
+}
+
+impl Watches<'_> {
+    /// How many distinct patterns are watched.
+    pub const fn subscriptions(self) -> u64 {
+        self.subscriptions.len()
+    }
+
+    /// Whether changes to the key are recorded for a watcher.
+    pub fn is_watched(self, key: &[u8]) -> bool {
+        self.subscriptions.matches(key)
+    }
+
+    /// Whether the history can serve a watcher of `pattern` at `time`. `from` must not exceed the applied index.
+    pub fn coverage(self, pattern: &Pattern, from: LogIndex, time: u64) -> Coverage {
+        match self.subscriptions.get(pattern).filter(|subscription| subscription.since <= from) {
+            Some(subscription) if subscription.needs_renewal(time) => Coverage::Ending,
+            Some(_) => Coverage::Complete,
+            None => Coverage::Lost,
+        }
+    }
+
+    /// How close the subscriptions are to the nearer of their two limits, on a scale up to [`WATCHERS_MAX`].
+    pub fn subscription_usage(self) -> usize {
+        (self.subscriptions.len() as usize).max(self.subscriptions.pattern_bytes() / PATTERN_SHARE)
+    }
+
+    /// The slots of the subscriptions that match only one slot, each with its part of [`Self::subscription_usage`].
+    pub fn subscribed_slots(self) -> Vec<(Slot, u64)> {
+        let slots = self.subscriptions.patterns().filter_map(|pattern| {
+            let weight = pattern.bytes().len().div_ceil(PATTERN_SHARE);
+            Some((self.rows.owned(pattern.slot()?).ok()?, weight as u64))
+        });
+        slots.collect()
+    }
+}
+
+/// Records the changes and posts that have subscribers, and drops the old ones.
+#[derive(Debug, Default)]
+pub(super) struct Recorder {
+    /// Empty while the clock is 0.
+    pub(super) subscriptions: Box<Subscriptions>,
+    /// The log index of the last change in the history, and its ordinal within that entry. Only used while that entry is
+    /// applied.
+    last_change: (LogIndex, u16),
+}
+
+impl Recorder {
+    pub(super) fn watches<'a>(&'a self, rows: &'a Rows) -> Watches<'a> {
+        Watches { rows, subscriptions: &self.subscriptions }
+    }
+
+    /// The recorder for the new half of a split, which takes the slots from `at` on.
+    pub(super) fn divide(&mut self, at: Slot) -> Self {
+        Self { subscriptions: Box::new(self.subscriptions.split(at)), last_change: (LogIndex::ZERO, 0) }
+    }
+}
