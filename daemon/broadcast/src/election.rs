@@ -385,6 +385,7 @@ impl Election {
         if self.takeover.is_some_and(|at| at <= now) {
             // A lease starts when its grant is sent, so it may outlast the scheduled takeover.
             self.takeover = state.leased_until;
+            // Check again: a leader may have appeared during the jitter, and a new ballot would depose it.
             if state.leased_until.is_none()
                 && self.may_take_over(state)
                 && !self.happy(self.fresh, state)
@@ -424,9 +425,11 @@ impl Election {
         if self.looked != Some(state.health()) {
             self.note(now, state);
         }
+        // A new number, so that only answers sent after this call can confirm the round.
         self.asked += 1;
         self.note_asked(now);
         let nonce = self.nonce(self.asked, URGENT);
+        // No round is opened, so this nonce is never confirmed.
         if state.leads().is_none() {
             self.stats.reads_abandoned += 1;
             return nonce;
@@ -440,6 +443,7 @@ impl Election {
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {
             self.outputs.push_back(Output::Send { to: peer.node, body: ask, urgent: true });
         }
+        // A sole voter is its own majority, and gets no answer that would trigger this.
         self.confirm_reads();
         nonce
     }
@@ -447,6 +451,7 @@ impl Election {
     /// Takes over at once, as the leader designated by the previous view.
     pub fn claim(&mut self, now: Instant, state: &State) {
         self.note(now, state);
+        // Skipping the wait is safe, since the broadcast tolerates competing candidates. A lease must still be honored.
         if state.may_lead && state.leased_until.is_none() && state.leads().is_none() {
             self.lead(now, state);
         }
@@ -458,6 +463,7 @@ impl Election {
     pub fn hand_over(&mut self, now: Instant, state: &State, to: NodeId) {
         self.note(now, state);
         if let (Some(ballot), Some(_)) = (state.leads(), self.peers.get(to)) {
+            // The leader stops relying on its leases before any follower is freed from one.
             self.release_leases(ballot, to);
             self.outputs.push_back(Output::Send {
                 to,

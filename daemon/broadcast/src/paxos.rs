@@ -316,13 +316,16 @@ impl Broadcast {
     /// # Errors
     /// If this replica may not propose, or too much is in flight.
     pub fn propose(&mut self, entry: Entry<impl AsRef<[u8]>>) -> Result<LogIndex, ProposeError> {
+        // A candidate must not append yet: the log that it adopts may replace its own.
         let Part::Leader(_) = &self.part else { return Err(ProposeError::NotLeader) };
+        // Rule 9: the next view begins right after the stop-sign, and fills the following indexes with its own entries.
         if self.stopped() && !mutated!(self, AppendPastStop) {
             return Err(ProposeError::Stopped);
         }
         let waiting = self.log.weight_from(self.decided);
         // A stop-sign bypasses the in-flight limit, or a busy view could never end.
         let ends = entry.kind == EntryKind::StopSign;
+        // With nothing in flight, any entry is admitted. One above the limit could otherwise never be proposed.
         if waiting > 0 && waiting + log::weight(&entry) > self.limits.inflight && !ends {
             self.counters.overloaded += 1;
             return Err(ProposeError::Overloaded);
@@ -334,6 +337,7 @@ impl Broadcast {
 
     /// Stops leading or campaigning. The promise is kept (rule 1).
     pub fn step_down(&mut self, now: Instant) {
+        // Stepping down is always safe: it drops only the role, and the next adoption finds the entries in the log.
         if !matches!(self.part, Part::Follower(_)) {
             self.part = Part::Follower(Follower::default());
         }
@@ -342,6 +346,7 @@ impl Broadcast {
 
     /// Handles a message from a peer.
     pub fn handle_message(&mut self, now: Instant, from: NodeId, message: BroadcastMessage) {
+        // A node outside the view is in none of its majorities, so its promises and acknowledgements mean nothing.
         let Some(peer) = self.peer(from) else {
             self.counters.drop_stranger += 1;
             return;
@@ -450,6 +455,7 @@ impl Broadcast {
 
     /// Whether `count` voters, including this replica, form a majority.
     const fn is_majority(&self, count: usize) -> bool {
+        // `voters` excludes this replica. More than half is needed so that any two majorities share a voter.
         count * 2 > self.voters + 1
     }
 
@@ -481,6 +487,7 @@ impl Broadcast {
 
     fn set_decided(&mut self, decided: LogIndex) {
         assert!(decided <= self.len(), "only what is in the log is decided here");
+        // A reordered message can carry an older index, and a decision is final.
         if decided <= self.decided {
             return;
         }
@@ -510,6 +517,7 @@ impl Broadcast {
         }
         staged.append_to(&mut self.log, 0);
         assert!(self.len() == end, "a Sync and an adoption are taken whole or not at all (rules 2 and 4)");
+        // The round changes in the same step as the log, so no Promise pairs it with a part of that log.
         self.accepted_round = round;
     }
 

@@ -38,13 +38,16 @@ impl Election {
     /// meanwhile, since it would need a promise from a member of that majority. `now` must be sampled after the reads
     /// arrived.
     pub fn has_lease(&mut self, now: Instant, state: &State) -> bool {
+        // This drops the grants of an earlier ballot.
         self.note(now, state);
         let Some(ballot) = state.leads() else { return false };
+        // After the release, the followers may promise another candidate at any time.
         let released = self.lease.released == ballot && !mutated!(self.config, LeaseGivenBackKept);
         if self.config.lease == Duration::ZERO || released {
             return false;
         }
         let quarters = if mutated!(self.config, LeaseWithoutDrift) { 4 } else { USABLE_QUARTERS };
+        // The leader's clock may run slower than a follower's, so it stops relying on a lease before its nominal end.
         let sure = self.config.lease / 4 * quarters;
         let has = self.peers.majority(|peer| peer.lease_start.is_some_and(|asked| now < asked + sure));
         self.stats.reads_leased += u64::from(has);
@@ -66,6 +69,7 @@ impl Election {
     pub(super) fn wanted_lease(&self, state: &State) -> u16 {
         let may_ask = |ballot: &Ballot| {
             let kept = *ballot != self.lease.released || mutated!(self.config, LeaseGivenBackKept);
+            // With a higher ballot known, renewing the leases would keep its candidate waiting forever.
             *ballot == self.highest && *ballot == state.accepted_round && kept
         };
         if state.leads().as_ref().is_some_and(may_ask) { self.config.lease.as_millis() as u16 } else { 0 }
@@ -73,6 +77,7 @@ impl Election {
 
     /// Whether this replica grants the requested lease.
     pub(super) fn grants_lease(&self, from: NodeId, ask: &Heartbeat, state: &State) -> bool {
+        // A lease is worth something only to the promised leader, and must not block a higher ballot's candidate.
         let leader = from == ask.ballot.node && ask.ballot == state.promised && ask.ballot == self.highest;
         // Grant nothing in a ballot whose lease was released, since the release may have overtaken this request.
         ask.lease > 0 && leader && self.takeover.is_none() && self.lease.released_by_leader != ask.ballot
@@ -91,6 +96,7 @@ impl Election {
         ack: &HeartbeatAck,
         state: &State,
     ) {
+        // A grant from a peer with another promise does not protect this ballot.
         if !ack.grants_lease || state.leads() != Some(ack.promised) {
             return;
         }
@@ -98,6 +104,7 @@ impl Election {
         let asked = self.lease.asked.iter().find(|(asked, _)| *asked == seq).map(|(_, at)| *at);
         let since = if mutated!(self.config, LeaseFromAnswer) { Some(now) } else { asked };
         if let Some(peer) = self.peers.get_mut(from) {
+            // A reordered answer must not shorten the lease, and one whose request is forgotten must not extend it.
             peer.lease_start = peer.lease_start.max(since);
         }
     }
@@ -115,6 +122,7 @@ impl Election {
     }
 
     pub(super) fn take_back(&mut self, from: NodeId, ballot: Ballot) {
+        // Only the holder knows that it has stopped serving reads under the lease.
         if ballot.node == from {
             self.lease.released_by_leader = ballot;
             self.outputs.push_back(Output::LeaseReleased { ballot });

@@ -73,6 +73,8 @@ impl Election {
         if !self.is_quiescent {
             return;
         }
+        // The peer's last answer may be a second old. Reporting its leader as happy on that basis would hold off the
+        // other replicas' takeover.
         let next = self.asked + 1;
         if let Some(peer) = doubted.and_then(|node| self.peers.get_mut(node)) {
             peer.doubted = next;

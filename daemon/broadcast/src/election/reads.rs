@@ -18,6 +18,7 @@ impl Reads {
     /// Opens a round. Returns the number of rounds evicted.
     pub(super) fn open(&mut self, seq: Seq) -> u64 {
         let full = self.open.len() == READ_ROUNDS_LIMIT;
+        // Eviction loses no read: the confirmation of a later round covers the earlier ones.
         if full {
             self.open.pop_front();
         }
@@ -31,6 +32,8 @@ impl Reads {
     /// from a previous leadership cannot count, since their requests predate every open round.
     pub(super) fn confirmed(&mut self, peers: &Peers) -> Option<Seq> {
         let oldest = *self.open.front()?;
+        // A newer leader needs a promise from a member of this majority, and none had given one when the round began.
+        // No such leader can have decided a write before these reads arrived.
         if !peers.majority(|peer| peer.confirmed >= oldest) {
             return None;
         }

@@ -29,6 +29,7 @@ impl Election {
         self.learn(state.promised);
         let leads = state.leads();
         if leads != self.leading {
+            // Read rounds and leases vouch for one ballot. Another leader may have decided writes between two of them.
             self.leading = leads;
             self.stranded = 0;
             self.stats.reads_abandoned += self.reads.clear();
@@ -43,6 +44,7 @@ impl Election {
             return;
         }
         self.highest = ballot;
+        // A ballot numbered zero only advertises a priority, and has no candidate to wait for.
         if ballot.n > 0 {
             self.rise = self.asked + 1;
             self.leaderless = 0;
@@ -72,6 +74,8 @@ impl Election {
     /// The request number of a nonce, if this replica sent it.
     fn seq(&self, nonce: u64) -> Option<Seq> {
         let seq = (nonce >> NONCE_BITS).wrapping_sub(self.base) & NONCE_MASK;
+        // A nonce that was not sent yet would confirm future reads. The random base keeps out the answers to an earlier
+        // election's requests.
         (1..=self.asked).contains(&seq).then_some(seq)
     }
 
@@ -94,22 +98,27 @@ impl Election {
     /// Whether this replica is happy, considering only peers that satisfy `counts`.
     fn happy_by(&self, counts: impl Fn(&Peer) -> bool, state: &State) -> bool {
         if let Some(ballot) = state.leads() {
+            // Being reachable is not enough: a peer with another promise accepts nothing from this leader.
             let holds = self.peers.majority(|peer| counts(peer) && peer.promised == ballot);
             return holds && state.progressing;
         }
         let leader = state.promised;
+        // Only the leader's own report counts. Followers could otherwise keep each other happy after it has died.
         let works = |peer: &Peer| counts(peer) && peer.happy && peer.promised == leader;
         leader.n > 0 && self.peers.get(leader.node).is_some_and(works)
     }
 
     /// Whether a happy peer that knows the highest ballot has answered request `since` or a later one.
     pub(super) fn hears_happy(&self, since: Seq) -> bool {
+        // A peer that has not seen the highest ballot may be happy with a leader that is already deposed.
         self.peers.iter().any(|peer| peer.answered >= since && peer.happy && peer.leader >= self.highest)
     }
 
     /// The oldest request whose responses count when this replica reports whether it is happy. Normally the previous
     /// and the current round count. The more overdue the current round is, the fewer responses count.
     fn claimable(&self, now: Instant) -> Seq {
+        // After a local stall, the recorded answers are old. Reporting them would delay the replacement of a dead
+        // leader.
         if now > self.closes + self.period {
             Seq::MAX
         } else if self.was_round_ignored || now > self.closes + self.period / 2 {
@@ -120,6 +129,7 @@ impl Election {
     }
 
     pub(super) fn answer(&mut self, now: Instant, from: NodeId, ask: &Heartbeat, state: &State) {
+        // `highest` never falls, so an impossible ballot would affect every later takeover.
         if !self.plausible(ask.ballot) {
             self.stats.drop_bad_ballot += 1;
             return;
@@ -145,6 +155,7 @@ impl Election {
             grants_lease,
         };
         self.stats.answers += 1;
+        // The grant precedes the answer, so the lease binds this replica before the leader can count on it.
         if grants_lease {
             let length = Duration::from_millis(u64::from(ask.lease));
             self.outputs.push_back(Output::GrantLease { to: from, length });
@@ -163,8 +174,10 @@ impl Election {
             return;
         }
         self.learn(ack.promised.max(ack.leader));
+        // Reads and leases take late answers too. They depend on when the request was sent, not on the round.
         self.count_for_reads(from, seq, ack.promised, state);
         self.count_for_lease(now, from, seq, ack, state);
+        // A late answer does not show that the peer is well now. It only indicates that the period may be too short.
         if seq < self.round {
             self.stats.drop_stale_nonce += 1;
             let round = self.round;
@@ -217,6 +230,7 @@ impl Election {
 
     fn count_confirmation(&mut self, from: NodeId, seq: Seq) {
         if let Some(peer) = self.peers.get_mut(from) {
+            // Answers can be reordered, and an older one takes nothing back.
             peer.confirmed = peer.confirmed.max(seq);
         }
         self.confirm_reads();
@@ -230,12 +244,15 @@ impl Election {
     }
 
     pub(super) fn take_hand_over(&mut self, now: Instant, from: NodeId, ballot: Ballot, state: &State) {
+        // A delayed or repeated HandOver must not depose a later leader.
         let is_leader =
             ballot.n > 0 && from == ballot.node && ballot == state.promised && ballot == self.highest;
+        // A successor without a majority would depose a working leader, and then fail to replace it.
         if !is_leader || !state.may_lead || !self.peers.majority(|peer| peer.answered >= self.fresh) {
             self.stats.drop_hand_over += 1;
             return;
         }
+        // HandOver is also the release of this replica's lease, which would otherwise block its own campaign.
         self.take_back(from, ballot);
         self.stats.hand_overs += 1;
         self.lead(now, state);
@@ -248,6 +265,7 @@ impl Election {
             && self.highest.node == self.config.me
             && state.may_lead
             && state.leased_until.is_none();
+        // Wait for all peers: a silent one may have a higher priority, or know of a leader.
         if first && self.peers.iter().all(|peer| peer.answered >= self.round) {
             self.lead(now, state);
         }
@@ -255,9 +273,11 @@ impl Election {
 
     /// Whether the rounds evaluated so far justify a takeover.
     pub(super) fn may_take_over(&self, state: &State) -> bool {
+        // The preferred replica gets the first try, so that leaders start where the placement wants them.
         let hopeful = self.highest.n == 0 && self.highest.node != self.config.me;
         let patience = if hopeful { BOOTSTRAP_PATIENCE } else { PATIENCE };
         let another = state.leads() != Some(self.highest);
+        // A replica without a majority could not win, and its higher ballot would only disrupt the others.
         state.may_lead && another && self.quorum_connected && self.leaderless >= patience
     }
 
@@ -266,6 +286,7 @@ impl Election {
         if self.highest.n >= N_LIMIT {
             return;
         }
+        // Rule 8: `highest` includes this replica's own promise, so the ballot is new. The node ID makes it unique.
         let ballot = Ballot { n: self.highest.n + 1, priority: self.config.priority, node: self.config.me };
         self.learn(ballot);
         (self.stranded, self.content) = (0, 0);
@@ -278,6 +299,8 @@ impl Election {
     pub(super) fn judge(&mut self, now: Instant, state: &State) {
         let round = self.round;
         let happy = self.happy(round, state);
+        // A round that ends this late may have failed because this process stalled. Excuse only one in a row, or a busy
+        // node would never replace a dead leader.
         let late = !happy && !self.was_round_ignored && now > self.closes + self.period / 2;
         if self.learn_period() || late {
             self.was_round_ignored = true;
@@ -293,14 +316,17 @@ impl Election {
         }
         self.unhappy = if happy { 0 } else { self.unhappy.saturating_add(1) };
         if happy || self.hears_happy(round) {
+            // A peer's working leader counts too: a replica that only lacks a link to the leader must not depose it.
             self.leaderless = 0;
         } else if round >= self.rise {
+            // A round that began before the highest ballot appeared does not count against its candidate.
             self.leaderless = self.leaderless.saturating_add(1);
         }
         let well = happy && self.all_are_healthy(state);
         self.content = if well { self.content.saturating_add(1) } else { 0 };
         self.judge_leader(now, happy, state);
         if self.takeover.is_none() && self.may_take_over(state) {
+            // The jitter lets one replica go first, so that candidates rarely outbid each other.
             let jitter = u64::try_from(self.jitter().as_nanos()).unwrap_or(u64::MAX);
             let at = now + Duration::from_nanos(self.rng.below(jitter.max(1)));
             self.takeover = Some(state.leased_until.map_or(at, |leased_until| at.max(leased_until)));
@@ -334,9 +360,11 @@ impl Election {
         let strands = happy && state.may_lead && (kept || self.peers.iter().any(stranding));
         self.stranded = if strands { self.stranded.saturating_add(1) } else { 0 };
         if self.stranded >= PATIENCE {
+            // A stranded peer cannot take back its promise, so only a higher ballot can include it again.
             self.stats.reballots += 1;
             self.lead(now, state);
         } else if self.unhappy >= PATIENCE && (!self.quorum_connected || self.highest > ballot) {
+            // A leader that is merely stalled stays, since stepping down would not produce a better one.
             self.stats.step_downs += 1;
             self.outputs.push_back(Output::StepDown);
         }
@@ -350,6 +378,7 @@ impl Election {
         self.round = self.asked;
         self.period = self.stretched();
         self.opened = now;
+        // A sole voter has its majority at once.
         self.reached = self.peers.majority(|_| false).then_some(now);
         self.closes = next_close(now, self.period);
         self.repeat = Some(now + self.period / QUARTERS);
@@ -395,6 +424,7 @@ impl Election {
     pub(super) fn repeat_questions(&mut self, now: Instant, state: &State) {
         let hurry = self.unhappy < HURRY_ROUNDS && !self.happy(self.fresh, state);
         let (oldest, newest) = self.reads.span().unwrap_or_default();
+        // An answer to the newest request covers the round and all open reads, so one retransmission serves them all.
         let body = self.question(self.routine_nonce(self.round.max(newest)), state);
         let mut repeated = 0;
         for peer in self.peers.iter().filter(|peer| peer.silent < SILENT_ROUNDS) {

@@ -96,13 +96,17 @@ impl Broadcast {
     /// Starts a campaign. Ignored unless `ballot` is this replica's own and above its promise (rule 8), the replica
     /// [can lead](Self::can_lead), and no granted lease is active.
     pub fn lead(&mut self, now: Instant, ballot: Ballot) {
+        // Rule 8: rules 3 and 5 assume that a ballot has one log. Leading in it twice could give it two.
         let used = ballot <= self.promised && !mutated!(self, BallotReused);
+        // The candidate counts its own promise, so a lease that it has granted binds it as it would against any other.
         if used || ballot.node != self.me || !self.can_lead() || self.leased_until(now, self.me).is_some() {
             self.counters.drop_implausible += 1;
             return;
         }
+        // Learners belong to the earlier leadership. Their promises must not count towards this majority.
         self.forget_learners();
         self.counters.campaigns += 1;
+        // Rule 1: `choose` counts this replica, so it too must reject lower ballots from here on.
         if !mutated!(self, LeaderSkipsPromise) {
             self.promised = ballot;
         }
@@ -156,12 +160,14 @@ impl Broadcast {
 
     /// Handles a Promise, which may arrive before, during or after the adoption. Each peer counts once.
     pub(super) fn on_promise(&mut self, now: Instant, peer: usize, ballot: Ballot, promised: Promised) {
+        // No correct peer sends this: it promises only before it syncs in the ballot, and decides only what it holds.
         if promised.accepted_round >= ballot || promised.decided > promised.len {
             self.counters.drop_implausible += 1;
             return;
         }
         match &mut self.part {
             Part::Candidate(candidate) if candidate.ballot == ballot => {
+                // One slot per peer, so that duplicates cannot add up to a majority.
                 let counted = &mut candidate.promises[peer];
                 if counted.is_some() {
                     self.counters.drop_repeated += 1;
@@ -169,11 +175,15 @@ impl Broadcast {
                 }
                 *counted = Some(promised);
                 self.progress_at = now;
+                // A promise beyond the first majority need not change the choice: that majority's best log already has
+                // every entry that may be decided.
                 if let Phase::Gathering { .. } = candidate.phase {
                     self.choose(now);
                 }
             }
+            // A late promiser has no say in the adoption. It is synced to the adopted log.
             Part::Leader(leader) if leader.ballot == ballot => self.follower_promised(now, peer, promised),
+            // A promise of another ballot does not bind the peer to this one, and its log may have changed since.
             _ => self.counters.drop_not_leading += 1,
         }
     }
@@ -183,6 +193,7 @@ impl Broadcast {
     fn choose(&mut self, now: Instant) {
         let Part::Candidate(candidate) = &self.part else { return };
         let count = 1 + candidate.promises.iter().flatten().count();
+        // A minority may not include any replica that holds the latest decided entries.
         if !self.is_majority(count) {
             return;
         }
@@ -194,6 +205,8 @@ impl Broadcast {
         let mut best = (key(self.accepted_round, self.len()), None);
         for (peer, promise) in candidate.promises.iter().enumerate() {
             let Some(promise) = promise else { continue };
+            // The round ranks first. A longer log of an older round may end in entries that a later leader has replaced
+            // with decided ones.
             let rank = key(promise.accepted_round, promise.len);
             if rank > best.0 {
                 best = (rank, Some((peer, *promise)));
@@ -209,7 +222,10 @@ impl Broadcast {
     fn adopt(&mut self, now: Instant, source: usize, promised: Promised) {
         let own = self.len();
         let same_round = promised.accepted_round == self.accepted_round;
+        // Logs of one round are prefixes of the same leader's log, so they agree as far as both reach. Logs of
+        // different rounds are known to agree only on decided entries.
         let base = if same_round { own.min(promised.len).max(self.decided) } else { self.decided };
+        // The best log of a majority cannot lack entries that are decided here, unless a disk was rolled back.
         if base > promised.len && !mutated!(self, AdoptByLength) {
             return self.contradict();
         }
@@ -217,6 +233,7 @@ impl Broadcast {
         let staged = Staged::on_log(base, chain, promised.len.max(base));
         let Part::Candidate(candidate) = &mut self.part else { return };
         candidate.phase = Phase::Adopting(Adoption { source, promised, staged, heard: now });
+        // The stalled adoption has lost to a new choice, and must not be resumed.
         candidate.aside = None;
         candidate.retry = Retry::after(&self.limits, self.stalled);
         candidate.retry.arm(now);
@@ -253,6 +270,7 @@ impl Broadcast {
             self.counters.drop_repeated += 1;
             return;
         };
+        // Only the chosen source's log may be staged. A late reply from an earlier source or ballot is of another log.
         if candidate.ballot != ballot || adoption.source != peer {
             self.counters.drop_repeated += 1;
             return;
@@ -260,6 +278,8 @@ impl Broadcast {
         let mut wanted = None;
         if let Some(snapshot) = piece.snapshot {
             let known = adoption.staged.snapshot == Some(snapshot);
+            // Switching to a snapshot discards the staged entries, so it must lie beyond them. It must also hold only
+            // decided entries, since an installed state cannot be truncated.
             let useful = snapshot.index == piece.first
                 && snapshot.index > adoption.staged.next().max(decided)
                 && snapshot.index <= adoption.promised.decided;
@@ -311,6 +331,8 @@ impl Broadcast {
         let fetched = self.snapshots.fetched();
         let Part::Candidate(candidate) = &mut self.part else { return false };
         let Phase::Adopting(adoption) = &candidate.phase else { return false };
+        // A part of the log, under this ballot, would outrank the complete logs in a later adoption, and could lose
+        // decided entries.
         if !adoption.staged.is_whole(fetched) {
             return false;
         }
@@ -320,6 +342,7 @@ impl Broadcast {
         self.counters.adopted_entries += u64::from(staged.next() > staged.base);
         self.counters.adopted_snapshot += u64::from(staged.snapshot.is_some());
         self.commit(staged, ballot);
+        // Rule 3 compares the followers' rounds with the round that the adopted log had at its source.
         self.become_leader(now, promised.accepted_round);
         true
     }
@@ -337,6 +360,8 @@ impl Broadcast {
         self.counters.promises_disregarded += 1;
         candidate.retry.hasten(now);
         if forgets {
+            // Without its log, the promise must not count. The source may be the only member of this majority that
+            // holds a decided entry.
             candidate.promises[source] = None;
             candidate.aside = Some(Box::new(adoption));
         } else {
@@ -357,6 +382,8 @@ impl Broadcast {
                 self.disregard_source(now);
             }
             Phase::Gathering { until: Some(until) } if *until <= now => {
+                // No majority has formed without the stalled source. Let another replica try, such as the source
+                // itself, which needs no transfer.
                 self.counters.gave_up += 1;
                 self.step_down(now);
             }
@@ -376,6 +403,7 @@ impl Broadcast {
     pub(super) fn candidate_observes(&mut self, now: Instant, peer: usize, seen: Observed) {
         let Part::Candidate(candidate) = &mut self.part else { return };
         let due = now.saturating_since(candidate.prepared) >= self.limits.retry_min;
+        // A peer with a higher promise would only answer with a Nack.
         if candidate.promises[peer].is_none() && seen.promised <= candidate.ballot && due {
             candidate.prepared = now;
             candidate.retry.arm(now);
@@ -388,6 +416,7 @@ impl Broadcast {
     pub(super) fn on_nack(&mut self, promised: Ballot) {
         let deposed = match &self.part {
             Part::Follower(_) => false,
+            // A delayed Nack may have answered an earlier ballot, so only a promise above the present one counts.
             Part::Candidate(candidate) => promised > candidate.ballot,
             Part::Leader(leader) => promised > leader.ballot,
         };
@@ -405,6 +434,8 @@ impl Broadcast {
             self.follower_staged(now, peer, from);
             return;
         }
+        // The log is the one that the Promise described only until this replica promises again or is synced. After
+        // that, its chunks would not fit those that the candidate has staged.
         let promised =
             ballot == self.promised && self.accepted_round < ballot && ballot.node == self.peers[peer];
         if !promised {
@@ -431,6 +462,8 @@ impl Broadcast {
             match self.offer_snapshot(now, from) {
                 Some(snapshot) => (snapshot.index, Some(snapshot)),
                 None => {
+                    // The state is not frozen yet. `snapshot_frozen` runs this Pull again, and so checks the promise
+                    // again.
                     self.snapshots.remember_pull(peer, ballot, from);
                     return;
                 }

@@ -54,6 +54,7 @@ impl Broadcast {
     /// rollback that no witness detected. A panic would recur at every restart, so the replica instead asks to be
     /// retired in favor of the majority that elected the ballot.
     pub(super) fn contradict(&mut self) {
+        // In memory mode nothing can be rolled back, so only a bug remains, and the process stops.
         let durability =
             self.durability.as_mut().expect("a later ballot's log has all decided entries (rules 2 and 4)");
         durability.is_contradicted = true;
@@ -125,10 +126,12 @@ impl Broadcast {
     /// votes in order.
     pub fn handle_synced(&mut self, now: Instant, vote: Vote) {
         let (had_promise, had_len) = (self.is_promise_synced(), self.synced_len());
+        // The log that this vote describes has been replaced, and its replacement is not on disk yet.
         let Some(durability) = self.durability.as_mut().filter(|durability| !durability.replaced) else {
             return;
         };
         durability.synced = Some(vote);
+        // Act only on what this disk sync has added. The messages that it allows were withheld, not queued.
         let (promised, accepted) = (!had_promise && self.is_promise_synced(), self.synced_len() > had_len);
         match &mut self.part {
             Part::Follower(follower) if self.promised != Ballot::default() => {
@@ -150,24 +153,31 @@ impl Broadcast {
     /// How much of the current round's log is on disk. Within a round, a log only grows.
     pub(super) fn synced_len(&self) -> Option<LogIndex> {
         let vote = self.synced()?;
+        // A length from an earlier round counts entries that a Sync may have replaced since, while their replacements
+        // are not on disk.
         (vote.accepted_round == self.accepted_round || mutated!(self, StaleCompletion))
             .then(|| vote.len.min(self.len()))
     }
 
     pub(super) fn note_truncated(&mut self, index: LogIndex) {
         if let Some(durability) = &mut self.durability {
+            // The write-ahead log still has the removed entries, so their replacements must be written from here.
             durability.unlogged = durability.unlogged.min(index);
         }
     }
 
     pub(super) const fn note_new_view(&mut self) {
         if let Some(durability) = &mut self.durability {
+            // Ballots restart in each view, so an old vote could match a new ballot by accident. A restart would also
+            // return to the old view until the new one is on disk.
             durability.synced = None;
         }
     }
 
     pub(super) const fn note_replaced(&mut self) {
         if let Some(durability) = &mut self.durability {
+            // Replaying the write-ahead log cannot rebuild this state. Nothing is promised or acknowledged until a
+            // checkpoint has it.
             (durability.synced, durability.unlogged, durability.replaced) = (None, self.log.start(), true);
         }
     }

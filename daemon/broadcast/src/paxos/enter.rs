@@ -28,6 +28,7 @@ impl Broadcast {
     /// The caller must drain the outputs first.
     pub fn enter(&mut self, now: Instant, replicas: &[NodeId], start: LogIndex, chain: u64) {
         assert!(self.outputs.is_empty(), "outputs must be drained before a view change");
+        // The hash covers every entry below `start`, so a match proves that this is the log which the old view decided.
         let whole = self.log.chain(start) == Some(chain) && !mutated!(self, ViewDropsTail);
         let end = match mutated!(self, ViewKeepsTail) {
             true => self.len().min(start).max(self.decided),
@@ -40,11 +41,14 @@ impl Broadcast {
         self.note_new_view();
         (self.votes, self.peers) = voting_peers(self.me, replicas);
         self.voters = self.peers.len();
+        // Ballots start again in each view. That is safe because messages name their view, and those of other views
+        // never get here.
         self.promised = Ballot::default();
         self.accepted_round = Ballot::default();
         self.forget_lease();
         self.part = Part::Follower(Follower::default());
         self.nacks.clear();
+        // A pending Pull names its peer by position and a fetch serves a Sync, both of which belong to the old view.
         self.snapshots.forget_pulls(0);
         self.snapshots.forget_wanted();
         self.counters.views += 1;
@@ -84,6 +88,8 @@ impl Broadcast {
 
     /// Whether this replica is a voter and holds all entries decided in earlier views.
     pub fn can_lead(&self) -> bool {
+        // A candidate adopts its own log if no promiser has a better one. Without the earlier views' entries, it would
+        // then write over their indexes.
         self.votes && (self.len() >= self.log.base() || mutated!(self, LeadWithoutState))
     }
 
@@ -98,6 +104,7 @@ impl Broadcast {
         if self.peers[self.voters..] == *learners {
             return;
         }
+        // Only the learners are replaced. The voters keep their positions, which the count of a majority relies on.
         let before = self.peers.split_off(self.voters);
         let mut known: Vec<(NodeId, Peer)> =
             before.into_iter().zip(leader.peers.split_off(self.voters)).collect();
@@ -106,6 +113,7 @@ impl Broadcast {
                 continue;
             }
             let at = known.iter().position(|(other, _)| other == node);
+            // A remaining learner keeps its progress, so that its copy does not restart.
             let peer = at.map(|at| known.swap_remove(at).1).unwrap_or_else(|| {
                 let mut peer = Peer::new(now, None, &self.limits);
                 peer.retry.hasten(now);
@@ -131,6 +139,7 @@ impl Broadcast {
     pub fn accepted_by(&self, node: NodeId) -> Option<LogIndex> {
         let Part::Leader(leader) = &self.part else { return None };
         if node == self.me {
+            // Closing a view relies on this copy as on any other, so it counts only as far as it is on disk.
             return if mutated!(self, OwnCopyUnsynced) { Some(self.len()) } else { self.synced_len() };
         }
         leader.peers[self.peer(node)?].acked
@@ -142,6 +151,7 @@ impl Broadcast {
         let Some(at) = self.peer(node) else { return };
         let Part::Leader(leader) = &mut self.part else { return };
         let peer = &mut leader.peers[at];
+        // Only a learner is reset, since only a learner may return with an empty log in the same view.
         if at >= self.voters && now.saturating_since(peer.heard) >= patience {
             *peer = Peer::new(now, None, &self.limits);
             peer.retry.hasten(now);

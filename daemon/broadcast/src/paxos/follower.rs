@@ -124,18 +124,24 @@ impl Follower {
 impl Broadcast {
     /// Rule 1: promises only a higher ballot. A repeated Prepare resets nothing, so duplicates are safe.
     pub(super) fn on_prepare(&mut self, now: Instant, from: NodeId, ballot: Ballot) {
+        // Only a ballot's owner may lead in it, or one ballot could have two logs.
         if ballot.node != from {
             self.counters.drop_misrouted += 1;
         } else if ballot < self.promised {
+            // The higher promise rules this ballot out here. The Nack lets its owner step down without a timeout.
             self.nack(from);
         } else if ballot > self.promised {
+            // The leader may still serve reads under this replica's lease, and would miss a new leader's writes.
             if self.must_wait(now, from, ballot) {
                 return;
             }
             self.promised = ballot;
+            // Drop the old ballot's staged and buffered entries first. They must not reach the log once the Promise has
+            // described it.
             self.follow();
             self.send_promise();
         } else if self.accepted_round < ballot {
+            // The Promise may be lost. The log has not changed since, so the repeated one says the same.
             self.send_promise();
         } else if let Part::Follower(follower) = &mut self.part {
             // This replica has already synced in this ballot, so the leader needs an Accepted, not a Promise.
@@ -152,6 +158,8 @@ impl Broadcast {
     }
 
     fn send_promise(&mut self) {
+        // A restart would forget a promise that is not on disk, and the replica could then accept a lower ballot's
+        // entries. The Promise is sent when the disk sync completes.
         if !self.is_promise_synced() && !mutated!(self, PromiseUnsynced) {
             return;
         }
@@ -173,6 +181,7 @@ impl Broadcast {
         } else if ballot < self.promised {
             self.nack(from);
         } else {
+            // The leader chooses the start of a Sync from the Promise, so a higher ballot must begin with Prepare.
             self.counters.drop_unpromised += 1;
         }
         false
@@ -183,6 +192,8 @@ impl Broadcast {
         if !self.admits(from, ballot) {
             return;
         }
+        // Until the Sync, the log may end in entries of a deposed leader. Appending after them, or taking the decided
+        // index, would pass them off as this leader's.
         if self.accepted_round != ballot {
             self.counters.drop_unsynced += 1;
             if mutated!(self, DecideUnsynced) {
@@ -205,9 +216,11 @@ impl Broadcast {
     fn extend(&mut self, piece: AcceptPiece) {
         let Part::Follower(follower) = &mut self.part else { return };
         let len = self.log.len();
+        // An Accepted vouches for every entry below its length (rule 6), so the log must have no holes.
         if piece.first > len {
             follower.gap_seen = true;
             if piece.entries.is_empty() {
+                // An empty Accept is a probe. It has shown the gap, and has nothing to buffer.
                 return;
             }
             let piece = AcceptPiece { entries: piece.entries.detached(), ..piece };
@@ -234,6 +247,8 @@ impl Broadcast {
         }
         let len = self.log.len();
         self.assert_chain(first, chain);
+        // Skip the overlap instead of truncating. A delayed Accept would otherwise cut off later entries, which the
+        // leader may have counted towards a decision.
         if first < len {
             self.counters.overlapped += u64::from(!entries.is_empty());
             let (known, mut running) = ((len - first).min(entries.len() as u64), chain);
@@ -248,6 +263,7 @@ impl Broadcast {
 
     /// Asserts that the local log matches the leader's below `index` (rule 5).
     fn assert_chain(&self, index: LogIndex, chain: u64) {
+        // A compacted index has no hash, but the entries below it are decided and cannot be replaced anyway.
         if let Some(own) = self.log.chain(index) {
             assert!(own == chain, "two logs of one ballot differ below {index}");
         }
@@ -256,6 +272,7 @@ impl Broadcast {
     /// Rule 7: advances `decided`. The index must come from the leader of `accepted_round`, since only then is the
     /// local log known to be a prefix of the sender's.
     fn learn_decided(&mut self, decided: LogIndex) {
+        // A majority without this replica may have decided entries that have not arrived here.
         self.set_decided(decided.min(self.len()).max(self.decided));
     }
 
@@ -278,11 +295,14 @@ impl Broadcast {
         if !self.admits(from, ballot) {
             return;
         }
+        // The staged entries must continue the snapshot exactly, or the log would skip or repeat some.
         if piece.end < piece.base || piece.snapshot.is_some_and(|snapshot| snapshot.index != piece.base) {
             self.counters.drop_implausible += 1;
             return;
         }
         let SyncPiece { base, snapshot, first, .. } = piece;
+        // After the first Sync of a ballot, the log is a prefix of the leader's, and may be acknowledged. A further
+        // Sync must not truncate it, and so counts as an Accept, unless its snapshot lies beyond the log.
         if self.accepted_round == ballot && snapshot.is_none_or(|snapshot| snapshot.index <= self.len()) {
             if mutated!(self, LateSyncTruncates) && snapshot.is_none() {
                 self.truncate(first.max(self.decided));
@@ -290,9 +310,12 @@ impl Broadcast {
             self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
             return;
         }
+        // The leader's whole log is shorter than what is decided here, which rule 2 excludes unless a disk was rolled
+        // back.
         if self.accepted_round < ballot && piece.end < self.decided && self.durability.is_some() {
             return self.contradict();
         }
+        // Take only a Sync that keeps all decided entries, and leaves no hole between them and its own.
         let continues = match snapshot {
             Some(snapshot) => snapshot.index > self.decided,
             None => base >= self.decided && base <= self.len(),
@@ -323,6 +346,8 @@ impl Broadcast {
                 return;
             }
             if (end, base) > (staged.end, staged.base) || staged.snapshot != snapshot {
+                // Chunks of two Syncs must not be combined, since only one whole Sync is known to give the leader's
+                // log.
                 follower.staged = None;
             }
         }
@@ -336,6 +361,7 @@ impl Broadcast {
             };
             (staged, LogIndex::ZERO)
         });
+        // The decided index refers to the leader's log, so it must wait until the Sync has made that the local one.
         *known = (*known).max(decided);
         match staged.take(first, chain, &entries, self.limits.stage) {
             Fit::Extended => {}
@@ -358,6 +384,7 @@ impl Broadcast {
         };
         follower.pull_due = false;
         follower.ack_due = true;
+        // A higher promise discards the staged Sync, so this is still the ballot that sent it.
         let round = self.promised;
         if self.accepted_round == round && staged.base <= self.len() {
             // Accepts of this ballot brought the log up to the snapshot's index during the fetch, so the Sync is
@@ -377,6 +404,7 @@ impl Broadcast {
     pub(super) fn follower_observes(&mut self, _now: Instant, from: NodeId, seen: Observed) {
         let ballot = self.promised;
         let Part::Follower(follower) = &mut self.part else { return };
+        // Only the promised leader, while it is in that ballot, speaks for the log that this replica follows.
         if from != ballot.node || seen.promised != ballot {
             return;
         }
@@ -386,10 +414,12 @@ impl Broadcast {
             follower.waits = !follower.waits;
         } else if seen.accepted_round == ballot {
             let short = (seen.len > self.log.len()).then_some(self.log.len());
+            // Under load a follower is always a little behind. Only a log that has stopped growing indicates a loss.
             let stuck = short.is_some() && short == follower.short_at;
             follower.short_at = short;
             follower.ack_due |= stuck;
             follower.gap_seen |= stuck;
+            // Both logs belong to this ballot, so the local one is a prefix of the leader's (rule 7).
             self.learn_decided(seen.decided);
         }
     }
@@ -400,19 +430,24 @@ impl Broadcast {
         let end = self.len();
         let (as_voter, as_learner) = (mutated!(self, AcceptUnsynced), mutated!(self, LearnerUnsynced));
         let skips_disk = if self.votes { as_voter } else { as_learner };
+        // The leader decides on this acknowledgement, so it may cover only entries that a restart would keep.
         let on_disk = if skips_disk { Some(end) } else { self.synced_len() };
         let (len, is_whole) = (on_disk.unwrap_or_default(), on_disk == Some(end));
         let (ballot, synced) = (self.promised, self.accepted_round == self.promised);
         let Part::Follower(follower) = &mut self.part else { return };
+        // Before the Sync, the log belongs to another ballot, and its length says nothing about the leader's entries.
         let ack_due = std::mem::take(&mut follower.ack_due) && synced;
         let synced_more = std::mem::take(&mut follower.synced_more) && synced && on_disk.is_some();
         let pull_due = std::mem::take(&mut follower.pull_due);
         let promise_due = std::mem::take(&mut follower.promise_due) && !synced;
+        // While the disk lags, `len` is below the end of the log. A gap reported there would have the leader resend
+        // entries that have arrived.
         let gap_seen = is_whole && (std::mem::take(&mut follower.gap_seen) || !follower.gap.is_empty());
         let staged = follower.staged.as_ref().map(|(staged, _)| staged.next());
         let credit = self.limits.gap.saturating_sub(follower.gap_weight);
         let len =
             if mutated!(self, AckAcrossGap) { len.max(follower.buffered_end().unwrap_or(len)) } else { len };
+        // A leader that has stepped down still follows its own ballot, and has nobody to answer.
         if ballot.node == self.me {
             return;
         }

@@ -153,11 +153,14 @@ impl Broadcast {
         let ballot = candidate.ballot;
         let promises = candidate.promises().to_vec();
         self.counters.elected += 1;
+        // The adopted entries now count as proposed in this ballot. Once a majority has them in it, they are decided
+        // like new ones, so the leader needs no empty entry as in Raft.
         self.accepted_round = ballot;
         self.stalled = 0;
         let peers = promises.iter().map(|promise| Peer::new(now, *promise, &self.limits)).collect();
         self.part = Part::Leader(Leader {
             ballot,
+            // The leader cannot tell which adopted entries its predecessor has decided, so reads wait for all of them.
             read_floor: self.len(),
             is_holding: false,
             adopted_round,
@@ -172,6 +175,7 @@ impl Broadcast {
                 self.follower_promised(now, peer, promise);
             }
         }
+        // A sole voter gets no acknowledgement that would trigger this.
         self.advance_decided(now);
     }
 
@@ -186,6 +190,7 @@ impl Broadcast {
                 return;
             }
             Flow::Open(_) => {
+                // This Promise is a duplicate, and planning again would restart a Sync that is under way.
                 self.counters.drop_repeated += 1;
                 return;
             }
@@ -216,9 +221,11 @@ impl Broadcast {
         assert!(excused || ack.len <= self.log.len(), "a follower accepts only what its leader has");
         let follower = &mut leader.peers[peer];
         let more = follower.acked.is_none_or(|acked| ack.len > acked);
+        // Within a ballot a follower's log only grows, so a lower length is a reordered message and retracts nothing.
         let acked = follower.acked.map_or(ack.len, |acked| acked.max(ack.len));
         follower.acked = Some(acked);
         follower.credit = ack.credit;
+        // An older acknowledgement, or a gap below the highest one, would only cause needless retransmissions.
         if ack.len == acked || more {
             self.follower_accepted(now, peer, ack.missing.filter(|missing| *missing == acked), more);
         }
@@ -230,20 +237,25 @@ impl Broadcast {
     /// Rule 7: decides the prefix that a majority has acknowledged in this ballot. Every later candidate needs a
     /// promise from that majority, and so adopts the prefix (rule 2).
     pub(super) fn advance_decided(&mut self, now: Instant) {
+        // The leader's own copy counts like any other: only as far as it is on disk. Otherwise a power cut could leave
+        // a decided entry with a minority.
         let own =
             if mutated!(self, OwnVoteUnsynced) { self.len() } else { self.synced_len().unwrap_or_default() };
         let Part::Leader(leader) = &self.part else { return };
+        // Learners are left out: a later candidate does not ask them, and so could miss what only they hold.
         // Quadratic counting is fastest for a few replicas.
         let voters =
             if mutated!(self, LearnerCounts) { &leader.peers[..] } else { &leader.peers[..self.voters] };
         let reached = |length: LogIndex| {
             let followers = voters.iter().filter(|peer| peer.acked.is_some_and(|acked| acked >= length));
+            // The leader is not counted unconditionally, since a majority of followers can be ahead of its disk.
             followers.count() + usize::from(own >= length)
         };
         let lengths = voters.iter().filter_map(|peer| peer.acked).chain([own]);
         let decided =
             lengths.filter(|length| *length > self.decided && self.is_majority(reached(*length))).max();
         if let Some(decided) = decided {
+            // A held decision is progress too, or the election would depose a leader that only waits.
             self.progress_at = now;
             if !leader.is_holding {
                 self.set_decided(decided.min(self.len()));
@@ -337,6 +349,8 @@ impl Broadcast {
                 continue;
             }
             match &mut follower.flow {
+                // A Prepare makes the follower answer, which starts or restarts its Sync. Repeating it is safe (rule
+                // 1).
                 Flow::Unpromised | Flow::Waiting => {
                     follower.sent = now;
                     silent.push(self.peers[peer]);

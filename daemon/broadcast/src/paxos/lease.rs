@@ -27,6 +27,7 @@ pub(super) struct GrantedLease {
 impl Broadcast {
     /// Grants `to`, which must own the promised ballot, a lease of `length` from the next flush.
     pub fn grant_lease(&mut self, to: NodeId, length: Duration) {
+        // Dropping another holder's lease is safe: this replica has promised `to`, so that lease had ended.
         if self.lease.to != Some(to) {
             self.lease = GrantedLease { to: Some(to), ..GrantedLease::default() };
         }
@@ -36,6 +37,7 @@ impl Broadcast {
 
     /// Ends the lease that the leader of `ballot` has released.
     pub fn release_lease(&mut self, now: Instant, ballot: Ballot) {
+        // A delayed release from an earlier ballot must not end a lease that the present leader relies on.
         if ballot == self.promised && self.lease.to == Some(ballot.node) {
             self.lease.asked = Duration::ZERO;
             self.lease.until = now;
@@ -52,6 +54,8 @@ impl Broadcast {
     /// The time until which a lease blocks promises to the candidate `but`, or `None` if no lease does. A lease never
     /// blocks its own holder.
     pub fn leased_until(&self, now: Instant, but: NodeId) -> Option<Instant> {
+        // A lease granted in this loop iteration has no expiry until the flush, but already binds. The holder is
+        // exempt, since it stops using the leases of a ballot when it leaves that ballot.
         let expiry =
             if self.lease.to == Some(but) { now } else { self.lease.until.max(now + self.lease.asked) };
         let until = expiry.max(self.no_promises_until);
@@ -66,6 +70,7 @@ impl Broadcast {
     /// Defers a Prepare if a lease blocks it, and returns whether it did.
     pub(super) fn must_wait(&mut self, now: Instant, from: NodeId, ballot: Ballot) -> bool {
         let waits = self.leased_until(now, from).is_some();
+        // Only the highest ballot is kept, since promising it rejects the others anyway.
         if waits && self.lease.waits.is_none_or(|(_, before)| before < ballot) {
             self.lease.waits = Some((from, ballot));
             self.counters.promises_late += 1;
@@ -78,6 +83,7 @@ impl Broadcast {
         if let Some((from, ballot)) =
             self.lease.waits.take_if(|_| self.lease.until.max(self.no_promises_until) <= now)
         {
+            // This applies all checks again: the promise may have risen, or a new lease been granted.
             self.on_prepare(now, from, ballot);
         }
     }
@@ -91,6 +97,7 @@ impl Broadcast {
     pub(super) fn flush_lease(&mut self, now: Instant) {
         let asked = std::mem::take(&mut self.lease.asked);
         if asked > Duration::ZERO {
+            // Never shorten a lease: the leader may still rely on an earlier, longer grant.
             self.lease.until = self.lease.until.max(now + asked);
         }
     }

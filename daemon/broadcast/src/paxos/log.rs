@@ -159,6 +159,7 @@ impl Log {
     /// Appends the record of an entry whose bytes are stored at `place`.
     fn note(&mut self, entry: &Entry<impl AsRef<[u8]>>, place: Place, chain: u64) {
         assert!(self.stop.is_none(), "nothing follows a stop-sign (rule 9)");
+        // A replica that catches up also appends the stop-signs of earlier views, which must not end this one.
         if entry.kind == EntryKind::StopSign && self.len() >= self.base {
             self.stop = Some(self.len());
         }
@@ -171,6 +172,7 @@ impl Log {
     pub(super) fn truncate(&mut self, index: LogIndex) {
         assert!(index >= self.start, "a log is never cut below what it has compacted");
         self.records.truncate(usize::try_from(index - self.start).expect("an index within memory"));
+        // An undecided stop-sign can be replaced like any entry, and the view then continues.
         self.stop = self.stop.filter(|stop| *stop < index);
         (self.end_chain, self.end_weight) = match self.records.back() {
             Some(last) => {
@@ -215,6 +217,7 @@ impl Log {
             count += if goes(count + step) { step } else { 0 };
         }
         let Some(last) = self.records.drain(..count).next_back() else { return };
+        // The hash of the dropped prefix is kept, so that logs can still be compared from `start` on.
         (self.start, self.start_chain, self.start_weight) =
             (self.start + count as u64, last.chain, last.end_weight);
         match self.records.front() {
@@ -238,6 +241,7 @@ impl Log {
             return limit;
         }
         // Binary search over the cumulative weights.
+        // Rule 10: `low` starts after one entry, so that an entry above the limit is sent alone instead of never.
         let (mut low, mut high) = (first.0 + 1, limit.0);
         while low < high {
             let middle = low + (high - low).div_ceil(2);

@@ -67,6 +67,8 @@ impl Snapshots {
     /// The frozen snapshot, if `log` still holds all entries after it, including any stop-sign.
     fn usable(&self, log: &Log) -> Option<SnapshotId> {
         let id = self.frozen?.id;
+        // The receiver continues from the log at the snapshot's index, and must find the stop-sign there to learn that
+        // the view has ended.
         (id.index >= log.start() && log.stop().is_none_or(|stop| id.index <= stop)).then_some(id)
     }
 
@@ -111,6 +113,7 @@ impl Broadcast {
     /// Returns the frozen snapshot if it is usable and its index is above `from`. Otherwise requests a new snapshot and
     /// returns `None`.
     pub(super) fn offer_snapshot(&mut self, now: Instant, from: LogIndex) -> Option<SnapshotId> {
+        // A snapshot at or below `from` would give the peer nothing that it lacks.
         if let Some(id) = self.snapshots.usable(&self.log).filter(|id| id.index > from) {
             self.snapshots.touch(now);
             return Some(id);
@@ -131,6 +134,7 @@ impl Broadcast {
             return;
         }
         self.thaw();
+        // This keeps the log from that index on, so that the snapshot is still usable when it is ready.
         self.snapshots.freezing = Some(self.freezable());
         self.outputs.push_back(Output::Freeze);
     }
@@ -155,6 +159,8 @@ impl Broadcast {
             if let Flow::Open(stream) = &peer.flow
                 && stream.snapshot() == Some(frozen.id)
             {
+                // This Sync can never complete without its snapshot. The follower has only staged it, so nothing is
+                // lost.
                 peer.flow = Flow::Waiting;
             }
         }
@@ -171,20 +177,24 @@ impl Broadcast {
         if let Some(chain) = self.log.chain(snapshot.index) {
             assert!(chain == snapshot.chain, "a snapshot carries the chain of its log");
         }
+        // The request was cancelled, as when a snapshot has replaced the state meanwhile.
         if self.snapshots.freezing.take().is_none() {
             self.outputs.push_back(Output::Thaw { snapshot });
             return;
         }
         self.snapshots.frozen = Some(Frozen { id: snapshot, used: now });
+        // The log's size limit may have compacted entries after the snapshot while it was being frozen.
         if self.snapshots.usable(&self.log).is_none() {
             self.thaw();
         }
         for (peer, ballot, from) in std::mem::take(&mut self.snapshots.pulls) {
+            // This checks the promise again, which may have changed during the wait.
             self.on_pull(now, peer, ballot, from);
         }
         for peer in 0..self.peers.len() {
             if let Part::Leader(leader) = &self.part
                 && matches!(leader.peers[peer].flow, Flow::Waiting)
+                // A silent follower would only keep the snapshot and its log in memory. It is planned when it answers.
                 && now.saturating_since(leader.peers[peer].heard) < self.limits.patience
             {
                 self.plan(now, peer);
@@ -207,6 +217,7 @@ impl Broadcast {
         if self.snapshots.fetched == Some(snapshot) || self.snapshots.wanted == Some((from, snapshot)) {
             return;
         }
+        // Only one snapshot is kept, so the new fetch discards a finished one. No Sync may count on that any more.
         self.snapshots.fetched = None;
         self.snapshots.wanted = Some((from, snapshot));
         self.outputs.push_back(Output::Fetch { from, snapshot });
@@ -214,6 +225,7 @@ impl Broadcast {
 
     /// Reports that `snapshot` is fetched and verified. It is installed only as part of its Sync or adoption (rule 4).
     pub fn snapshot_fetched(&mut self, now: Instant, snapshot: SnapshotId) {
+        // A later Sync or a new view has replaced the request.
         if self.snapshots.wanted.is_none_or(|(_, wanted)| wanted != snapshot) {
             self.counters.drop_repeated += 1;
             return;
@@ -223,6 +235,8 @@ impl Broadcast {
         if mutated!(self, SnapshotOutsideSync) && snapshot.index > self.decided {
             self.install(snapshot);
         }
+        // Installing the snapshot alone would discard log entries that this replica has acknowledged, before the
+        // entries that replace them have arrived.
         self.complete_sync();
         self.complete_adoption(now);
         self.settle(now);
@@ -242,6 +256,7 @@ impl Broadcast {
 
     /// Resets the log and the state machine to `snapshot`, as part of [`Self::commit`].
     pub(super) fn install(&mut self, snapshot: SnapshotId) {
+        // A frozen snapshot is of the state that is about to be replaced.
         self.thaw();
         self.snapshots.freezing = None;
         self.snapshots.fetched = None;
@@ -249,6 +264,7 @@ impl Broadcast {
         self.outputs.retain(|output| !matches!(output, Output::Decided { .. } | Output::Freeze));
         self.log.reset(snapshot.index, snapshot.chain);
         self.note_replaced();
+        // A snapshot holds only applied entries, so everything below its index is decided.
         self.applied = snapshot.index;
         self.decided = snapshot.index;
         self.outputs.push_back(Output::Install { snapshot });

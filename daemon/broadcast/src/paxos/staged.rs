@@ -79,6 +79,8 @@ impl Staged {
         if first + entries.len() as u64 <= next && first != next {
             return Fit::Repeated;
         }
+        // The first chunk must continue the local log. Otherwise the two differ below `base`, where they are supposed
+        // to agree.
         if first == self.base && next == self.base && chain != self.chain {
             return Fit::Foreign;
         }
@@ -91,6 +93,7 @@ impl Staged {
             }
             let chain = digest::chain(running, &entry);
             if position >= next && position < self.end {
+                // The first entry is always taken, so that one above the limit cannot block the Sync forever.
                 is_full = self.weight + weight(&entry) > most && !self.chains.is_empty();
                 if is_full {
                     break;

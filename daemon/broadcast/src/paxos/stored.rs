@@ -51,12 +51,14 @@ impl StoredLog {
     /// Truncates at `first` and appends. Returns false if the entries do not continue this log.
     #[must_use]
     pub fn append(&mut self, first: LogIndex, chain: u64, entries: &Entries) -> bool {
+        // A hole or another hash means that these entries were written after a different log.
         if first > self.log.len() || self.log.chain(first).is_some_and(|own| own != chain) {
             return false;
         }
         // A checkpoint writes entries to the log again. Skip those that are already decided.
         let known = self.decided.saturating_since(first).min(entries.len() as u64) as usize;
         if first < self.log.len() {
+            // The replica truncated here when it wrote these entries, and replay must arrive at the same log.
             self.log.truncate(first.max(self.decided));
         }
         self.log.extend(&entries.slice(known..entries.len()), |before, entry| digest::chain(before, &entry));
@@ -107,6 +109,7 @@ impl Broadcast {
             applied: self.applied,
         } = stored;
         self.log.begin_view(view_start);
+        // Replay ignored stop-signs. Rule 9 must hold after a restart too, and a stop-sign can only be the last entry.
         if let Some(last) = vote.len.0.checked_sub(1).map(LogIndex)
             && last >= view_start
             && self.log.entry(last).is_some_and(|entry| entry.kind == EntryKind::StopSign)
@@ -114,6 +117,7 @@ impl Broadcast {
             self.log.set_stop(last);
         }
         if let Some(durability) = &mut self.durability {
+            // This vote was read from the disk, so it can be reported at once.
             (durability.synced, durability.unlogged) = (Some(vote), vote.len);
         }
         if self.applied < self.decided {

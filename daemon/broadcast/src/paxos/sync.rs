@@ -100,8 +100,11 @@ impl Stream {
 /// only the decided prefix is certain.
 fn sync_start(promised: &Promised, leader: &Leader, len: LogIndex, without_min: bool) -> LogIndex {
     if promised.accepted_round != leader.adopted_round {
+        // The follower's undecided entries may be from a leader whose log was not adopted.
         return promised.decided;
     }
+    // A follower outside the adopting majority may have more of that round than was adopted. From the read floor on,
+    // this leader has written other entries, so the logs agree only up to there.
     let shared = if without_min { len } else { leader.read_floor };
     promised.decided.max(promised.len.min(shared))
 }
@@ -116,14 +119,18 @@ impl Broadcast {
         let follower = &leader.peers[peer];
         let acked = follower.acked;
         let from = match (acked, &follower.promise) {
+            // An acknowledgement proves that the follower has synced in this ballot, which makes its Promise obsolete.
             (Some(acked), _) => acked,
             (None, Some(promised)) => sync_start(promised, leader, len, without_min),
+            // Without a Promise, nothing is known about the log, and the follower would drop a Sync anyway.
             (None, None) => return,
         };
         // A follower's decided index can exceed the leader's log length only after a disk rollback. Send a Sync anyway,
         // so that the follower detects the contradiction.
         let from = if self.durability.is_some() { from.min(len) } else { from };
         let flow = if from >= self.compacted() {
+            // The Sync must include the whole adopted log. A follower that entered this ballot with less could win a
+            // later adoption, and lose decided entries (rule 4).
             let plan = acked.is_none().then_some(Plan { base: from, end: len, snapshot: None });
             Flow::Open(Stream::new(plan, from))
         } else {
@@ -151,6 +158,8 @@ impl Broadcast {
             return;
         };
         let Some(plan) = stream.plan else { return };
+        // The report is about another Sync. Any report is only flow control: staged entries are not in the
+        // follower's log, and never count towards a decision.
         if from < plan.base || from > plan.end {
             self.counters.drop_repeated += 1;
             return;
@@ -205,6 +214,7 @@ impl Broadcast {
                 stream.confirmed = acked;
                 stream.next = acked;
             } else {
+                // The follower still needs compacted entries, so only the planned snapshot can help it.
                 return;
             }
         }
@@ -212,6 +222,7 @@ impl Broadcast {
         stream.held = false;
         stream.confirmed = stream.confirmed.max(acked);
         stream.next = stream.next.max(acked);
+        // Every Accept after a lost one reports the same gap. Rewind once, and leave a second loss to the timer.
         if let Some(missing) = missing
             && missing < stream.next
             && stream.rewound != Some(missing)
@@ -226,6 +237,7 @@ impl Broadcast {
             follower.retry.answered(now, &self.limits, outstanding);
         }
         if behind {
+            // The entries to send next are compacted, so the follower needs a snapshot.
             self.plan(now, peer);
         }
     }
@@ -237,6 +249,7 @@ impl Broadcast {
             // Without other voters, no acknowledgement will trigger the decision.
             self.advance_decided(now);
         }
+        // This must precede the loop, which can build messages only from entries that are still in the log.
         self.replan_overtaken(now);
         if self.must_release_decided() {
             self.release_decided();
@@ -248,6 +261,8 @@ impl Broadcast {
             else {
                 break;
             };
+            // Followers may learn of a decision late: the announced index never exceeds the decided one, and no client
+            // waits for it.
             let message = self.message(outgoing, leader.announced.decided);
             let mut to = Recipients::new();
             for peer in lead..count {
@@ -347,6 +362,7 @@ impl Broadcast {
 
     fn message(&self, Outgoing { plan, first, last }: Outgoing, decided: LogIndex) -> BroadcastMessage {
         let ballot = self.accepted_round;
+        // The hash of all earlier entries lets the follower verify that this chunk continues its own log.
         let chain = self.log.chain(first).expect("a position within the log");
         let entries = self.log.slice(first, last);
         match plan {
@@ -363,6 +379,7 @@ impl Broadcast {
         let Flow::Open(stream) = &mut follower.flow else { return };
         stream.poke = false;
         stream.next = stream.next.max(outgoing.last);
+        // Sending moves only `next`. The entries stay in flight, and the timer armed, until the follower confirms them.
         follower.sent = now;
         follower.decided_sent = leader.announced.decided;
         if stream.plan.is_some() || stream.next > stream.confirmed {

@@ -139,9 +139,11 @@ impl Broadcast {
         // After a change of leader or view, a peer may resume from its decided index, which trails the entries that it
         // has acknowledged. A long tail therefore counts back from the first entry that is held.
         let tail_end = if self.has_long_tails() { self.log.weight_below(hold) } else { end };
+        // The write-ahead log takes its entries from this log, so those that it has not taken yet must stay.
         let unlogged = self.durability.as_ref().map_or(self.applied, |durability| durability.unlogged);
         // Keep the stop-sign, so that a snapshot's receiver learns that the view has ended.
         let most_index = self.freezable().min(unlogged);
+        // The size limit overrides the peers' needs. That is safe, since a snapshot can replace any applied entries.
         self.log.compact_while(|index, weights| {
             index < most_index
                 && (index < hold && tail_end - weights.end >= least || end - weights.start > most)
