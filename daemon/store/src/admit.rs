@@ -91,8 +91,10 @@ impl Admitter<'_> {
         let Ok(command) = decode_whole::<Command>(command, "command") else { return Err(Refusal::Malformed) };
         let admission = match command {
             Command::Write { .. } => return Err(Refusal::Malformed),
+            // Only the leader proposes this. A client could otherwise end the sessions of others.
             Command::ExpireSessions { .. } => return Err(Refusal::Forbidden),
             Command::OpenSession => {
+                // Pending entries count too, since applying them checks no limit.
                 if self.sessions.own() + pending.sessions >= self.limits().sessions {
                     return Err(Refusal::Overloaded);
                 }
@@ -105,6 +107,8 @@ impl Admitter<'_> {
                 if self.keys.large_commits().is_applying(&key, session, seq) {
                     return Err(Refusal::Overloaded);
                 }
+                // A known outcome is final. Otherwise the fence must be logged, to be ordered against attempts in
+                // flight.
                 if let Some(outcome) = self.check_fence(session, seq)? {
                     return Ok(Admitted::Answer(outcome));
                 }
@@ -128,6 +132,7 @@ impl Admitter<'_> {
         let session = match self.find_session(id) {
             Ok(session) => session,
             Err(outcome) => {
+                // As for a fence: the key's new group may know the session, so a wrong slot takes precedence.
                 return self.keys.rows.owned_slot(change.key()).map(|_| Admitted::Answer(outcome));
             }
         };
@@ -135,6 +140,8 @@ impl Admitter<'_> {
         if window(ack_below, seq) != Window::Inside {
             return Err(Refusal::OutOfWindow);
         }
+        // A cached reply is decided and final, so even a deposed leader may return it. This precedes the other checks,
+        // because a write that has applied must never be refused.
         if let Some(reply) = session.and_then(|session| session.reply(seq)) {
             return Ok(Admitted::Answer(reply.answer.outcome()));
         }
@@ -150,6 +157,7 @@ impl Admitter<'_> {
         };
         self.check_sizes(key, value)?;
         let slot = self.keys.rows.owned_slot(key)?;
+        // Waiting only saves an entry that would be refused. Safety rests on the same check when the write is applied.
         if self.keys.locks().blocks_writes(key) {
             return Ok(Admitted::Wait(Bytes::copy_from_slice(key)));
         }
@@ -175,6 +183,8 @@ impl Admitter<'_> {
     fn find_session(&self, id: SessionId) -> Result<Option<&Session>, Outcome> {
         match self.sessions.get(id) {
             Some(session) => Ok(Some(session)),
+            // The ID is the position of the opening entry. A new leader may not have applied that yet, and must not
+            // report the session as expired.
             None if id.group == self.keys.rows.group && id.index >= self.keys.rows.applied => Ok(None),
             None => Err(Outcome::SessionExpired),
         }
@@ -243,6 +253,7 @@ impl Admitter<'_> {
         pending: &mut Pending,
     ) -> Result<u64, Refusal> {
         let grown = estimate.record.max(estimate.pins);
+        // Pending entries count with their worst case, because no write can be refused for memory once it is appended.
         let used = self.bytes().saturating_add(pending.growth).saturating_add(REPLY_OVERHEAD);
         if grown == 0 || used.saturating_add(grown) <= self.limits().memory {
             return Ok(grown);

@@ -42,6 +42,7 @@ impl Locks<'_> {
     pub fn overdue_transactions(self, time: u64) -> BTreeMap<TransactionId, Vec<Bytes>> {
         let mut overdue: BTreeMap<TransactionId, Vec<Bytes>> = BTreeMap::new();
         let staged: BTreeSet<_> = LargeCommits(self.0).staged().collect();
+        // A lock's patience only decides when to ask its home. The lock stays until the answer is applied.
         for row in self.0.table(Table::Locks).iter(None).filter(|row| leading_number(row.value) <= time) {
             if let Some(id) = holder(&row).filter(|id| !staged.contains(id)) {
                 overdue.entry(id).or_default().push(row.share_key());
@@ -54,10 +55,12 @@ impl Locks<'_> {
     /// partition. `updates` covers all partitions, and `keys` lists the keys that the transaction may have locked here.
     /// Returns `None` if the transaction holds none of these locks.
     pub fn finish_call(self, id: TransactionId, mut updates: Vec<Update>, keys: Vec<Bytes>) -> Option<Call> {
+        // The other updates belong to other partitions, or are applied already.
         updates.retain(|update| self.lock_of(id, &update.key).is_some());
         let updated: BTreeSet<&Bytes> = updates.iter().map(|update| &update.key).collect();
         let mut bytes = 0;
         let unchanged: Vec<Bytes> = (keys.into_iter())
+            // An updated key must not be listed as unchanged, which would release it without its update.
             .filter(|key| self.lock_of(id, key).is_some() && !updated.contains(key))
             // The leader appends this call without checking the feature level.
             .take(LEVEL_3_OPERATIONS_MAX)
@@ -71,6 +74,7 @@ impl Locks<'_> {
 
     /// The log position at which transaction `id` locked `key`, if it holds that lock.
     pub fn lock_of(self, id: TransactionId, key: &[u8]) -> Option<Version> {
+        // The row's version is the entry that wrote it, so it tells two locks of one transaction apart.
         self.0.table(Table::Locks).get(key).filter(|row| holder(row) == Some(id)).map(|row| row.version)
     }
 
@@ -78,6 +82,7 @@ impl Locks<'_> {
     pub(super) fn first_conflict(self, id: TransactionId, keys: &[Wanted]) -> Option<&Bytes> {
         keys.iter()
             .map(|wanted| &wanted.key)
+            // The transaction's own lock is no conflict, so that a repeated `Prepare` succeeds.
             .find(|key| self.is_locked(key) && self.lock_of(id, key).is_none())
     }
 
@@ -118,6 +123,7 @@ impl Locker {
 
     /// Locks a key that is neither locked nor expired.
     pub(super) fn lock(&mut self, rows: &mut Rows, key: &[u8], lock: &LockRow) {
+        // The home decides on the state that was read under this lock, so the key must not expire meanwhile.
         set_scheduled(rows, key, false);
         rows.set_row(Table::Locks, key, Some(&lock.0));
         self.count(&lock.0);
@@ -125,6 +131,8 @@ impl Locker {
 
     /// Releases the transaction's lock on a key, and returns the log position at which it was taken.
     pub(super) fn unlock(&mut self, rows: &mut Rows, id: TransactionId, key: &[u8]) -> Option<Version> {
+        // Only the holder releases a lock. A delayed `Finish` must not free a key that another transaction has locked
+        // since.
         let row = rows.row(Table::Locks, key).filter(|row| holder(row) == Some(id))?;
         let lock = row.version;
         self.reserved -= reserved(row.value);

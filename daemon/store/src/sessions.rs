@@ -84,6 +84,7 @@ impl Session {
 
     /// Whether `ack_below` acknowledges every cached reply.
     pub(super) fn is_answered(&self, ack_below: u64) -> bool {
+        // A request with an older `ack_below` is a delayed one, and cannot vouch for the operations since.
         ack_below >= self.ack_below && self.replies.last().is_none_or(|reply| reply.seq < ack_below)
     }
 
@@ -259,6 +260,8 @@ impl Sessions {
         self.changed.clear();
         for id in &self.order {
             let session = self.map.get_mut(id).expect("every session has its place in the order");
+            // Both halves keep the session, since its client may retry in either. A reply goes to the half that owns
+            // its slot, where that retry will arrive.
             let mut copy = Session { pinned: 0, replies: SmallVec::new(), ..*session };
             let outgoing = session.replies.drain_filter(|reply| reply.slot >= slot);
             for reply in outgoing {
@@ -329,6 +332,7 @@ impl Open<'_> {
     /// Advances the window to `ack_below` and drops the replies below it.
     pub(super) fn acknowledge(&mut self, ack_below: u64) {
         let session = &mut *self.session;
+        // The window never moves back, or a delayed copy of an operation whose reply is gone would apply again.
         if ack_below <= session.ack_below {
             return;
         }

@@ -132,6 +132,7 @@ impl Changes {
             let rank = |other: &&GroupReport| {
                 (planned.is_some_and(|planned| planned.group == other.group), other.history, other.group)
             };
+            // Until the owner of the next slots has reported, recording the split would leave them without a partition.
             let next = candidates.max_by_key(rank)?;
             last = next.slots.map(|slots| slots.last).filter(|next| *next > last)?;
             new.push(next.clone());

@@ -36,6 +36,7 @@ impl DirectoryMachine {
             }
         }
         let others = partners(map, Some(node));
+        // Without enough other nodes, the drain could finish only by lowering the replication factor.
         if others < map.degree as usize && named(map).any(|named| named == node) {
             return Err(Rejection::NoSpare { others, degree: map.degree });
         }
@@ -104,9 +105,12 @@ impl DirectoryMachine {
                 (partition.view, &partition.replicas)
             }
         };
+        // The coordinator planned on an earlier state of the directory. Its proposal is checked again here, in log
+        // order.
         if view != now {
             return Err(Rejection::ViewPassed);
         }
+        // One plan per group, so that its leader is not asked for two different successors of one view.
         if let Some(open) = self.plans.get(&group) {
             return Err(Rejection::PlanOpen(open.id));
         }
@@ -114,6 +118,7 @@ impl DirectoryMachine {
         if !is_view(&replicas) || !replicas.iter().all(|node| here(*node)) && split.is_none() {
             return Err(Rejection::Replicas);
         }
+        // A split keeps the replicas, because each divides its own copy. Any other plan must change them.
         if (replicas == *present) != split.is_some() {
             return Err(Rejection::Unchanged);
         }
@@ -127,6 +132,7 @@ impl DirectoryMachine {
             Some(at) => Some(self.new_partition(map, group, at)?),
             None => None,
         };
+        // The group ID is used up even if the plan is aborted, since the group may split all the same.
         if let Some(new) = &split {
             self.last_group = self.last_group.max(new.group.0);
         }
@@ -144,9 +150,11 @@ impl DirectoryMachine {
             return Ok(loose);
         }
         let old = map.partition(group).ok_or(Rejection::Slots)?;
+        // Both halves must own at least one slot.
         if at <= old.first || at > old.last {
             return Err(Rejection::Slots);
         }
+        // A planned split cannot be refused once it has happened, so it needs its room in the map now.
         let coming = self.plans.values().chain(self.loose.values()).filter(|plan| plan.split.is_some());
         if map.partitions.len() + coming.count() >= GROUPS_LIMIT {
             return Err(Rejection::GroupsFull);
@@ -158,6 +166,8 @@ impl DirectoryMachine {
     pub(super) fn abort(&mut self, id: PlanId, news: &mut Vec<News>) -> Result<(), Rejection> {
         let group = self.plans.values().find(|plan| plan.id == id).map(|plan| plan.group);
         let plan = group.and_then(|group| self.plans.remove(&group)).ok_or(Rejection::PlanUnknown)?;
+        // Aborting only stops the requests. The stop-sign may already be in the group's log, so the split is
+        // remembered.
         if plan.split.is_some() {
             self.loose.insert(plan.group, plan.clone());
         }
@@ -185,10 +195,12 @@ impl DirectoryMachine {
             None => return Err(Rejection::GroupUnknown),
         };
         let parts = parts(map, report, new)?;
+        // Reports can be delayed or repeated, and the map must never return to an earlier view.
         if reported < known || (reported == known && parts.is_empty()) {
             return Err(Rejection::Unchanged);
         }
         let newer = reported > known;
+        // The group's own log has decided this view, so it is recorded even if it names nodes that the map lacks.
         let named = report.replicas.iter().chain(parts.iter().flat_map(|part| &part.replicas)).copied();
         let strangers: BTreeSet<NodeId> = named.filter(|node| map.record(*node).is_none()).collect();
         if map.nodes.len() + strangers.len() > NODES_LIMIT {
@@ -206,6 +218,7 @@ impl DirectoryMachine {
         if newer {
             take_view(map, report);
         }
+        // Both halves enter the map in one step, so every slot has exactly one owner in every epoch.
         if let Some(first) = parts.first().map(|part| part.first)
             && let Some(at) = map.partitions.iter().position(|partition| partition.group == group)
         {
@@ -214,6 +227,7 @@ impl DirectoryMachine {
             map.partitions.splice(at + 1..at + 1, parts);
             self.last_group = greatest.max(Some(self.last_group)).unwrap_or_default();
         }
+        // Any plan was made for the placement that this report replaces, and so ends, whether or not it was followed.
         self.loose.remove(&group);
         if let Some(plan) = self.plans.remove(&group) {
             let fits = |plan: &Plan| {
@@ -247,6 +261,7 @@ fn parts(map: &PartitionMap, old: &GroupReport, new: &[GroupReport]) -> Result<V
     let mut parts = Vec::with_capacity(new.len());
     for report in new {
         let slots = report.slots.ok_or(Rejection::Slots)?;
+        // The new partitions must cover the released slots without a gap or an overlap.
         let follows = u32::from(last.0) + 1 == u32::from(slots.first.0) && slots.first <= slots.last;
         if !follows || map.partition(report.group).is_some() || !is_view(&report.replicas) {
             return Err(Rejection::Slots);

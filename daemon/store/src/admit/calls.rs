@@ -80,12 +80,15 @@ impl Admitter<'_> {
             Call::Prepare { id, growth, keys, .. } => {
                 keys.iter().try_for_each(|wanted| self.check_sizes(&wanted.key, None))?;
                 self.keys.rows.owns_all(keys.iter().map(|wanted| &wanted.key))?;
+                // A client lets a `Prepare` wait only while it holds no lock in a later partition, so this cannot
+                // deadlock.
                 if let Some(key) = self.keys.locks().first_conflict(id, &keys) {
                     return Ok(Admitted::Wait(key.clone()));
                 }
                 if self.keys.locks().count() - self.keys.locker.large() + keys.len() as u64 > LOCKS_MAX {
                     return Err(Refusal::Overloaded);
                 }
+                // This is the participant's only chance to refuse for memory, since it must accept the `Finish`.
                 if !self.fits(growth.into(), 0, pending) && !self.may_replace(&keys, growth.into()) {
                     return Err(Refusal::Full);
                 }
@@ -104,6 +107,7 @@ impl Admitter<'_> {
                 }
                 bytes.len() as u64
             }
+            // No limit refuses a recovery either: it is what releases the locks of a dead client.
             Call::Recover { id } => self.keys.rows.owned(id.home).map(|_| REPLY_OVERHEAD)?,
             Call::Subscribe { slots, pattern, .. } => {
                 self.keys.rows.has_slots(slots)?;
@@ -112,6 +116,7 @@ impl Admitter<'_> {
                 }
                 0
             }
+            // Only the leader proposes these. `EndSession`, for one, would drop decisions that are not delivered.
             Call::Tick { .. } | Call::EndSession { .. } | Call::TrimHistory => {
                 return Err(Refusal::Forbidden);
             }
@@ -139,6 +144,7 @@ impl Admitter<'_> {
         if window(ack_below, seq) != Window::Inside {
             return Err(Refusal::OutOfWindow);
         }
+        // As for a write, the cached reply comes first: a transaction that has committed must never be refused.
         if let Some(reply) = session.and_then(|session| session.reply(seq)) {
             return Ok(Admitted::Answer(reply.answer.outcome()));
         }
@@ -212,6 +218,7 @@ impl Admitter<'_> {
         if copied > COPIED_BYTES_MAX {
             return Err(Refusal::TooLarge { limit: TRANSACTION_BYTES_MAX as u64 });
         }
+        // The client may hold locks while it waits here. That cannot deadlock, because the home has the highest slot.
         if let Some(key) = local_keys(transaction, &remotes).find(|key| self.keys.locks().blocks_writes(key))
         {
             return Ok(Admitted::Wait(key.clone()));

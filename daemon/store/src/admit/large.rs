@@ -90,6 +90,8 @@ impl Admitter<'_> {
             LargeCall::Slice { id, share, .. } => {
                 rows.owned(share.slots.first).and(check_form(id, [share.slots].into_iter())).map(|()| true)?
             }
+            // Only the home's leader knows when all parts are applied. Without the record, the rest would count as
+            // aborted.
             LargeCall::Forget { .. } => return Err(Refusal::Forbidden),
         };
         Ok(if is_needed { Admitted::Append(admission) } else { Admitted::Answer(LargeReply::Done.into()) })
@@ -149,7 +151,10 @@ impl Admitter<'_> {
             }
         }
         let ahead = match self.keys.foreign_lock(id, parts) {
+            // Two large commits may each hold keys that the other needs. The client learns the holder's ID, so that the
+            // higher one can give way.
             Some(key) if let Some(holder) = self.keys.large_commits().holder_of(key) => Some(holder),
+            // An ordinary transaction ends soon or is recovered, so its lock is worth waiting for.
             Some(key) => return Ok(Admitted::Wait(key.clone())),
             None => self.check_staging(id, growth, admission.growth, pending)?,
         };

@@ -75,6 +75,8 @@ impl Keyspace {
         transaction: &'t Transaction,
         remotes: &Remotes<'_>,
     ) -> (Verdict, BTreeMap<&'t Bytes, Change>) {
+        // The participants' locks keep the remote states current. Local keys need no lock, since this one entry both
+        // reads and changes them.
         let read = |key: &Bytes, needs_value| match remotes.get(key) {
             Some(locked) => locked.item.clone(),
             None => self.item(key, needs_value, self.rows.clock),
@@ -124,6 +126,7 @@ impl Keyspace {
         let (mut updates, mut local) = (Vec::new(), Vec::new());
         for (key, change) in changes {
             match remotes.get(key) {
+                // The decision is the only record of a remote change until its participant has applied it.
                 Some(locked) => updates.push(Update { key: key.clone(), lock: locked.taken_at(), change }),
                 None => local.push((key, change)),
             }
@@ -138,6 +141,7 @@ impl Keyspace {
         let ops = &transaction.then;
         let written: usize = ops.iter().map(|op| plain_value(op).map(Bytes::len)).sum::<Option<_>>()?;
         let is_small = ops.len() <= PLAIN_PUTS_MAX && written <= TRANSACTION_BYTES_MAX;
+        // The loop below skips deadlines and watchers, so it is right only where there are none.
         if !is_small || !transaction.conditions.is_empty() || self.is_timed() {
             return None;
         }
@@ -160,6 +164,7 @@ impl Keyspace {
         changes: &[(&Bytes, Change)],
     ) -> Bytes {
         let len = decision.encoded_len();
+        // This is the last way to fail, so it precedes every change: a transaction applies entirely or not at all.
         if len > VALUE_LIMIT && (len > TRANSACTION_BYTES_MAX || returns_long_value(&decision.verdict)) {
             return too_large();
         }
@@ -172,6 +177,7 @@ impl Keyspace {
         }
         let mut deadlines = 0;
         for (key, change) in changes {
+            // An expired record is freed first, so that the change does not inherit its deadline or its rows.
             self.free_if_expired(key);
             self.change(key, change);
             deadlines += usize::from(change.expiry().and_then(Expiry::new_ttl_ms).is_some());

@@ -22,15 +22,20 @@ impl Keyspace {
         growth: u32,
         keys: &[Wanted],
     ) -> Outcome {
+        // Admission has checked ownership and locks too, but a split or another `Prepare` may have been applied since.
         if let Err(refusal) = self.rows.owns_all(keys.iter().map(|wanted| &wanted.key)) {
             return self.rows.refuse_slot(refusal);
         }
+        // All keys or none: a refusal must leave no lock behind. Applying cannot wait, so the leader or the client
+        // tries again.
         if self.locks().first_conflict(id, keys).is_some() {
             return Outcome::Refused(Refusal::Overloaded);
         }
         self.prefetch_keys(keys.iter().map(|wanted| &wanted.key));
         let state = |wanted: &Wanted| {
             let locked = Locked {
+                // The home copies this position into the key's update, which ties the update to the state that is read
+                // here.
                 lock: self.locks().lock_of(id, &wanted.key).unwrap_or(self.rows.current_version()),
                 item: self.item(&wanted.key, wanted.needs_value, self.rows.clock),
             };
@@ -46,12 +51,16 @@ impl Keyspace {
         let has_long_value =
             locked.iter().filter_map(|it| it.item.as_ref()).any(|item| item.value.len() > VALUE_LIMIT);
         let response = Response::Prepared(locked);
+        // This precedes the locking, since a client that cannot receive the states could never commit.
         if has_long_value || response.encoded_len() > TRANSACTION_BYTES_MAX {
             return Response::TooLarge.into();
         }
+        // The patience is capped, so that a dead client cannot block its keys for long.
         let overdue = self.rows.clock + u64::from(patience_ms.min(PATIENCE_MAX_MS)) * 1000;
+        // The lock reserves the update's memory now, because `Finish` must not be refused later.
         let lock = LockRow::new(id, overdue, u64::from(growth).div_ceil(keys.len().max(1) as u64));
         for Wanted { key, .. } in keys {
+            // A repeated `Prepare` keeps the first lock, whose position the home's decision may already name.
             if !self.locks().is_locked(key) {
                 self.lock(key, &lock);
             }
@@ -61,15 +70,20 @@ impl Keyspace {
     }
 
     pub(crate) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
+        // After a split, some of the locks are in the other half. Confirming this call would let the home forget
+        // updates that were never applied.
         if let Err(refusal) = self.rows.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
             return self.rows.refuse_slot(refusal);
         }
+        // Releasing a large commit's locks here would expose its keys before its slices have been applied.
         if self.large_commits().has_parts(id) {
             return Outcome::Refused(Refusal::Forbidden);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));
         let mut changes = SmallVec::<[_; 8]>::new();
         for Update { key, lock, change } in updates {
+            // The update applies only under the lock that it was computed for. A delayed `Prepare` may have locked the
+            // key again after the first `Finish`, and a second application would overwrite the writes in between.
             if self
                 .unlock(id, key)
                 .is_some_and(|held| held == *lock || mutated!(self.rows.limits, UpdateIgnoresLockVersion))
@@ -77,13 +91,16 @@ impl Keyspace {
                 changes.push((key, change));
             }
         }
+        // Rows are moved before any other change, which could delete their source.
         if changes.iter().any(|(_, change)| change.moved_from().is_some()) {
             self.editor.move_collections(&mut self.rows, changes.iter().copied());
         }
         changes.into_iter().for_each(|(key, change)| self.change(key, change));
         for key in unchanged {
+            // Any lock of this ID may go: once `Finish` is sent, the transaction is decided or has given up the ID.
             self.unlock(id, key);
         }
+        // A duplicate is confirmed as well, since the first confirmation may have been lost.
         Response::Finished { id, slot: updates.first().map(|update| slot_of(&update.key)) }.into()
     }
 }

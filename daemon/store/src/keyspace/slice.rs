@@ -62,6 +62,8 @@ impl Slice<'_> {
     fn run(&mut self, staged: &Staged) {
         let pieces = &staged.part.pieces[..];
         let is_done = match pieces {
+            // The decision does not cover this part: the commit was aborted, or this is a delayed copy of a part that
+            // has been applied.
             _ if staged.index >= self.below => {
                 pieces.iter().for_each(|piece| self.discard(piece));
                 true
@@ -76,6 +78,7 @@ impl Slice<'_> {
         if is_done {
             self.remove(staged);
         } else {
+            // The part stays stored, and later parts must wait for it, so the slice ends here.
             self.budget = 0;
         }
     }
@@ -108,6 +111,7 @@ impl Slice<'_> {
         self.keys.prefetch_locked(pieces.iter().map(|piece| &piece.key));
         for piece @ Piece { key, step, is_last, .. } in pieces {
             match step {
+                // An unlocked key has had its last piece in an earlier slice, and others may have written it since.
                 _ if !self.may_change(key) => {}
                 Step::Change(Change::Edit(edit)) if !is_last => {
                     // Watchers and waiting clients learn of the key only at its last piece.
@@ -178,6 +182,7 @@ impl Slice<'_> {
                 break;
             }
         }
+        // A value with missing fragments is dropped, never stored in part.
         let is_whole = value.len() == len;
         let value = Bytes::from(value);
         match target {

@@ -54,6 +54,7 @@ impl Keyspace {
             return self.rows.refuse_slot(refusal);
         }
         self.prefetch_locked(locking(parts).map(|piece| &piece.key));
+        // All checks precede the first change, so that a part is stored together with all its locks or not at all.
         if let Some(key) = self.foreign_lock(id, parts) {
             return LargeReply::Locked(self.large_commits().holder_of(key)).into();
         }
@@ -83,6 +84,7 @@ impl Keyspace {
         {
             return LargeReply::Conflict.into();
         }
+        // The decision quotes this bound. It covers the parts staged so far, and excludes any copy that arrives later.
         LargeReply::Staged(Share { slots: self.rows.slots(), below: self.rows.applied }).into()
     }
 }

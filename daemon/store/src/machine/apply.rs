@@ -57,6 +57,8 @@ impl Store {
             Command::Resolve { session, seq, key }
                 if self.large_commits().is_applying(&key, session, seq) =>
             {
+                // The cached reply lacks the key's new version until its slice is applied, so the client must ask
+                // again.
                 Outcome::Refused(Refusal::Overloaded)
             }
             Command::Resolve { session, seq, key } => {
@@ -68,6 +70,7 @@ impl Store {
     }
 
     fn open(&mut self, index: LogIndex) -> Outcome {
+        // A log position is never used twice, so an ended session cannot be opened again and repeat its writes.
         let session = SessionId { group: self.keys.rows.group, index };
         self.sessions.insert(session, Session::new(index));
         self.keys.rows.stats.sessions_opened += 1;
@@ -88,6 +91,7 @@ impl Store {
 
     fn close(&mut self, id: SessionId, ack_below: u64) -> Outcome {
         let Some(session) = self.sessions.get(id) else { return self.expired() };
+        // The client may still have to resolve such a reply, and a participant may need the decision in it.
         if !session.is_answered(ack_below) {
             return self.refuse_window();
         }
@@ -106,11 +110,15 @@ impl Store {
     pub(super) fn write(&mut self, index: LogIndex, write: &BorrowedWrite<'_>) -> Outcome {
         let (seq, key) = (write.seq, write.change.key());
         let slot = self.keys.rows.owned_slot(key);
+        // Without the session, a retry cannot be told from a first attempt, so nothing is applied.
         let Some(session) = self.sessions.open(write.session) else { return self.unknown(slot) };
         let ack_below = write.ack_below.max(session.ack_below);
+        // Only the window has replies. Outside it, a missing reply would not prove that the write is new.
         if window(ack_below, seq) != Window::Inside {
             return self.outside_window(ack_below, seq);
         }
+        // A retry can be in the log beside its first attempt, so admission cannot deduplicate alone. This precedes the
+        // slot's check, because a write that has applied must never be refused.
         let again = session.reply(seq).map(|reply| reply.answer.outcome());
         if let Some(outcome) = &again {
             self.keys.rows.stats.duplicates += 1;
@@ -131,6 +139,7 @@ impl Store {
         if matches!(&effect, Effect::Mismatch { actual: Some(actual) } if actual.value.len() > VALUE_LIMIT) {
             return Outcome::Refused(Refusal::TooLarge { limit: VALUE_LIMIT as u64 });
         }
+        // The reply is cached by the entry that writes, so no replica or snapshot has one without the other.
         let reply = CachedReply { seq, slot, answer: Answer::new(version, effect) };
         let outcome = remember(index, session, &mut self.keys.rows.overlays, ack_below, reply);
         if retires {
@@ -144,13 +153,16 @@ impl Store {
         if seq == 0 {
             return self.refuse_window();
         }
+        // The reply was acknowledged and dropped, so `NeverApplies` could be false.
         if window(session.ack_below, seq) == Window::Below {
             return self.outside_window(session.ack_below, seq);
         }
+        // The log orders the fence and the operation. Whichever comes first sets the reply, and the other returns it.
         if let Some(reply) = session.reply(seq) {
             self.keys.rows.stats.duplicates += 1;
             return reply.answer.outcome();
         }
+        // After a split, the operation would apply in the other half, where a fence in this one cannot stop it.
         let slot = match slot {
             Ok(slot) => slot,
             Err(refusal) => return self.keys.rows.refuse_slot(refusal),
@@ -207,6 +219,7 @@ fn remember(
     reply: CachedReply,
 ) -> Outcome {
     let outcome = reply.answer.outcome();
+    // A frozen snapshot needs the session as it was, so it is saved before the first change.
     overlays.save_session(session.id, &session);
     session.touch(index);
     session.acknowledge(ack_below);

@@ -37,6 +37,7 @@ impl Store {
                 .then(|| Bytes::copy_from_slice(body));
         let mut reader = shared.as_ref().map_or_else(|| Reader::new(body), Reader::shared);
         let call = Call::decode(&mut reader).ok().filter(|_| reader.remaining() == 0)?;
+        // The clock advances only after decoding: a replica that halts at this entry must be left unchanged.
         self.keys.advance_clock(time);
         Some(match call {
             Call::Execute { session, seq, ack_below, transaction, remote } => {
@@ -65,6 +66,8 @@ impl Store {
                 Outcome::SessionExpired
             }
             Call::EndSession { session, below } => {
+                // A decision from `below` on was applied after the leader had checked the deliveries, and may still be
+                // needed.
                 if self.sessions.decisions(session).all(|(_, at, _)| at < below) {
                     self.end(session);
                 }
@@ -78,11 +81,15 @@ impl Store {
         let key = write.change.key();
         let is_new =
             || self.sessions.get(write.session).is_some_and(|session| session.reply(write.seq).is_none());
+        // The key may have been locked after admission. A duplicate passes: it only gets its cached reply, and must not
+        // be refused once it has applied.
         if self.keys.locks().blocks_writes(key) && is_new() {
             return Outcome::Refused(Refusal::Overloaded);
         }
+        // A CAS or DELETE must find an expired key absent, as a read does.
         self.keys.free_if_expired(key);
         let outcome = self.write(index, write);
+        // A duplicate returns the position of its first attempt, and must not clear a later deadline or notify again.
         if let Outcome::Applied { at, effect } = &outcome
             && *at == self.keys.rows.current_version()
         {
@@ -114,6 +121,8 @@ impl Store {
         if window(ack_below, seq) != Window::Inside {
             return self.outside_window(ack_below, seq);
         }
+        // The reply may be an earlier attempt's decision, or a fence from `Recover`. In that case participants may have
+        // released their locks, and the states in this call are no longer current.
         if let Some(outcome) = session.reply(seq).map(|reply| reply.answer.outcome()) {
             self.keys.rows.stats.duplicates += 1;
             if mutated!(self.keys.rows.limits, ExecutedTwice)
@@ -123,10 +132,13 @@ impl Store {
             }
             return outcome;
         }
+        // A split may have moved a key since the client grouped them. It would then look absent here.
         let slot = match self.keys.rows.owns_all(local_keys(transaction, remotes)).and(home) {
             Ok(slot) => slot,
             Err(refusal) => return self.keys.rows.refuse_slot(refusal),
         };
+        // A locked key may already have been changed by a commit whose `Finish` has not arrived. The refusal caches
+        // nothing, so the same number can be tried again.
         if local_keys(transaction, remotes).any(|key| self.keys.locks().blocks_writes(key)) {
             return Outcome::Refused(Refusal::Overloaded);
         }
@@ -137,6 +149,8 @@ impl Store {
         };
         let answer = Answer::Executed(Box::new((self.keys.rows.current_version(), decision)));
         self.keys.rows.stats.transactions += 1;
+        // This is the commit point. The decision is cached with the local changes, so `Recover` finds it if and only if
+        // they were applied.
         self.remember(id, ack_below, CachedReply { seq, slot, answer })
     }
 
@@ -147,11 +161,13 @@ impl Store {
     fn recover(&mut self, id: TransactionId) -> Outcome {
         let home = self.keys.rows.owned(id.home);
         let outcome = match home {
+            // Only the owner of the home slot has the decision. Any other partition would report a commit as aborted.
             Err(refusal) => return self.keys.rows.refuse_slot(refusal),
             Ok(_) if mutated!(self.keys.rows.limits, RecoveredWithoutFence) => {
                 let reply = self.sessions.get(id.session).and_then(|session| session.reply(id.seq));
                 reply.map_or(Outcome::NeverApplies, |reply| reply.answer.outcome())
             }
+            // Looking the reply up is not enough: a delayed `Execute` could commit after the participant has unlocked.
             Ok(_) => self.fence(id.session, id.seq, home),
         };
         self.keys.rows.stats.recoveries += 1;

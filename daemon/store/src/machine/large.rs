@@ -50,6 +50,7 @@ impl Store {
         let commits = self.keys.large_commits();
         match call {
             LargeCall::Open { slots, .. } => {
+                // The entry's position makes the ID unique, and a repeated `Open` only starts another, empty commit.
                 let session =
                     SessionId { group: self.keys.rows.group, index: self.keys.rows.current_version().index };
                 let id = TransactionId { session, seq: LARGE_SEQ, home };
@@ -63,6 +64,7 @@ impl Store {
                 let has_more = self.keys.large_commits().has_parts(id);
                 return LargeReply::Sliced { id, slots: self.slots(), has_more, serial }.into();
             }
+            // Only an open commit can be aborted. The log thus orders `Abort` and `Decide`, and the first one wins.
             LargeCall::Abort { id }
                 if let Some(CommitRecord { phase: Phase::Open, shares }) = commits.record(id) =>
             {
@@ -86,6 +88,7 @@ impl Store {
         shares: &[Share],
     ) -> Outcome {
         let home = self.keys.rows.owned(id.home);
+        // While the commit is being applied, its cached reply may lack the final version, so a retry keeps waiting.
         if let Some(at) = self.keys.large_commits().decided_at(id, session, seq) {
             self.keys.rows.stats.duplicates += 1;
             return LargeReply::Applying { at, progress: 0 }.into();
@@ -95,6 +98,7 @@ impl Store {
         if window(ack_below, seq) != Window::Inside {
             return self.outside_window(ack_below, seq);
         }
+        // A fence may have taken this number, and its client then relies on the commit never being decided under it.
         if let Some(outcome) = known.reply(seq).map(|reply| reply.answer.outcome()) {
             self.keys.rows.stats.duplicates += 1;
             return outcome;
@@ -112,6 +116,7 @@ impl Store {
                 CachedReply { seq, slot, answer: Answer::NeverApplies },
             );
         }
+        // This is the commit point. The shares fix which parts belong to the commit, whatever is staged later.
         let record = CommitRecord { phase: Phase::Committed { session, seq }, shares: shares.to_vec() };
         set_record(&mut self.keys.rows, id, Some(&record));
         self.keys.rows.stats.transactions += 1;

@@ -39,6 +39,8 @@ impl Store {
                     && self.is_unused(number, floors[&number.session])
                     && taken.insert((number.session, number.seq))
             });
+        // One unusable receipt fails the whole commit, since its command's effects cannot be separated from the
+        // others'. Its origin may have been told that the command never applies.
         if !unusable.is_empty() && !mutated!(self.keys.rows.limits, ReceiptUnchecked) {
             let positions = unusable.into_iter().map(|(position, _)| OpResult::Number(position));
             return encode_whole(&Decision {
@@ -49,6 +51,7 @@ impl Store {
         let decision = self.keys.commit(transaction, remotes);
         let has_succeeded =
             Decision::is_then(&decision) || mutated!(self.keys.rows.limits, ReceiptStoredOnFailure);
+        // A receipt says that its command took effect. After any other verdict, the numbers stay free for another try.
         if has_succeeded && !mutated!(self.keys.rows.limits, ReceiptNotStored) {
             for (_, Receipt { number, reply }) in usable {
                 let Number { session, seq, slot, .. } = *number;

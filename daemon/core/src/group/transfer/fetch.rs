@@ -244,8 +244,7 @@ impl Fetch {
         bytes: Bytes,
     ) {
         self.heard = now;
-        // A part may be requested from several sources. Only the first reply is restored, or its records would count
-        // twice.
+        // A part may be requested from several sources. Only the first reply is restored, so none is added twice.
         let Some(asked) = self.asked.remove(&mark) else { return };
         let since = asked.of.iter().find(|(of, _)| *of == from).map(|(_, at)| *at);
         if let (Some(since), Some(peer)) = (since, self.sources.iter_mut().find(|peer| peer.node == from)) {
