@@ -52,6 +52,8 @@ impl Assembly {
         };
         let end = offset + payload.len();
         let highest = self.early.last_key_value().map_or(self.head.len(), |(at, piece)| at + piece.len());
+        // PL3: all fragments must agree on where the message ends. No stored byte then lies beyond that end, so the
+        // message is complete exactly when `head` reaches it.
         match (self.end, last) {
             (Some(known), Some(crc)) if known != (end, crc) => return Err(Contradiction),
             (Some((total, _)), None) if end > total => return Err(Contradiction),
@@ -68,6 +70,8 @@ impl Assembly {
         let Self { head, crc, early, likely, .. } = self;
         let reaches = |(at, piece): (&usize, &Vec<u8>)| (*at, at + piece.len());
         let before = early.range(..=offset).next_back().map_or(0, |piece| reaches(piece).1);
+        // A retransmission may be cut differently from the original. Trim the fragment at both ends, so that stored
+        // fragments never overlap and each byte is stored and counted once.
         let start = offset.max(head.len()).max(before);
         let end = offset + payload.len();
         let behind = early.range(..end).next_back().map(reaches).filter(|(_, reach)| *reach > end);
@@ -84,6 +88,7 @@ impl Assembly {
             early.insert(start, bytes.to_vec());
             return new;
         }
+        // `head` grows only at its end and without gaps, so the running CRC sees each byte once and in order.
         append(head, crc, bytes, *likely);
         while let Some(first) = early.first_entry()
             && *first.key() == head.len()
@@ -115,6 +120,8 @@ impl Assembly {
     pub(super) fn finish(self) -> Result<Bytes, Contradiction> {
         let (total, crc) = self.end.ok_or(Contradiction)?;
         let mut head = self.head;
+        // PL3: each fragment was authenticated on its own. The sender's CRC of the whole message also catches a mistake
+        // in cutting or joining them.
         if head.len() != total || self.crc.finalize() != crc {
             return Err(Contradiction);
         }

@@ -1,4 +1,4 @@
-//! Handshake state and dispatch shared by initiator and responder. See [`super`] for the exchange.
+//! Handshake state and dispatch shared by initiator and responder. See [the crate](crate#handshake) for the exchange.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -76,6 +76,8 @@ impl Endpoint {
         (dst_cid, src_cid): (ConnectionId, ConnectionId),
     ) {
         if !self.config.limits.versions.contains(version) {
+            // A datagram of an unknown version cannot be authenticated, so its source may be forged. Answering only a
+            // padded HELLO keeps the reply shorter than the request.
             let padded = datagram.len() >= HELLO_MIN_BYTES;
             if kind == LongKind::Hello as u8 && padded && self.config.accepts {
                 return self.refuse_version(from, src_cid, dst_cid);
@@ -104,6 +106,8 @@ impl Endpoint {
             && self.config.role == Role::Peer
             && (!self.accepts_peers || self.duplicate_of(now, from, sender).is_some())
         {
+            // Two running processes with one node ID could vote twice. So refuse a possible copy of a linked peer, and
+            // every peer while handshakes are suspended.
             self.stats.drop_possible_copy += 1;
         } else {
             match opened.header.kind {
@@ -163,6 +167,7 @@ impl Endpoint {
         let limits = &self.config.limits;
         let id = self.table.insert(|id| Link::new(id, now, party, session, addr, limits));
         self.stats.links += 1;
+        // Deliveries share this queue, so the application sees `Up` before any message of the session.
         self.events.push_back(LinkEvent::Up { link: id, remote: party.remote, role: party.role, addr });
         Some(id)
     }

@@ -124,6 +124,8 @@ impl RecvClass {
             Part::Whole => 0,
             Part::Piece { offset } | Part::Last { offset, .. } => offset as usize,
         };
+        // Bounded memory: these checks limit the length and the number of buffered messages, and `count` limits their
+        // total bytes. A correct sender never fails them, because its credit is at most what was announced.
         if offset + payload.len() > self.limits.message_bytes {
             return Err(Violation::TooLong);
         }
@@ -146,19 +148,25 @@ impl RecvClass {
     ) -> Result<Taken, Violation> {
         let usual = self.usual;
         let early = self.early.entry(sequence).or_insert_with(|| Early::Pieces(Assembly::after(usual)));
+        // The whole message may already be waiting for its turn, which makes any fragment of it redundant.
         let Early::Pieces(assembly) = early else { return Ok(Taken::Duplicate) };
         let before = assembly.scattered();
         let new = assembly.insert(part, payload).map_err(|_| Violation::Corrupt)?;
         let complete = assembly.is_complete();
         self.scattered = self.scattered - before + assembly.scattered();
         self.buffered += new;
+        // Credit counts only payload, so it does not limit the overhead of many tiny fragments.
         if self.scattered * BOOKKEEPING_BYTES > self.limits.bytes {
             return Err(Violation::Scattered);
         }
+        // The sender charges each byte once, however often it is sent. Charging only new bytes keeps both counts in
+        // step.
         self.count(new)?;
         if new == 0 {
             return Ok(Taken::Duplicate);
         }
+        // FIFO: a complete message still waits for all earlier ones. Reassembly survives a new handshake, which it
+        // must, because the sender never repeats an acknowledged fragment.
         if !complete || (self.ordered && sequence > self.next) {
             return Ok(Taken::Kept);
         }
@@ -197,6 +205,8 @@ impl RecvClass {
         if !self.ordered {
             self.deliver_unordered(sequence, arena.copy(payload), &mut deliver);
         } else if sequence == self.next {
+            // FIFO: an ordered class delivers only sequence `next`. Advancing it also marks the message as delivered
+            // (PL2).
             deliver(arena.copy(payload));
             self.next += 1;
             if !self.early.is_empty() {
@@ -252,6 +262,7 @@ impl RecvClass {
 
     fn deliver_unordered(&mut self, sequence: u64, message: Bytes, deliver: &mut impl FnMut(Bytes)) {
         deliver(message);
+        // PL2: a delivered sequence is either below `next` or in `delivered`, and `receive` checks both.
         if sequence > self.next {
             self.delivered.insert(sequence..sequence + 1, |_| ());
             return;
@@ -283,7 +294,10 @@ impl RecvClass {
 
     fn target(&self) -> Credit {
         let bytes = self.consumed.bytes + self.limits.bytes as u64;
+        // Credit follows what the application has polled, so unpolled events count against the window. It also never
+        // runs more than a window ahead of `next`, which bounds `delivered` while one message is missing.
         let messages = self.next.min(self.consumed.messages) + self.limits.messages;
+        // Credit is never taken back, because the sender may already have used it.
         Credit { bytes: bytes.max(self.announced.bytes), messages: messages.max(self.announced.messages) }
     }
 

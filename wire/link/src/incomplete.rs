@@ -33,10 +33,12 @@ impl Endpoint {
         if owner == id {
             return false;
         }
+        // Waiting loses nothing: the link leaves the packet unacknowledged, so the sender retransmits its data.
         if until > now {
             return true;
         }
         self.incomplete(role).turn = None;
+        // A peer only loses its turn, because closing its link would break PL1.
         if role != Role::Peer {
             self.close(now, owner);
         }

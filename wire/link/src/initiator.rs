@@ -91,6 +91,8 @@ impl Endpoint {
     }
 
     fn prepare_dial(&mut self, now: Instant, addr: SocketAddr) {
+        // Each attempt has its own connection ID, so replies to earlier attempts match nothing. It also has its own
+        // random, so its keys are new even if the responder's random is not.
         let (local_id, random) = (self.new_connection_id(), self.rng.bytes());
         self.handshakes.dials.entry(addr).or_default().attempt = Some(Attempt {
             began: now,
@@ -121,6 +123,8 @@ impl Endpoint {
         let Some(dial) = self.handshakes.dials.get_mut(&addr) else { return };
         let wanted = dial.wanted || old_key;
         let Some(attempt) = &mut dial.attempt else { return };
+        // Only `connect` and key rotation retry forever. Any other dial, such as one after a RESET, would otherwise
+        // stay in the table after its remote has gone.
         attempt.hellos = attempt.hellos.saturating_add(1);
         if !wanted && attempt.hellos > UNREQUESTED_HELLOS_MAX {
             return self.disconnect(addr);
@@ -178,6 +182,8 @@ impl Endpoint {
     /// Redials the addresses of a link that has ended or whose path seems dead.
     pub(super) fn on_suspect(&mut self, now: Instant, id: LinkId) {
         let Some(link) = self.link_mut(id) else { return };
+        // Suspicion may be wrong, and redialling is harmless if it is: a current association stays in use until a
+        // handshake replaces it, and that handshake resumes the session.
         for addr in core::mem::take(&mut link.dials) {
             if self.handshakes.dials.get(&addr).is_some_and(|dial| dial.attempt.is_none()) {
                 self.prepare_dial(now, addr);
@@ -209,6 +215,7 @@ impl Endpoint {
             self.stats.drop_stale_answer += 1;
             return;
         };
+        // A delayed RETRY of an earlier attempt could replace a valid cookie with an expired one.
         if attempt.local_id != opened.header.dst_cid {
             self.stats.drop_stale_answer += 1;
             return;
@@ -240,6 +247,8 @@ impl Endpoint {
             self.stats.version_mismatch += 1;
             return;
         };
+        // VERNEG is not authenticated. Following it is safe because the sealed WELCOME repeats the responder's
+        // versions, and `handle_welcome` rejects a downgrade.
         if version != attempt.version && !core::mem::replace(&mut attempt.negotiated, true) {
             attempt.version = version;
             self.follow_up(now, from);
@@ -249,6 +258,8 @@ impl Endpoint {
     pub(super) fn handle_welcome(&mut self, now: Instant, from: SocketAddr, opened: &OpenedLong<'_>) {
         let OpenedLong { header, parameters } = opened;
         let attempt = self.handshakes.dials.get(&from).and_then(|dial| dial.attempt.as_ref());
+        // An attempt ends with the first WELCOME that it accepts, so a duplicate stops here. Accepting it again would
+        // derive the same keys and restart the packet numbers, which reuses nonces.
         let Some(attempt) = attempt.filter(|attempt| attempt.local_id == header.dst_cid) else {
             self.stats.drop_stale_answer += 1;
             return;
@@ -288,6 +299,8 @@ impl Endpoint {
         else {
             return;
         };
+        // Only the initiator knows both sessions, so it decides whether to resume. The decision travels in the
+        // authenticated header of every datagram, so the responder cannot process a message without learning it.
         let remote_id = base_id(header.src_cid);
         let remote_id = if fresh { fresh_id(remote_id) } else { remote_id };
         let agreed = Agreed {
@@ -333,13 +346,17 @@ impl Endpoint {
             return None;
         }
         if link.session == offered {
+            // Both ends still hold the sequences, so the receivers recognize whatever is retransmitted.
             return Some((id, false));
         }
-        // The responder never joined an unconfirmed session, so its queued messages can move to the new one.
+        // Nothing was received in an unconfirmed session, not even an ACK. All its messages are therefore still queued
+        // from sequence 0, which is where the new session starts.
         if !link.confirmed {
             link.session = session;
             return Some((id, true));
         }
+        // The responder no longer holds this session's sequences, so it could not recognize a retransmission. Drop the
+        // unacknowledged messages and report `Down`, rather than risk duplicates.
         self.end(now, id, DownReason::Replaced);
         self.begin_session(now, from, party, session).map(|id| (id, true))
     }

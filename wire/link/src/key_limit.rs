@@ -56,6 +56,8 @@ impl Endpoint {
             self.dial(now, addr);
         }
         if usage >= limit {
+            // No handshake has succeeded in time. The keys must go, but the session stays, so its messages only wait
+            // (PL1).
             self.detach(now, id);
         }
     }

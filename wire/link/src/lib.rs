@@ -1,7 +1,32 @@
 //! Perfect links over UDP, without I/O: the caller supplies datagrams and time, and polls for datagrams and deadlines.
 //!
-//! A link between two processes guarantees (Cachin, Guerraoui, Rodrigues, section 2.4) reliable delivery if neither
-//! crashes (PL1), no duplication (PL2) and no creation (PL3). Classes 1 and 3 are also FIFO.
+//! # Contract
+//!
+//! An [`Endpoint`] holds the links of one process. From [`LinkEvent::Up`] to [`LinkEvent::Down`], a link guarantees
+//! (Cachin, Guerraoui, Rodrigues, section 2.4):
+//!
+//! - PL1, reliable delivery: if neither process crashes, every accepted message is eventually delivered.
+//! - PL2, no duplication: no message is delivered twice.
+//! - PL3, no creation: every delivered message was sent by the other end. Without keys, this holds against corruption
+//!   but not against attackers.
+//! - FIFO: classes 1 and 3 deliver messages in the order in which they were sent.
+//!
+//! Messages are opaque bytes. Those that are unacknowledged at `Down` may or may not have arrived.
+//!
+//! # Invariants
+//!
+//! - Message sequences belong to the session, and packet numbers to the association. A retransmission keeps its sequence
+//!   and gets a new packet number.
+//! - A sender keeps a message until all of it is acknowledged. A receiver acknowledges only what it has delivered or
+//!   buffered.
+//! - No key seals two datagrams with the same nonce, and no frame is read before its datagram is authenticated.
+//! - Windows, credit and [`Limits`] bound the memory that a remote can claim.
+//! - The same seed, times and inputs produce the same datagrams.
+//!
+//! # Where to start
+//!
+//! `endpoint.rs` has the driver's loop. Then follow a message through `send.rs`, `transmit.rs`, `session.rs` and
+//! `inbox.rs`. docs/internals/links.md explains the design, and docs/reference/protocol.md defines the bytes.
 //!
 //! # Handshake
 //!
@@ -19,8 +44,8 @@
 //! initiator, and there are three cases:
 //!
 //! - The initiator has the same session. Both resume it, so no message is lost or duplicated.
-//! - The initiator has another session, in which it never received a packet. The responder never started that session,
-//!   so its messages can safely move to the new one.
+//! - The initiator has another session, in which it never received a packet. The responder is taken never to have
+//!   started that session, so its messages move to the new one.
 //! - Otherwise one end has closed the session. Both start a new one, and report [`LinkEvent::Down`] and
 //!   [`LinkEvent::Up`].
 //!

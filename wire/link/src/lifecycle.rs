@@ -39,12 +39,16 @@ impl Endpoint {
 
     /// Attaches a new association to a link, and detaches any other link at the same address.
     pub(super) fn attach(&mut self, now: Instant, id: LinkId, mut path: Box<Path>) {
+        // Detach first: that requeues the data in flight and drops the old keys, so a session never has two
+        // associations.
         if let Some(old) = self.detach(now, id) {
             self.handshakes.resets.retire(base_id(old.agreed.local_id));
             path.inherit(*old);
         }
         let (addr, local) = (path.agreed.addr, path.agreed.local_id);
         if let Some(other) = self.table.by_addr.get(&addr).copied() {
+            // Another process now answers at this address. That does not prove the earlier one dead, since it may have
+            // moved, so its session stays (PL1).
             self.detach(now, other);
         }
         self.table.by_addr.insert(addr, id);
@@ -60,9 +64,11 @@ impl Endpoint {
     pub(super) fn detach(&mut self, now: Instant, id: LinkId) -> Option<Box<Path>> {
         let link = self.link_mut(id)?;
         let path = link.detach()?;
+        // Fair-loss messages may be dropped, and would be stale by the time of the next handshake.
         let dropped = link.datagrams.len() as u64;
         link.datagrams.clear();
         self.stats.fair_loss_dropped += dropped;
+        // Late datagrams of this association now match no link, so none can enter a later session.
         self.table.by_id.remove(&base_id(path.agreed.local_id).0);
         if self.table.by_addr.get(&path.agreed.addr) == Some(&id) {
             self.table.by_addr.remove(&path.agreed.addr);
@@ -77,6 +83,7 @@ impl Endpoint {
         let Some(link) = self.link_mut(id) else { return };
         let (remote, role, unacked, kept) = (link.remote, link.role, link.unacked(), link.buffered());
         let owed = link.owed();
+        // Return the link's share of the endpoint's budgets, which would otherwise shrink with every link that ends.
         self.owed -= owed;
         self.forget_kept(id, role, kept);
         self.on_suspect(now, id);
@@ -85,6 +92,8 @@ impl Endpoint {
         }
         self.table.remove(id);
         self.stats.links -= 1;
+        // `Down` queues behind the link's deliveries, so the application still gets every message that was delivered.
+        // Link IDs are never reused, so a later send fails instead of entering another session.
         self.events.push_back(LinkEvent::Down { link: id, remote, unacked, reason });
     }
 
@@ -92,6 +101,8 @@ impl Endpoint {
     pub(super) fn send_close(&mut self, id: LinkId, code: u8) {
         let mut out = Vec::new();
         let Some(path) = self.link_mut(id).and_then(|link| link.path.as_deref_mut()) else { return };
+        // The packet is not recorded, so this number is not used up. Callers must end the link next: another datagram
+        // on this association would repeat the nonce, and `Sealer::finish` would panic.
         let number = path.sent.next();
         let Ok(draft) = path.agreed.tx.start(&mut out, path.agreed.remote_id, number, false) else { return };
         Frame::Close { code }.encode(&mut out);
@@ -103,6 +114,7 @@ impl Endpoint {
     /// Queues a datagram that belongs to no association.
     pub(super) fn post(&mut self, to: SocketAddr, datagram: Vec<u8>) {
         if self.outbox.len() >= OUTBOX_MAX {
+            // Dropping is safe, because the network may lose any of these datagrams too.
             self.stats.drop_outbox_full += 1;
         } else {
             self.outbox.push_back((to, datagram));

@@ -222,6 +222,8 @@ impl Sent {
     /// Records a sent packet under the number [`Sent::next`]. `runs` describes the message data that it carried.
     #[inline(always)]
     pub(super) fn push(&mut self, now: Instant, packet: Outgoing, runs: &[Run]) {
+        // Bounded memory: a packet that is not in flight can be forgotten, because its data is acknowledged or already
+        // queued for retransmission. One in flight never is, since only its runs tell what to retransmit (PL1).
         while self.packets.len() >= SETTLED_OLD_MAX
             && let Some(first) = self.packets.front()
             && first.state != State::InFlight
@@ -266,6 +268,7 @@ impl Sent {
         ranges: impl Iterator<Item = RangeInclusive<u64>>,
         mut arrived: impl FnMut(&Run),
     ) -> Result<Acked, NeverSent> {
+        // No range reaches above `largest`, so after this check no range can index past the end of the ring.
         if largest >= self.next() {
             return Err(NeverSent);
         }
@@ -290,6 +293,8 @@ impl Sent {
         result.newest = newest_in_flight.map(|number| self.measure(now, number));
         self.largest_acked = self.largest_acked.max(Some(largest));
         if self.delivered > before || result.spurious > 0 {
+            // Only progress resets the backoff. An ACK that repeats old ranges does not show that packets get through
+            // now.
             (self.timeouts, self.linear_timeouts) = (0, 0);
         }
         self.retire(now);
@@ -373,6 +378,8 @@ impl Sent {
                 State::Passive => {}
                 State::Acked => continue,
             }
+            // This includes packets that were declared lost: their data did arrive, so a pending retransmission is
+            // skipped.
             for run in self.runs_of(at) {
                 arrived(&self.runs[run]);
             }
@@ -398,12 +405,15 @@ impl Sent {
         let Some(largest) = self.largest_acked else { return lost };
         // Spurious losses raise the time threshold, up to two RTTs.
         let delay = rtt.loss_delay().max(self.patience.min(2 * rtt.smoothed()));
+        // Only a packet that a later one has overtaken is judged here; the probe timeout covers the rest. A wrong
+        // verdict cannot duplicate a message, because the receiver discards the second copy by its sequence.
         while self.cursor < largest {
             let at = (self.cursor - self.base) as usize;
             let packet = self.packets[at];
             if packet.state == State::InFlight {
                 let due = packet.sent_at + delay;
                 if largest - self.cursor < self.threshold && due > now {
+                    // Later packets are younger and closer to `largest`, so none of them is lost yet either.
                     self.loss_at = Some(due);
                     break;
                 }
@@ -425,6 +435,8 @@ impl Sent {
         lost.packets += 1;
         lost.bytes += bytes as u64;
         lost.newest = Some(packet.sent_at);
+        // The data is retransmitted, never the packet. It gets a new packet number, so no nonce is reused and each ACK
+        // identifies one transmission.
         let runs = self.runs_of(at);
         self.runs.range(runs).for_each(missing);
     }
@@ -481,6 +493,8 @@ impl Sent {
 
     /// When to probe (RFC 9002, section 6.2).
     pub(super) fn probe_at(&self, rtt: &Rtt) -> Option<Instant> {
+        // PL1: this timer runs for as long as anything is in flight, with no limit on retries. It recovers the last
+        // packets of a burst, whose loss no later ACK reveals.
         self.awaits().then(|| self.last_eliciting + self.backed_off(rtt))
     }
 

@@ -34,6 +34,9 @@ impl Endpoint {
             return;
         }
         if path.candidate.is_none_or(|candidate| candidate.addr != from) {
+            // Each candidate gets its own unpredictable challenge, sent only to its address. A matching response
+            // therefore proves that datagrams sent there reach the remote. There is one candidate at a time, which
+            // bounds the state.
             let challenge = self.rng.bytes();
             path.candidate = Some(Candidate { addr: from, challenge, received: 0, again_at: now });
         }
@@ -41,6 +44,7 @@ impl Endpoint {
         candidate.received += len;
         let frame = Frame::PathChallenge(candidate.challenge);
         let cost = SHORT_HEADER_BYTES + frame.encoded_len() + path.agreed.tx.trailer();
+        // The source may be forged. Sending no more than arrived from it keeps the link from amplifying traffic.
         if candidate.received >= cost && candidate.again_at <= now {
             candidate.received = 0;
             candidate.again_at = now + path.rtt.probe_timeout();
@@ -52,8 +56,11 @@ impl Endpoint {
     pub(super) fn on_path_response(&mut self, now: Instant, id: LinkId, data: [u8; 8]) {
         let Some(link) = self.table.get_mut(id) else { return };
         let Some(path) = link.path.as_deref_mut() else { return };
+        // The response may arrive from any address, because it is the challenge that tested the path. Taking the
+        // candidate makes a second response ineffective.
         let Some(candidate) = path.candidate.take_if(|candidate| candidate.challenge == data) else { return };
         let (old, new) = (link.addr, candidate.addr);
+        // Keys, packet numbers and sequences all continue, so moving reuses no nonce and duplicates no message.
         link.follow(now, new, &self.config.limits);
         if self.table.by_addr.get(&old) == Some(&id) {
             self.table.by_addr.remove(&old);
@@ -70,6 +77,8 @@ impl Endpoint {
         let mut out = Vec::new();
         let Some(link) = self.link_mut(id) else { return };
         let Some(path) = link.path.as_deref_mut() else { return };
+        // The datagram takes the association's next packet number, like any other, so its nonce is unique. It is not
+        // retransmitted: further packets from the candidate address trigger another challenge.
         if path.put_alone(now, &mut out, |out| frame.encode(out)).is_some() {
             link.bytes_out += out.len() as u64;
             self.post(to, out);

@@ -58,6 +58,8 @@ pub(super) struct Received {
 impl Received {
     /// Returns why packet `number` must be dropped, or `None` if it is new.
     pub(super) fn stale(&self, number: u64) -> Option<Stale> {
+        // Below the edge, a new packet cannot be told from a duplicate, so both are dropped. That loses no reliable
+        // message: a dropped packet is not acknowledged, so its data is retransmitted under a new number.
         if number < self.edge {
             Some(Stale::Old)
         } else if number < self.next && self.numbers.contains(number) {
@@ -74,6 +76,8 @@ impl Received {
         if newest {
             self.measure_loss(number - self.next);
             if number > self.next {
+                // A gap suggests a loss. Report it at once, so that the sender can retransmit without waiting for a
+                // timer.
                 self.urgent |= self.next > 0;
             }
             self.next = number + 1;
@@ -84,6 +88,8 @@ impl Received {
             self.loss = self.loss.saturating_sub(u32::MAX >> LOSS_SHIFT);
         }
         self.numbers.insert(number..number + 1, |_| ());
+        // Bounded memory: old numbers are forgotten, but only by raising the edge above them, so a forgotten packet is
+        // never accepted again.
         self.edge = self.edge.max(self.next.saturating_sub(WINDOW));
         while self.numbers.len() > RANGES_MAX {
             self.edge = self.numbers.pop_first().map_or(self.edge, |end| self.edge.max(end));
@@ -121,6 +127,7 @@ impl Received {
         self.urgent |= hold.is_zero()
             || self.eliciting >= ELICITING_MAX
             || self.eliciting > 1 && self.eliciting_bytes >= ELICITING_BYTES;
+        // The first deadline stands, so a steady trickle of packets cannot postpone the ACK.
         self.due.get_or_insert(now + hold);
     }
 
@@ -151,6 +158,8 @@ impl Received {
 
     /// The ranges to acknowledge, highest first, omitting those whose ACK the remote has received.
     pub(super) fn ranges(&self) -> impl Iterator<Item = RangeInclusive<u64>> + '_ {
+        // ACKs are not retransmitted. Instead, later ACKs repeat a range until the remote has acknowledged a packet
+        // that carried it. Omitting a range is always safe: at worst its data is sent again.
         let known = self.known_below;
         self.numbers
             .iter()

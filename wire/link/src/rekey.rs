@@ -22,6 +22,8 @@ impl Endpoint {
     /// # Errors
     /// If no key fits this process's role, or the call would turn sealing on or off. The keys are then unchanged.
     pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
+        // Sealing is fixed at startup. An unsealed association has no key to remove, so it would go on accepting
+        // unauthenticated datagrams after a switch.
         if keys.is_empty() != self.config.keys.is_empty() {
             return Err(SealError::UnknownKey);
         }
@@ -44,11 +46,15 @@ impl Endpoint {
             let forgotten = key.is_some_and(|key| key != KeyId::NONE && self.config.keys.find(key).is_none());
             if role != Role::Peer {
                 if forgotten {
+                    // Removing its key revokes a client. Its association has derived keys, which would otherwise go on
+                    // working.
                     self.end(now, id, DownReason::Closed);
                 }
                 continue;
             }
             if forgotten {
+                // Stop using the removed key at once, but keep the session: its messages wait for the next association
+                // (PL1).
                 self.detach(now, id);
             }
             // Redial even if the link already uses the new primary key: the remote needs our new RESET token.

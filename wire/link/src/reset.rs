@@ -41,6 +41,8 @@ impl ResetLimiter {
         if self.retired.contains(&unknown) {
             return false;
         }
+        // Source addresses can be forged, so the table is bounded. Withholding a RESET only costs time, because an
+        // initiator also redials when its probes go unanswered.
         if self.sent.len() >= ADDRESSES_MAX && !self.sent.contains_key(&to) {
             self.sent.retain(|_, (since, _)| *since + SECOND > now);
             if self.sent.len() >= ADDRESSES_MAX {
@@ -70,6 +72,8 @@ impl Endpoint {
         }
         let mut out = Vec::new();
         let (network, keys) = (self.config.network, &self.config.keys);
+        // The source is not validated. `put_reset` writes only a RESET that is shorter than its trigger, so it cannot
+        // amplify traffic.
         if self.handshakes.resets.allow(now, to, unknown)
             && put_reset(&mut out, trigger_len, unknown, network, keys)
         {
@@ -89,6 +93,7 @@ impl Endpoint {
             self.stats.drop_stale_reset += 1;
             return;
         };
+        // A RESET for an earlier association says nothing about the current one.
         if base_id(path.agreed.remote_id) != reset.unknown {
             self.stats.drop_stale_reset += 1;
             return;
@@ -97,6 +102,8 @@ impl Endpoint {
             self.stats.dropped[reason.index()] += 1;
             return;
         }
+        // Even a valid RESET may be delayed or replayed, so the association and the session stay. The WELCOME will show
+        // whether the remote still holds the session.
         let client = link.role != Role::Peer;
         self.stats.reset_in += 1;
         let called = self.handshakes.dials.get(&from).is_some_and(|dial| dial.attempt.is_some());

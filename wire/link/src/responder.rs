@@ -28,6 +28,8 @@ impl Endpoint {
         let counter = if !self.config.accepts {
             &mut self.stats.drop_not_accepting
         } else if peers && calling && self.config.local.node < header.sender().node {
+            // Simultaneous open: both ends compare the same two IDs, so only one ignores the other, and one handshake
+            // proceeds.
             &mut self.stats.drop_simultaneous
         } else {
             return false;
@@ -50,6 +52,8 @@ impl Endpoint {
         };
         let remote = header.sender();
         let cookie = parameters.cookie.unwrap_or_default();
+        // Keep no state until the cookie proves that the initiator receives at `from`, so HELLOs with forged sources
+        // cannot fill the half-open table.
         if !self.handshakes.cookies.check(now, from, remote, cookie) {
             return self.send_retry(now, from, header);
         }
@@ -57,6 +61,7 @@ impl Endpoint {
             self.stats.drop_links_full += 1;
             return;
         }
+        // A delayed or replayed HELLO must not displace the handshake that the initiator is about to complete.
         if self.handshakes.half_open.of(remote, header.role).is_some_and(|(_, half)| half.is_after(header)) {
             self.stats.drop_outdated_handshake += 1;
             return;
@@ -69,6 +74,8 @@ impl Endpoint {
         }
         if let Some((local_id, half)) = self.handshakes.half_open.of(remote, header.role) {
             if half.from == from && half.remote_id == header.src_cid && half.random_a == random_a {
+                // A retransmitted HELLO gets the same connection ID and random, so it does not matter which WELCOME
+                // arrives.
                 return self.send_welcome(local_id);
             }
         } else if self.handshakes.half_open.len() >= self.half_open_max(header.role) {
@@ -94,6 +101,8 @@ impl Endpoint {
         parameters: &Parameters<'_>,
     ) {
         let remote = header.sender();
+        // A new random gives new keys even for a replayed HELLO. Recorded datagrams of an earlier association therefore
+        // cannot complete this handshake, and packet numbers can start at 0 without reusing a nonce.
         let random_b = self.rng.bytes();
         let association = Association {
             version,
@@ -105,6 +114,7 @@ impl Endpoint {
         };
         let Ok((rx, tx)) = Sealer::derive(&self.config.keys, header.key_id, &association) else { return };
         let local_id = self.new_connection_id();
+        // The link stays untouched until the third leg, because a HELLO alone may be a replay.
         let offered = self.session_with(remote, header.role);
         let half = HalfOpen {
             from,
@@ -189,6 +199,7 @@ impl Endpoint {
             self.stats.drop_unknown_connection += 1;
             return self.send_reset(now, from, local_id, datagram.len());
         };
+        // The cookie validated only the address of the HELLO, and the association will send to this one.
         if half.from != from {
             self.stats.drop_unknown_connection += 1;
             return;
@@ -198,6 +209,8 @@ impl Endpoint {
             self.stats.dropped[reason.index()] += 1;
             return;
         }
+        // The keys move from the handshake into one association. A duplicate of this datagram finds either that
+        // association, which rejects its packet number, or no keys at all.
         let Some(half) = self.handshakes.half_open.remove(local_id) else { return };
         self.stats.half_open = self.handshakes.half_open.len() as u64;
         let Some(id) = self.settle_as_responder(now, &half, is_fresh(dst_cid)) else { return };
@@ -230,12 +243,16 @@ impl Endpoint {
             && let Some(link) = self.link_mut(id)
         {
             if !fresh {
+                // Resume: the check above shows that this is still the session that the initiator matched with its own.
                 return Some(id);
             }
             if !link.confirmed {
+                // As in `settle_as_initiator`: nothing was received or acknowledged, so the sequences still start at 0.
                 link.session = session;
                 return Some(id);
             }
+            // The initiator starts again at sequence 0. The old session would acknowledge those messages and discard
+            // them as duplicates.
             self.end(now, id, DownReason::Replaced);
         }
         self.begin_session(now, half.from, party, session)

@@ -164,6 +164,8 @@ impl Sealer {
     pub fn derive(keys: &KeyRing, key: KeyId, association: &Association) -> Result<(Self, Self), SealError> {
         let key = find(keys, key)?;
         let side = |from_initiator| {
+            // Both directions count packets from 0, so they need different keys, and the context includes the
+            // direction. It also includes both randoms, so either end alone can ensure that the keys are new.
             let context = association.context(from_initiator);
             let protection = match key {
                 Some(key) => {
@@ -209,6 +211,7 @@ impl Sealer {
         if packet_number > VARINT_MAX || u64::from(self.encrypted) >= PACKETS_PER_KEY_MAX {
             return Err(SealError::Exhausted);
         }
+        // Starting uses no nonce, so a draft can be discarded and its packet number used again.
         let start = out.len();
         let sealed = if self.is_sealed() { SEALED } else { 0 };
         let flags = sealed | if immediate_ack { IMMEDIATE_ACK } else { 0 };
@@ -223,6 +226,8 @@ impl Sealer {
     /// the draft's buffer.
     pub fn finish(&mut self, out: &mut Vec<u8>, draft: Draft) {
         let Draft { start, packet_number } = draft;
+        // The packet number is the nonce. Checking it here, where the key is used, turns a mistake in any caller into a
+        // crash instead of a reused nonce.
         assert!(packet_number >= self.next, "packet number {packet_number} was used before");
         self.next = packet_number + 1;
         let datagram = &mut out[start..];
@@ -256,6 +261,8 @@ impl Sealer {
             return Err(DropReason::Short);
         }
         let flags = datagram[0];
+        // The association decides how a datagram is verified, never its flag, so clearing the flag cannot downgrade the
+        // check to a CRC.
         match (flags & SEALED != 0, self.is_sealed()) {
             (false, true) => return Err(DropReason::Unsealed),
             (true, false) => return Err(DropReason::Sealed),
@@ -269,6 +276,7 @@ impl Sealer {
             Protection::Aead(key) => {
                 let (header, frames) =
                     datagram.split_first_chunk_mut::<SHORT_HEADER_BYTES>().ok_or(DropReason::Short)?;
+                // PL3: the header is associated data, so the tag covers the flags, connection ID and packet number too.
                 key.open_in_place(nonce(packet_number), Aad::from(&*header), frames)
                     .map_err(|_| DropReason::Authentic)?
             }

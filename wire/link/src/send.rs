@@ -152,6 +152,8 @@ impl SendClass {
 
     /// Whether a message of `len` bytes fits. A refusal is recorded for [`Self::take_writable`].
     pub(super) fn admits(&mut self, len: usize) -> bool {
+        // Bounded memory: the queue length is limited as well as the bytes, because empty messages take no bytes, and
+        // acknowledged ones keep their entries until all earlier ones are acknowledged.
         if len > self.capacity() || self.queue.len() >= self.limits.messages as usize {
             self.refused = self.refused.max(Some(len));
             return false;
@@ -168,6 +170,8 @@ impl SendClass {
     /// `room` bytes.
     pub(super) fn push_batched(&mut self, message: &impl Encode, len: usize, room: usize) {
         let (waits, more) = (self.end - self.next > u64::from(self.next_offset > 0), len + batch::OVERHEAD);
+        // A message must not change once any of it was sent, or a retransmission would differ from what the receiver
+        // holds. Only the last message grows, and only at its end, so batching keeps the FIFO order.
         if waits
             && self.buffered + more <= self.limits.bytes
             && let Some(Message { bytes: Body::Own(last), crc: None, .. }) = self.queue.back_mut()
@@ -189,6 +193,8 @@ impl SendClass {
 
     fn push_body(&mut self, bytes: Body) {
         self.buffered += bytes.len();
+        // The position in the queue is the sequence, so the order of sequences is the order of sending (FIFO), and a
+        // retransmission keeps its sequence (PL2).
         self.queue.push_back(Message { bytes, crc: None, acked: false });
         self.end += 1;
     }
@@ -277,14 +283,19 @@ impl SendClass {
     /// The general case of [`Self::fill`], which also handles retransmissions and fragments.
     #[inline(never)]
     fn fill_any(&mut self, out: &mut Vec<u8>, room: usize, datagram: usize, runs: &mut Vec<Run>) -> Filled {
+        // Retransmissions need no credit, because their bytes were charged when first sent. They must not wait for any:
+        // the receiver may be unable to free credit until this gap is filled.
         while let Some(run) = self.resend.front().copied() {
             let Some((sequence, offset, end)) = self.missing(run) else {
+                // A late ACK or another copy has covered the whole run.
                 self.resend.pop_front();
                 continue;
             };
             let Some((len, full)) = self.put(out, sequence, offset..end, room, datagram, runs) else {
                 return Filled::NoRoom;
             };
+            // PL1: `put` recorded what it wrote in `runs`, and the rest of the run returns to the queue below. Every
+            // unacknowledged byte that was sent thus stays in a tracked packet or in `resend`.
             self.resend.pop_front();
             if let Run::Whole { class, first, count } = run
                 && sequence + 1 < first + u64::from(count)
@@ -317,6 +328,7 @@ impl SendClass {
         match run {
             Run::Whole { first, count, .. } => {
                 let unacked = |sequence: &u64| !self.queue[(sequence - self.base) as usize].acked;
+                // Sequences below `base` were acknowledged and freed after this run was queued.
                 let sequence = (first.max(self.base)..first + u64::from(count)).find(unacked)?;
                 Some((sequence, 0, self.queue[(sequence - self.base) as usize].bytes.len()))
             }
@@ -367,6 +379,8 @@ impl SendClass {
         if room < PIECE_MIN {
             return None;
         }
+        // Fragments are addressed by offset, so a retransmission may cut the message differently, for example after the
+        // MTU has shrunk.
         let crc = *message.crc.get_or_insert_with(|| crc32fast::hash(&message.bytes));
         let offset = range.start as u32;
         let last = Part::Last { offset, crc };
@@ -406,12 +420,14 @@ impl SendClass {
                 let total = message.bytes.len() as u64;
                 let pieces = self.pieces.entry(sequence).or_default();
                 pieces.insert(u64::from(offset)..u64::from(offset) + u64::from(len), |_| ());
+                // Ranges are merged rather than lengths added, because acknowledged fragments may overlap or repeat.
                 if pieces.first().is_some_and(|range| *range == (0..total)) {
                     self.on_message_arrived(sequence);
                 }
             }
             Run::Credit { .. } => {}
         }
+        // Only a prefix leaves the queue, so `sequence - base` remains the index of every other message.
         while self.queue.front().is_some_and(|message| message.acked) {
             self.queue.pop_oldest();
             self.base += 1;
@@ -421,6 +437,7 @@ impl SendClass {
     #[inline(always)]
     fn on_message_arrived(&mut self, sequence: u64) {
         let message = &mut self.queue[(sequence - self.base) as usize];
+        // Two copies of a message may both be acknowledged, and its bytes must leave the window only once.
         if !message.acked {
             message.acked = true;
             self.buffered -= message.bytes.len();

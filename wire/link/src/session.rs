@@ -203,6 +203,8 @@ impl Link {
         self.addr = path.agreed.addr;
         self.path = Some(path);
         (self.last_heard, self.attached) = (now, now);
+        // The last CREDIT may have been lost with the old association. Credits are cumulative, so repeating one grants
+        // nothing twice.
         let classes = self.classes();
         self.recv[classes].iter_mut().for_each(RecvClass::announce_again);
         self.touch(now);
@@ -212,6 +214,8 @@ impl Link {
     pub(super) fn detach(&mut self) -> Option<Box<Path>> {
         let mut path = self.path.take()?;
         let (send, recv) = (&mut self.send, &mut self.recv);
+        // PL1: packet numbers end with the association, so no ACK for these packets can follow. Those that did arrive
+        // are sent again too, and the receiver discards their messages by sequence.
         path.sent.lose_all(|run| requeue(send, recv, run));
         Some(path)
     }
@@ -239,6 +243,8 @@ impl Link {
     ) -> Result<Heard, Ended> {
         let len = datagram.len();
         let Some(path) = self.path.as_deref_mut() else { return Ok(Heard::default()) };
+        // PL3: no frame is read before the datagram is authenticated. A failure never ends the link, because anyone who
+        // sees a connection ID can send such a datagram.
         let opened = match path.agreed.rx.open(datagram) {
             Ok(opened) => opened,
             Err(reason) => {
@@ -248,6 +254,8 @@ impl Link {
             }
         };
         self.bytes_in += len as u64;
+        // A replay is authentic too. Dropping it here keeps fair-loss messages, which have no sequence, from being
+        // delivered twice.
         match path.received.stale(opened.packet_number) {
             Some(Stale::Duplicate) => {
                 context.stats.drop_duplicate += 1;
@@ -267,21 +275,28 @@ impl Link {
             context.stats.drop_assembly_full += 1;
             heard.alive = opened.packet_number >= path.received.next();
         } else {
+            // PL1: from here on the packet will be acknowledged, and the sender will free its messages. Each of them is
+            // therefore delivered, buffered or recognized as a duplicate below, or else the link ends.
             heard.alive = path.received.note(now, opened.packet_number);
         }
         if heard.alive {
             self.last_heard = now;
         }
+        // The remote sends on an association only after it has joined the session, so any authentic packet proves that.
         self.confirmed = true;
         let mut eliciting = false;
         for frame in decode_frames(opened.frames) {
             let frame = match &frame {
                 Ok(frame) => frame,
                 Err(error) => {
+                    // The datagram is authentic, so its sender is faulty. Skipping the rest would acknowledge messages
+                    // that were never read.
                     context.stats.dropped[DropReason::from(*error).index()] += 1;
                     return Err(Ended(DownReason::Violation));
                 }
             };
+            // Control frames still apply, so that this end's own sending goes on. They are idempotent, which matters
+            // because the packet was not recorded, and a duplicate would be processed again.
             if refuse && matches!(frame, Frame::Message { .. } | Frame::Datagram(_)) {
                 continue;
             }
@@ -399,6 +414,7 @@ impl Link {
             Run::Whole { class, .. } | Run::Piece { class, .. } => send[class.index()].on_arrived(run),
             Run::Credit { .. } => {}
         });
+        // A remote that acknowledges unsent packets cannot be trusted to have received the others.
         let Ok(acked) = acked else { return Err(Ended(DownReason::Violation)) };
         if path.mtu.on_arrived(now, acked.longest) {
             path.on_narrowed(context.stats);
@@ -440,6 +456,8 @@ impl Link {
 
     /// Fires the link's due timers. Spurious calls are harmless.
     pub(super) fn handle_timeout(&mut self, now: Instant, context: &mut Context<'_>) -> Result<(), Ended> {
+        // Only client links expire. A silent peer may be behind a network partition, and ending its link would break
+        // PL1.
         if self.of_client && self.last_heard + context.limits.client_idle <= now {
             return Err(Ended(DownReason::Idle));
         }

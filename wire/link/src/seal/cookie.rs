@@ -44,6 +44,8 @@ impl CookieKey {
     /// Whether `cookie` was made here for the same initiator at the same address, within [`COOKIE_LIFETIME`].
     pub fn check(&self, now: Instant, addr: SocketAddr, initiator: LinkEnd, cookie: &[u8]) -> bool {
         let Some((made, mac)) = cookie.split_first_chunk::<8>() else { return false };
+        // The MAC covers the creation time, so the initiator cannot extend the lifetime. Within it a cookie can be
+        // reused, which is harmless: it proves an address, and completing the handshake still takes the keys.
         let age = now.as_nanos().checked_sub(u64::from_be_bytes(*made));
         age.is_some_and(|age| Duration::from_nanos(age) <= COOKIE_LIFETIME)
             && hmac::verify(&self.0, &cookie_context(*made, addr, initiator), mac).is_ok()

@@ -138,9 +138,13 @@ impl LongSealer {
             return Err(SealError::Exhausted);
         }
         if self.counter.is_multiple_of(PACKETS_PER_KEY_MAX) {
+            // `random_at` changes with this counter. The cached keys have reached their usage limit, and receivers will
+            // derive new ones from the header.
             self.derived.clear();
         }
         let key = self.sealing_key(key_id)?;
+        // The counter is the nonce. One counter serves all keys, kinds and receivers, and never goes back, so no nonce
+        // repeats in this process. Other processes have other randoms, and therefore other keys.
         let counter = self.counter;
         self.counter += 1;
         let start = out.len();
@@ -161,6 +165,7 @@ impl LongSealer {
         parameters.encode(out);
         if kind == LongKind::Hello {
             let trailer = if key.is_some() { TAG_BYTES } else { CRC_BYTES };
+            // Padding makes a HELLO longer than any reply to it, so a forged source gains no amplification.
             put_grease(out, start, HELLO_MIN_BYTES - trailer, counter);
         }
         match key.map(|index| &self.derived[index].1) {
@@ -207,6 +212,8 @@ impl LongSealer {
             return Err(DropReason::Network);
         }
         if header.node == self.local.node && header.process_random == self.random_at(header.counter) {
+            // Any holder of the key can open a long datagram, including its sender, so a reflected one would pass as
+            // authentic.
             return Err(DropReason::Own);
         }
         if header.kind == LongKind::Hello && datagram.len() < HELLO_MIN_BYTES {
@@ -218,9 +225,13 @@ impl LongSealer {
             (true, true) => None,
             (false, false) => Some(self.keys.find(header.key_id).ok_or(DropReason::UnknownKey)?),
         };
+        // The header is not authenticated yet, so it only selects the key and gives reasons to drop. It is part of the
+        // associated data, so a false claim fails below.
         if !self.allows(&header, key) {
             return Err(DropReason::Role);
         }
+        // The receiver is authenticated but not transmitted, so a reply that was sealed for another process, or for an
+        // earlier boot of this node, fails to open.
         let receiver = header.kind.binds_receiver().then_some(self.local);
         let body: &[u8] = match key {
             None => verify_crc(&pseudo_header(receiver), datagram)?
