@@ -429,8 +429,8 @@ impl Election {
         self.asked += 1;
         self.note_asked(now);
         let nonce = self.nonce(self.asked, URGENT);
-        // No round is opened, so this nonce is never confirmed.
         if state.leads().is_none() {
+            // No round is opened, so this nonce is never confirmed.
             self.stats.reads_abandoned += 1;
             return nonce;
         }

@@ -177,8 +177,9 @@ impl Election {
         // Reads and leases take late answers too. They depend on when the request was sent, not on the round.
         self.count_for_reads(from, seq, ack.promised, state);
         self.count_for_lease(now, from, seq, ack, state);
-        // A late answer does not show that the peer is well now. It only indicates that the period may be too short.
         if seq < self.round {
+            // A late answer does not show that the peer is well now. It only indicates that the period may be too
+            // short.
             self.stats.drop_stale_nonce += 1;
             let round = self.round;
             self.peers.get_mut(from).into_iter().for_each(|peer| peer.take_late(seq, round));

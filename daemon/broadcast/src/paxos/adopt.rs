@@ -160,8 +160,9 @@ impl Broadcast {
 
     /// Handles a Promise, which may arrive before, during or after the adoption. Each peer counts once.
     pub(super) fn on_promise(&mut self, now: Instant, peer: usize, ballot: Ballot, promised: Promised) {
-        // No correct peer sends this: it promises only before it syncs in the ballot, and decides only what it holds.
         if promised.accepted_round >= ballot || promised.decided > promised.len {
+            // No correct peer sends this: it promises only before it syncs in the ballot, and decides only what it
+            // holds.
             self.counters.drop_implausible += 1;
             return;
         }

@@ -131,8 +131,8 @@ impl Broadcast {
             // The higher promise rules this ballot out here. The Nack lets its owner step down without a timeout.
             self.nack(from);
         } else if ballot > self.promised {
-            // The leader may still serve reads under this replica's lease, and would miss a new leader's writes.
             if self.must_wait(now, from, ballot) {
+                // The leader may still serve reads under this replica's lease, and would miss a new leader's writes.
                 return;
             }
             self.promised = ballot;
@@ -310,9 +310,9 @@ impl Broadcast {
             self.accept(AcceptPiece { first, chain: piece.chain, entries: piece.entries }, piece.decided);
             return;
         }
-        // The leader's whole log is shorter than what is decided here, which rule 2 excludes unless a disk was rolled
-        // back.
         if self.accepted_round < ballot && piece.end < self.decided && self.durability.is_some() {
+            // The leader's whole log is shorter than what is decided here, which rule 2 excludes unless a disk was
+            // rolled back.
             return self.contradict();
         }
         // Take only a Sync that keeps all decided entries, and leaves no hole between them and its own.
@@ -447,8 +447,8 @@ impl Broadcast {
         let credit = self.limits.gap.saturating_sub(follower.gap_weight);
         let len =
             if mutated!(self, AckAcrossGap) { len.max(follower.buffered_end().unwrap_or(len)) } else { len };
-        // A leader that has stepped down still follows its own ballot, and has nobody to answer.
         if ballot.node == self.me {
+            // A leader that has stepped down still follows its own ballot, and has nobody to answer.
             return;
         }
         // If a disk sync is pending, the acknowledgement is deferred until it completes.

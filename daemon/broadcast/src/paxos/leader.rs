@@ -349,8 +349,7 @@ impl Broadcast {
                 continue;
             }
             match &mut follower.flow {
-                // A Prepare makes the follower answer, which starts or restarts its Sync. Repeating it is safe (rule
-                // 1).
+                // A Prepare makes the follower answer, which starts its Sync. Rule 1 makes repeating it safe.
                 Flow::Unpromised | Flow::Waiting => {
                     follower.sent = now;
                     silent.push(self.peers[peer]);

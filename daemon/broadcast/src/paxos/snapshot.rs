@@ -159,8 +159,7 @@ impl Broadcast {
             if let Flow::Open(stream) = &peer.flow
                 && stream.snapshot() == Some(frozen.id)
             {
-                // This Sync can never complete without its snapshot. The follower has only staged it, so nothing is
-                // lost.
+                // This Sync cannot complete without its snapshot. It was only staged, so nothing is lost.
                 peer.flow = Flow::Waiting;
             }
         }
@@ -177,8 +176,8 @@ impl Broadcast {
         if let Some(chain) = self.log.chain(snapshot.index) {
             assert!(chain == snapshot.chain, "a snapshot carries the chain of its log");
         }
-        // The request was cancelled, as when a snapshot has replaced the state meanwhile.
         if self.snapshots.freezing.take().is_none() {
+            // The request was cancelled, as when a snapshot has replaced the state meanwhile.
             self.outputs.push_back(Output::Thaw { snapshot });
             return;
         }
@@ -192,9 +191,9 @@ impl Broadcast {
             self.on_pull(now, peer, ballot, from);
         }
         for peer in 0..self.peers.len() {
+            // A silent follower would only keep the snapshot and its log in memory. It is planned when it answers.
             if let Part::Leader(leader) = &self.part
                 && matches!(leader.peers[peer].flow, Flow::Waiting)
-                // A silent follower would only keep the snapshot and its log in memory. It is planned when it answers.
                 && now.saturating_since(leader.peers[peer].heard) < self.limits.patience
             {
                 self.plan(now, peer);
@@ -225,8 +224,8 @@ impl Broadcast {
 
     /// Reports that `snapshot` is fetched and verified. It is installed only as part of its Sync or adoption (rule 4).
     pub fn snapshot_fetched(&mut self, now: Instant, snapshot: SnapshotId) {
-        // A later Sync or a new view has replaced the request.
         if self.snapshots.wanted.is_none_or(|(_, wanted)| wanted != snapshot) {
+            // A later Sync or a new view has replaced the request.
             self.counters.drop_repeated += 1;
             return;
         }

@@ -51,8 +51,8 @@ impl StoredLog {
     /// Truncates at `first` and appends. Returns false if the entries do not continue this log.
     #[must_use]
     pub fn append(&mut self, first: LogIndex, chain: u64, entries: &Entries) -> bool {
-        // A hole or another hash means that these entries were written after a different log.
         if first > self.log.len() || self.log.chain(first).is_some_and(|own| own != chain) {
+            // A hole or another hash means that these entries were written after a different log.
             return false;
         }
         // A checkpoint writes entries to the log again. Skip those that are already decided.

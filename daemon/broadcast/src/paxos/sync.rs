@@ -158,9 +158,9 @@ impl Broadcast {
             return;
         };
         let Some(plan) = stream.plan else { return };
-        // The report is about another Sync. Any report is only flow control: staged entries are not in the
-        // follower's log, and never count towards a decision.
         if from < plan.base || from > plan.end {
+            // The report is about another Sync. Any report is only flow control: staged entries are not in the
+            // follower's log, and never count towards a decision.
             self.counters.drop_repeated += 1;
             return;
         }

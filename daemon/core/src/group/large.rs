@@ -105,6 +105,7 @@ impl LargeCommits {
     /// Whether the log has no move that a split could separate from its source.
     pub(super) fn allows_split(&self, replica: &Replica) -> bool {
         mutated!(replica, SplitDuringMove)
+            // An unapplied entry may stage a move too, whether this leader or a predecessor has appended it.
             || replica.is_settled()
                 && replica.broadcast.applied() >= self.moves_end
                 && !replica.store().is_some_and(|store| store.large_commits().has_move())
@@ -149,6 +150,7 @@ impl LargeCommits {
     pub(super) fn handle_reply(&mut self, now: Instant, reply: &LargeReply) {
         self.active_until = now + ACTIVE_TIME;
         let &LargeReply::Sliced { id, slots, has_more, serial } = reply else { return };
+        // Only the present owner of the share's next slot can say that it has no parts left there.
         let is_answered = |task: &Task| {
             (task.id, task.serial) == (id, serial)
                 && (slots.first..=slots.last).contains(&task.share.slots.first)
@@ -203,7 +205,10 @@ impl LargeCommits {
         let mut before = std::mem::take(&mut self.homed);
         for (id, is_open) in commits.homed() {
             let homed = match before.remove(&id) {
+                // A new leader does not know when the client last renewed, and so grants the full patience.
                 None if is_open => Homed::Open { renewed: cx.now },
+                // Slices start only from a closed record in the applied state, whose outcome no later leader can
+                // change.
                 None | Some(Homed::Open { .. }) if !is_open => {
                     let shares = commits.record(id).into_iter().flat_map(|record| record.shares);
                     self.tasks.extend(shares.map(|share| Task { id, share, serial: 0, state: State::Ready }));
@@ -221,6 +226,7 @@ impl LargeCommits {
     fn abort_idle(&self, cx: &mut Context<'_>) {
         for (&id, homed) in &self.homed {
             if matches!(homed, Homed::Open { renewed } if *renewed + OPEN_PATIENCE <= cx.now) {
+                // A timeout only proposes the abort. If a `Decide` precedes it in the log, it has no effect.
                 propose(cx, &LargeCall::Abort { id });
             }
         }
@@ -265,6 +271,7 @@ impl LargeCommits {
 
     fn forget_finished(&mut self, cx: &mut Context<'_>) {
         for (&id, homed) in &mut self.homed {
+            // Parts without a record count as aborted, so the record stays until every share has been finished.
             if let Homed::Closed { slices, forgotten } = homed
                 && forgotten.is_none_or(|at| at + PERIOD <= cx.now)
                 && (self.tasks.iter().all(|task| task.id != id)

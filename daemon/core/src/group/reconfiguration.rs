@@ -188,9 +188,9 @@ impl Reconfiguration {
     }
 
     pub(super) fn on_change(&mut self, now: Instant, replica: &mut Replica, change: Change, sink: &mut Sink) {
-        // The plan was made for another set of voters. This check is what makes a delayed Change, or one from a deposed
-        // coordinator, harmless.
         if change.view != replica.view() {
+            // The plan was made for another set of voters. This check is what makes a delayed Change, or one from a
+            // deposed coordinator, harmless.
             return;
         }
         let differs = change.replicas != replica.replicas() || change.division.is_some();

@@ -196,8 +196,7 @@ impl Transfer {
                 // The digest covers the whole state, so it verifies the result whichever sources the pieces came from.
                 let machine = self.fetch.take().and_then(|fetch| fetch.finish().map(Box::new));
                 if let Some(machine) = machine {
-                    // The state is only set aside. The broadcast installs it together with the entries that follow
-                    // (rule 4).
+                    // The state is only set aside. The broadcast installs it with the entries after it (rule 4).
                     self.ready = Some((snapshot, machine));
                     broadcast.snapshot_fetched(now, snapshot);
                 } else {

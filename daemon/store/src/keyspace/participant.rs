@@ -70,13 +70,13 @@ impl Keyspace {
     }
 
     pub(crate) fn finish(&mut self, id: TransactionId, updates: &[Update], unchanged: &[Bytes]) -> Outcome {
-        // After a split, some of the locks are in the other half. Confirming this call would let the home forget
-        // updates that were never applied.
         if let Err(refusal) = self.rows.owns_all(updates.iter().map(|update| &update.key).chain(unchanged)) {
+            // After a split, some of the locks are in the other half. Confirming this call would let the home forget
+            // updates that were never applied.
             return self.rows.refuse_slot(refusal);
         }
-        // Releasing a large commit's locks here would expose its keys before its slices have been applied.
         if self.large_commits().has_parts(id) {
+            // Releasing a large commit's locks here would expose its keys before its slices have been applied.
             return Outcome::Refused(Refusal::Forbidden);
         }
         self.prefetch_keys(updates.iter().map(|update| &update.key));

@@ -67,7 +67,9 @@ impl Keyspace {
     pub fn item(&self, key: &[u8], needs_value: bool, time: u64) -> Option<Item> {
         let record = self.rows.records().get(key)?;
         let deadline = self.deadlines().get(key);
+        // Only the decided clock expires a key. A later leader's estimate may be lower, and would bring the key back.
         let decided = if mutated!(self.rows.limits, ExpiredWithoutTick) { time } else { self.rows.clock };
+        // A locked key outlives its deadline, since its transaction was told that it exists.
         if deadline.is_some_and(|deadline| deadline <= decided && !self.locks().is_locked(key)) {
             return None;
         }
@@ -95,9 +97,11 @@ impl Keyspace {
 
     /// The reason why a read of `key` at `time` must wait, if any.
     pub fn obstacle(&self, key: &Bytes, time: u64) -> Option<Obstacle> {
+        // The home may have committed, and others may have seen its changes there. The old value would be a stale read.
         if self.locks().is_locked(key) {
             return (!mutated!(self.rows.limits, ReadIgnoresLock)).then(|| Obstacle::Lock(key.clone()));
         }
+        // Returning the key would ignore its deadline, and hiding it needs a decided time stamp. So the read waits.
         let is_overdue =
             self.deadlines().get(key).is_some_and(|deadline| self.rows.clock < deadline && deadline <= time);
         (is_overdue && !mutated!(self.rows.limits, ExpiredWithoutTick)).then_some(Obstacle::Clock(time))
@@ -149,6 +153,7 @@ impl Keyspace {
         if self.deadlines().has_overdue(time) {
             return Err(Obstacle::Clock(time));
         }
+        // The locks are searched rather than the records, since a commit may have created a key that has no record yet.
         let lock = self.rows.table(Table::Locks).range(listing.prefix, listing.after).next();
         let lock = lock.filter(|_| !mutated!(self.rows.limits, ReadIgnoresLock));
         let skips = (listing.limit.min(PAGE_LIMIT) / BYTES_PER_SKIP).max(1);

@@ -91,8 +91,8 @@ impl Store {
 
     fn close(&mut self, id: SessionId, ack_below: u64) -> Outcome {
         let Some(session) = self.sessions.get(id) else { return self.expired() };
-        // The client may still have to resolve such a reply, and a participant may need the decision in it.
         if !session.is_answered(ack_below) {
+            // The client may still have to resolve such a reply, and a participant may need the decision in it.
             return self.refuse_window();
         }
         self.end(id);
@@ -153,8 +153,8 @@ impl Store {
         if seq == 0 {
             return self.refuse_window();
         }
-        // The reply was acknowledged and dropped, so `NeverApplies` could be false.
         if window(session.ack_below, seq) == Window::Below {
+            // The reply was acknowledged and dropped, so `NeverApplies` could be false.
             return self.outside_window(session.ack_below, seq);
         }
         // The log orders the fence and the operation. Whichever comes first sets the reply, and the other returns it.

@@ -88,8 +88,8 @@ impl Store {
         shares: &[Share],
     ) -> Outcome {
         let home = self.keys.rows.owned(id.home);
-        // While the commit is being applied, its cached reply may lack the final version, so a retry keeps waiting.
         if let Some(at) = self.keys.large_commits().decided_at(id, session, seq) {
+            // While the commit is being applied, its cached reply may lack the final version, so a retry keeps waiting.
             self.keys.rows.stats.duplicates += 1;
             return LargeReply::Applying { at, progress: 0 }.into();
         }
