@@ -60,7 +60,7 @@ def until(condition, interval=0.01):
 
 
 def reserve_ports():
-    """Consecutive ports that are locked until this process exits, as in tests/e2e/src/ports.rs."""
+    """Consecutive ports that are locked until this process exits, as in tools/launcher/src/ports.rs."""
     tables = (table.read_text().splitlines()[1:] for table in Path("/proc/net").glob("[tu][cd]p*"))
     used = {int(line.split()[1].rpartition(":")[2], 16) for table in tables for line in table}
     lock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

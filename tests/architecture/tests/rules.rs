@@ -53,8 +53,9 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("daemon/common/input", &[]),
     (
         "tools/bench",
-        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-e2e"],
+        &["haystack-wire", "haystack-client", "haystack-core", "haystack-socket", "haystack-launcher"],
     ),
+    ("tools/launcher", &["haystack-wire", "haystack-client"]),
     ("tests/kit", &[]),
 ];
 

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use haystack_e2e::{binary, json, text};
+use haystack_launcher::{binary, json, text};
 
 use crate::network::Network;
 

@@ -4,7 +4,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use haystack_e2e::root;
+use haystack_launcher::{prebuilt, root};
 
 /// Set inside the guest, to prevent it from starting a nested guest.
 const IN_GUEST: &str = "HAYSTACK_GUEST";
@@ -67,6 +67,7 @@ pub(crate) fn run_in_guest() -> String {
     let error = Command::new(root().join("tests/netem/uml"))
         .arg(output)
         .args(["env".to_owned(), format!("{IN_GUEST}=1")])
+        .args(prebuilt().map(|dir| format!("HAYSTACK_BINARIES={}", dir.display())))
         .arg(this)
         .args(std::env::args_os().skip(1))
         .exec();

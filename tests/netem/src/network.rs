@@ -4,7 +4,7 @@
 use std::net::Ipv4Addr;
 use std::process::Command;
 
-use haystack_e2e::{feed, text};
+use haystack_launcher::{feed, text};
 
 /// The host of the clients: the namespace that this process is in.
 pub(crate) const CLIENTS: &str = "clients";

@@ -9,9 +9,9 @@ use std::time::Duration;
 use std::{fmt, fs};
 
 use haystack_client::Connection;
-use haystack_e2e::linear::Operation;
+use haystack_e2e::linear::{self, Operation};
 use haystack_e2e::load::{Load, Seen};
-use haystack_e2e::{Cluster, Place, linear, metrics, text};
+use haystack_launcher::{Cluster, Place, metrics, text};
 use haystack_wire::slot::slot_of;
 use serde_json::Value;
 

@@ -1,5 +1,5 @@
 //! Real daemons on hosts with dead neighbors, several addresses, a firewall, small buffers or no IPv6. These need
-//! network namespaces but no netem, so they run natively under `cargo test`.
+//! network namespaces but no netem, so they run natively, under `cargo test -- --ignored`.
 
 mod addresses;
 mod advertised;
@@ -8,7 +8,7 @@ mod dead_hosts;
 
 use std::process::Command;
 
-use haystack_e2e::{Cluster, Place, root, text};
+use haystack_launcher::{Cluster, Place, binary, root, text};
 
 use crate::kernel::namespaces;
 use crate::network::run;
@@ -29,9 +29,12 @@ fn isolated(test: impl FnOnce()) {
     let dir = tempfile::tempdir().unwrap();
     let (source, preload) = (root().join("tests/netem/src/tests/kernel.c"), dir.path().join("kernel.so"));
     run("gcc", &["-shared", "-fPIC", "-o", preload.to_str().unwrap(), source.to_str().unwrap()], "");
+    // Build the programs here, since Cargo should not run in the namespaces.
+    binary("haystackd");
     let mut command = namespaces();
+    command.env_remove("CARGO");
     command.args(["timeout", "--signal", "KILL", TIMEOUT]).arg(std::env::current_exe().unwrap());
-    command.args(["--exact", "--nocapture", std::thread::current().name().unwrap()]);
+    command.args(["--exact", "--ignored", "--nocapture", std::thread::current().name().unwrap()]);
     let output = command.env(INSIDE, "1").env("LD_PRELOAD", preload).output().unwrap();
     let printed = text(&output.stdout) + &text(&output.stderr);
     assert!(printed.contains("ok. 1 passed"), "{}: {printed}", output.status);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use haystack_client::{AdminTarget, Connection, DEFAULT_PORT, KeyRing, Options, Status};
-use haystack_e2e::Place;
+use haystack_launcher::Place;
 use haystack_wire::rng::Rng;
 use serde::{Deserialize, Serialize};
 

@@ -9,7 +9,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
-use haystack_e2e::{binary, root, signal, text};
+use haystack_launcher::{binary, root, signal, text};
 
 use crate::event::Event;
 use crate::guest::{NODES, Settings};

@@ -15,7 +15,7 @@ mod workload;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use haystack_e2e::binary;
+use haystack_launcher::binary;
 use haystack_wire::rng::Rng;
 use structopt::StructOpt;
 

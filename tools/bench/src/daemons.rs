@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use haystack_client::core::Config;
 use haystack_client::{AdminTarget, Connection, GroupStatus, KeyRing, Operation, Options, Status};
-use haystack_e2e::{Cluster, Place, text};
+use haystack_launcher::{Cluster, Place, text};
 use haystack_wire::keys::new_cluster_key;
 use haystack_wire::slot::slot_of;
 

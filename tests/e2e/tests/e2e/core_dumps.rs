@@ -2,17 +2,16 @@
 
 use std::net::UdpSocket;
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::Command;
 use std::time::Duration;
 
-use haystack_e2e::{binary, ports, signal};
+use haystack_e2e::{binary, ports, process, signal};
 
 /// Runs a program with an address as its last argument, and aborts it once it has sent a datagram there.
 fn assert_no_core_dump(program: &str, args: &[&str]) {
     let dir = tempfile::tempdir().unwrap();
     let peer = UdpSocket::bind("127.0.0.1:0").unwrap();
     peer.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let mut child = Command::new("sh")
+    let mut child = process::command("/bin/sh")
         .args(["-ec", "ulimit -c \"$(ulimit -Hc)\"; exec \"$@\"", "sh"])
         .arg(binary(program))
         .args(args)

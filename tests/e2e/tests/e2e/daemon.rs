@@ -3,6 +3,5 @@
 mod dev;
 mod environment;
 mod host;
-mod input;
 mod run;
 mod stalls;

@@ -35,8 +35,6 @@ use raw::Raw;
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// One hash tag for each of four partitions.
 const TAGS: [&str; 4] = ["{a}", "{b}", "{c}", "{d}"];
-/// Flags that lengthen the command timeout, so that tests unrelated to timing also pass on a busy host.
-const PATIENT: &[&str] = &["--resp-timeout", "5s"];
 
 fn reserve_address() -> SocketAddr {
     ports::address().parse().unwrap()
@@ -54,7 +52,7 @@ impl Store {
     }
 
     fn start_with(count: usize, flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Self {
-        let mut cluster = Cluster::unstarted(
+        let mut cluster = Cluster::for_redis(
             count,
             &[&["--partitions", "4", "--replicas", &count.to_string()], flags].concat(),
         );

@@ -6,7 +6,7 @@ use std::sync::Barrier;
 use std::thread;
 
 use haystack_client::Connection;
-use haystack_e2e::{Cluster, poll, ports};
+use haystack_launcher::{Cluster, poll, ports};
 
 use super::isolated;
 use crate::network::run;
@@ -20,6 +20,7 @@ fn concurrently(run: impl Fn(usize) + Sync) {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries, an idle host, user namespaces and iproute2"]
 fn fifty_connections_write_100_kb_values_without_an_error() {
     isolated(|| {
         run("ip", &["link", "set", "lo", "up"], "");

@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use haystack_client::{Connection, Operation};
-use haystack_e2e::{Cluster, metrics};
+use haystack_launcher::{Cluster, metrics};
 use rustix::thread::move_into_link_name_space;
 
 use super::{bootstrap, isolated, stdout_of};
@@ -54,6 +54,7 @@ fn a_buffer_filled() -> bool {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn unplugged_clients_stall_neither_peers_nor_other_clients() {
     isolated(|| {
         let dead = ["n4", "n5", "n6", "n7", "n8", "n9"];
@@ -86,6 +87,7 @@ fn unplugged_clients_stall_neither_peers_nor_other_clients() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn unplugged_daemons_stall_neither_their_peers_nor_a_client() {
     isolated(|| {
         let dead = ["n4", "n5"];

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::str::FromStr;
 use std::time::Duration;
 
-use haystack_e2e::{json, text};
+use haystack_launcher::{json, text};
 
 use super::workloads::Workload;
 use super::{Fallible, Options};

@@ -21,8 +21,7 @@ const LARGE: u64 = 5000;
 /// A node with four partitions, and a connection to its Redis port.
 pub(super) fn with_redis_port(flags: &[&str]) -> (Cluster, redis::Connection) {
     let port = ports::address();
-    let cluster =
-        Cluster::found(1, &[&["--partitions=4", "--resp-timeout=5s", "--resp", &port], flags].concat());
+    let cluster = Cluster::found(1, &[&["--partitions=4", "--resp", &port], flags].concat());
     let client = redis::Client::open(format!("redis://{port}")).unwrap();
     (cluster, poll("the Redis port", || client.get_connection().ok()))
 }

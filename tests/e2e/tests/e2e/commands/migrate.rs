@@ -12,7 +12,7 @@ use std::net::TcpListener;
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-use haystack_e2e::{poll, ports};
+use haystack_e2e::{poll, ports, redis_server};
 use serde_json::{Value, json};
 
 use super::collections::{call, drafts, with_redis_port};
@@ -37,10 +37,7 @@ struct Redis {
 impl Redis {
     fn start(flags: &[&str]) -> Self {
         let (address, dir) = (ports::address(), tempfile::tempdir().unwrap());
-        let (host, port) = address.split_once(':').unwrap();
-        let program = std::env::var("HAYSTACK_REDIS_SERVER").unwrap_or_else(|_| "redis-server".to_owned());
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", &program, "--bind", host, "--port", port, "--save", ""]);
+        let mut command = redis_server(&address);
         let _process = spawn(command.args(["--enable-debug-command", "yes"]).args(flags).current_dir(&dir));
         let client = redis::Client::open(format!("redis://{address}")).unwrap();
         Self { connection: poll("Redis", || client.get_connection().ok()), address, _process, dir }
@@ -136,6 +133,7 @@ fn problems(report: &Value) -> Value {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_request() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
     redis.run("ACL SETUSER reader on >secret ~* +@read +info +select; SET text v EX 900; SELECT 3");
@@ -168,6 +166,7 @@ fn a_read_only_user_imports_every_type_and_a_second_run_overwrites_only_on_reque
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databases() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
     redis.fill(3);
@@ -194,6 +193,7 @@ fn mirror_deletes_what_the_source_no_longer_has_but_only_in_the_imported_databas
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
     // Without a Redis port, nothing requeues the claim.
     let (cluster, redis) = (cluster(), Redis::start(&[]));
@@ -210,6 +210,7 @@ fn mirror_and_a_partial_dump_report_elements_that_await_redelivery() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn long_values_and_elements_are_copied_and_verified() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     let long = "y".repeat(5 << 20);
@@ -220,6 +221,7 @@ fn long_values_and_elements_are_copied_and_verified() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn whatever_the_cluster_cannot_hold_is_reported() {
     let (cluster, mut redis) =
         (Cluster::found(1, &["--partitions=4", "--value-limit=1MiB"]), Redis::start(&["--databases", "20"]));
@@ -244,6 +246,7 @@ fn whatever_the_cluster_cannot_hold_is_reported() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.fill(3);
@@ -261,6 +264,7 @@ fn keys_that_change_between_the_copy_and_the_verification_are_reported() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
     let (cluster, buses) = (cluster(), [(); 2].map(|()| ports::reserve().to_string()));
     let [mut low, mut high] =
@@ -294,6 +298,7 @@ fn every_primary_of_a_redis_cluster_is_imported_and_exported() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn errors_name_their_remedy_and_never_the_password() {
     let (cluster, mut redis) = (Cluster::found(1, &["--memory-limit=1MiB"]), Redis::start(&[]));
     redis.run("SET k v; CONFIG SET requirepass hunter2; ACL SETUSER blind on >hunter2 +ping");

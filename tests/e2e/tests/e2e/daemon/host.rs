@@ -10,7 +10,7 @@ use rustix::fs::{CWD, Mode, mkfifoat};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use haystack_e2e::process::{PATIENCE, Process, kill};
+use haystack_e2e::process::{self, PATIENCE, Process, kill};
 
 const RUN: &str = "exec \"$HAYSTACKD\" run --config h.toml";
 const SINGLE_NODE: &str = "founders = [\"127.0.0.1\"]";
@@ -29,14 +29,14 @@ fn configured(settings: &str) -> TempDir {
 /// Runs a shell script in `dir`, in a new network namespace.
 fn isolated(dir: &TempDir, script: &str) -> Process {
     let script = format!("PATH=$PATH:/usr/sbin:/sbin; ip link set lo up; {script}");
-    let mut command = Command::new("unshare");
+    let mut command = process::command("unshare");
     command.args(["--map-root-user", "--net", "sh", "-ec", &script]).current_dir(dir);
     command.env("HAYSTACKD", haystack_e2e::binary("haystackd")).env("SHELL", "/bin/sh");
-    command.env_remove("NOTIFY_SOCKET");
-    Process::start(command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()))
+    Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()))
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn unassigned_address_exits_with_a_status_that_makes_systemd_restart_the_daemon() {
     for (settings, code) in [
         ("founders = [\"192.0.2.1\"]\nlisten = \"192.0.2.1\"", 69),
@@ -52,6 +52,7 @@ fn unassigned_address_exits_with_a_status_that_makes_systemd_restart_the_daemon(
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn daemon_without_a_route_waits_with_a_reason_and_then_starts() {
     let dir = configured("founders = [\"192.0.2.1\"]\nlisten = \"0.0.0.0\"\nmetrics = \"127.0.0.1\"");
     let daemon = isolated(&dir, RUN);
@@ -86,6 +87,7 @@ fn daemon_without_a_route_waits_with_a_reason_and_then_starts() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn advertised_address_is_detected_with_and_without_ip_nonlocal_bind() {
     for (family, prefix, suffix) in [("ipv4", "192.0.2.", "/24"), ("ipv6", "2001:db8::", "/64 nodad")] {
         let dir = configured(&format!("founders = [\"{prefix}1\", \"{prefix}2\"]\nlisten = \"[::]\""));
@@ -124,6 +126,7 @@ fn hung_lookup(dir: &TempDir) -> File {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn sigterm_interrupts_a_lookup_at_startup() {
     let dir = configured("founders = [\"slow\"]");
     let daemon = with_hung_resolver(&dir);
@@ -132,6 +135,7 @@ fn sigterm_interrupts_a_lookup_at_startup() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
     let dir = configured("seeds = [\"slow\"]");
     let daemon = with_hung_resolver(&dir);
@@ -142,6 +146,7 @@ fn sighup_during_a_lookup_at_startup_reloads_afterwards() {
 }
 
 #[test]
+#[ignore = "needs user namespaces and iproute2"]
 fn shutdown_does_not_wait_for_a_lookup() {
     let dir = configured(SINGLE_NODE);
     let daemon = with_hung_resolver(&dir);
@@ -159,6 +164,7 @@ fn on_terminal(dir: &TempDir, command: &str) -> Process {
 }
 
 #[test]
+#[ignore = "needs user namespaces, iproute2 and script(1)"]
 fn sighup_reloads_the_config_when_the_daemon_runs_on_a_terminal() {
     let dir = configured(SINGLE_NODE);
     let terminal =
@@ -171,6 +177,7 @@ fn sighup_reloads_the_config_when_the_daemon_runs_on_a_terminal() {
 }
 
 #[test]
+#[ignore = "needs user namespaces, iproute2 and script(1)"]
 fn dev_leaves_nothing_behind_when_its_terminal_closes() {
     let dir = tempfile::tempdir().unwrap();
     let terminal = on_terminal(&dir, "export TMPDIR=\"$PWD\"; exec \"$HAYSTACKD\" dev --partitions 2");

@@ -155,6 +155,7 @@ fn idle_and_slow_http_connections_do_not_block_health_checks() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn the_parents_of_a_new_state_directory_are_synced() {
     let dir = tempfile::tempdir().unwrap();
     let top = dir.path().canonicalize().unwrap();

@@ -127,6 +127,7 @@ fn a_copy_that_keeps_the_inode_number_is_refused() {
 }
 
 #[test]
+#[ignore = "needs user namespaces"]
 fn mounted_or_symlinked_data_directory_is_refused_with_advice_on_where_to_mount() {
     let mut cluster = spare_hosts();
     let [mounted, linked] = ["n1", "n2"].map(|name| cluster.state_dir(name).join("data"));

@@ -222,6 +222,17 @@ fn a_single_node_refuses_newer_and_damaged_files_and_keeps_them() {
     assert_eq!(text(&storage(&["salvage"], &paths, 65).stdout).lines().count(), records.len());
     fs::write(&segment, intact).unwrap();
 
+    cluster.start_all();
+    assert_holds(&cluster, &records);
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn a_single_node_refuses_an_unreadable_log_and_keeps_it() {
+    let mut cluster = Cluster::durable(1, FLAGS);
+    let records = load(&cluster, "before", 100);
+    cluster.stop("n1");
+    let segment = cluster.state_dir("n1").join(FIRST_SEGMENT);
     // Run the daemon in a user namespace without capabilities, so that file modes apply even to root.
     assert!(Command::new("chmod").arg("0").arg(&segment).status().unwrap().success());
     cluster.wrap("n1", &["unshare", "--user"]);

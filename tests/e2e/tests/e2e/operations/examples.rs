@@ -1,13 +1,12 @@
 //! The examples of the client library.
 
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
-use haystack_e2e::process::Process;
+use haystack_e2e::process::{self, Process};
 use haystack_e2e::{Cluster, binary};
 
 fn start(cluster: &Cluster, name: &str, args: &[&str]) -> Process {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL"]).arg(binary(&format!("examples/{name}")));
+    let mut command = process::command(binary(&format!("examples/{name}")));
     Process::start(command.args(args).args(cluster.addresses()).stdout(Stdio::piped()))
 }
 

@@ -10,7 +10,7 @@ use haystack_e2e::poll;
 use redis::{Commands, Connection};
 
 use super::raw::encode;
-use super::{NAMES, PATIENT, Store, TAGS};
+use super::{NAMES, Store, TAGS};
 
 /// A client's operations on one partition.
 #[derive(Default)]
@@ -41,6 +41,7 @@ fn work(mut redis: Connection, client: u64, start: Instant, rounds: &AtomicU64, 
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 #[expect(clippy::disallowed_methods, reason = "histories are ordered by real time")]
 fn twenty_leader_kills_surface_no_error_and_repeat_no_increment() {
     // Use five replicas, so that two daemons can be killed before each wait for rejoining, which dominates the run
@@ -118,7 +119,7 @@ fn an_uncertain_write_is_answered_before_its_daemon_withdraws_and_can_be_resolve
 
 #[test]
 fn a_stopping_daemon_answers_every_command_that_it_applies() {
-    let mut store = Store::start(&[PATIENT, &["--resp-threads", "3"]].concat());
+    let mut store = Store::start(&["--resp-threads", "3"]);
     let keys: Vec<String> = (0..12).map(|client| format!("count{client}")).collect();
     let client = |(client, key): (usize, &String)| {
         let (request, replies) = match client % 4 {

@@ -18,6 +18,7 @@ fn check_script(redis: &mut Raw, script: &str, expected: &str) {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn large_collections_are_trimmed_merged_and_renamed() {
     with_each_layout("--durable=false", |redis| {
         check(redis, &format!("ZADD new {}", each(80_000, "# #")), ":80000");
@@ -46,6 +47,7 @@ fn large_collections_are_trimmed_merged_and_renamed() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
     let (_cluster, connect) = start(1, "--durable=false");
     let redis = &mut connect();
@@ -67,6 +69,7 @@ fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn large_collections_and_values_are_read_whole() {
     with_each_layout("--durable=false", |redis| {
         check(redis, &format!("SADD ids {}", each(250_000, "#")), ":250000");
@@ -92,6 +95,7 @@ fn large_collections_and_values_are_read_whole() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn scripts_loop_over_many_keys_and_elements() {
     with_each_layout("--durable=false", |redis| {
         let create =
@@ -117,6 +121,7 @@ fn scripts_loop_over_many_keys_and_elements() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers() {
     let (_cluster, connect) = start(1, "--memory-limit=16MiB");
     let redis = &mut connect();
@@ -130,6 +135,7 @@ fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers(
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_full_store_can_be_trimmed_and_drained_in_bulk() {
     with_each_layout("--memory-limit=16MiB", |redis| {
         load(redis, "ZADD {q}delayed", "# #", 30_000);

@@ -1,15 +1,15 @@
 //! Bad input gets a clear error, and causes neither a leader change nor a crash.
 
 use haystack_e2e::{Cluster, poll};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
+use super::Store;
 use super::raw::{Raw, encode};
-use super::{PATIENT, Store};
 
 /// Runs `abuse` against the first daemon. Then checks that other clients are still served, no leader has changed, and
 /// peak memory stayed below 512 MiB.
 fn survives(prepare: impl FnOnce(&mut Cluster), abuse: impl FnOnce(&Store)) {
-    let store = Store::start_with(3, PATIENT, prepare);
+    let store = Store::start_with(3, &[], prepare);
     let leaders = || {
         let partitions = store.cluster.ask(&["partitions"]);
         partitions["groups"]
@@ -137,17 +137,17 @@ fn fill(store: &Store, limit: usize) {
 }
 
 #[test]
+#[ignore = "needs a hard limit of 11,000 open files"]
 fn new_connection_is_refused_while_ten_thousand_are_open() {
     let limit = getrlimit(Resource::Nofile);
     assert!(limit.maximum.is_none_or(|files| files >= 11_000), "this test needs `ulimit -Hn` of 11000");
-    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
-    survives(|cluster| cluster.wrap("n1", &["prlimit", "--nofile=1024:"]), |store| fill(store, 10_000));
+    survives(|cluster| cluster.ulimit("n1", "-Sn 1024"), |store| fill(store, 10_000));
 }
 
 #[test]
 fn a_low_limit_on_open_files_lowers_the_limit_on_connections() {
     survives(
-        |cluster| cluster.wrap("n1", &["prlimit", "--nofile=256"]),
+        |cluster| cluster.ulimit("n1", "-n 256"),
         |store| {
             store.cluster.until_logged("n1", "ulimit -n");
             fill(store, 32);

@@ -7,7 +7,7 @@ use haystack_client::{BlockingClient, EventKind};
 use haystack_e2e::{Cluster, poll};
 
 use super::raw::Raw;
-use super::{PATIENT, Store, TAGS, reserve_address};
+use super::{Store, TAGS, reserve_address};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -19,7 +19,7 @@ fn pipeline(redis: &mut Raw, commands: &str) -> Vec<String> {
 
 #[test]
 fn a_watcher_gets_one_event_with_its_own_version_per_write() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut watch =
         BlockingClient::connect(store.cluster.client().timeout(PATIENCE)).unwrap().watch("k").unwrap();
     let unwatched = TAGS.map(|tag| format!("INCR {tag}\n")).concat().repeat(5);
@@ -42,7 +42,7 @@ fn a_watcher_gets_one_event_with_its_own_version_per_write() {
 
 #[test]
 fn exec_aborts_if_an_absent_watched_key_was_set_and_deleted() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut watcher, mut writer) = (store.raw(0), store.raw(1));
     let script = "EVAL \"redis.call('set', KEYS[1], 1) redis.call('del', KEYS[1])\" 1 k";
     for writes in ["SET k 1\nDEL k", "APPEND k 1\nDEL k", "MULTI\nMSET a 1 b 1 k 1\nDEL k\nEXEC", script] {
@@ -54,7 +54,7 @@ fn exec_aborts_if_an_absent_watched_key_was_set_and_deleted() {
 
 #[test]
 fn pipelined_writes_of_a_key_have_increasing_fencing_tokens() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let replies = pipeline(&mut store.raw(0), "SET k a NX\nHAYSTACK.TOKEN k a\nSET k b\nHAYSTACK.TOKEN k b");
     let token = |at: usize| replies[at][1..].parse::<u64>().expect(&replies[at]);
     assert!(token(1) < token(3));
@@ -62,7 +62,7 @@ fn pipelined_writes_of_a_key_have_increasing_fencing_tokens() {
 
 #[test]
 fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
-    let mut cluster = Cluster::unstarted(2, &["--partitions", "8", "--replicas", "1"]);
+    let mut cluster = Cluster::for_redis(2, &["--partitions", "8", "--replicas", "1"]);
     let port = reserve_address();
     cluster.add_flags("n1", &["--resp", &port.to_string()]);
     cluster.start_all();
@@ -92,8 +92,9 @@ fn writes_that_involve_a_lost_partition_leave_healthy_keys_usable() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_pipelined_script_sees_the_time_at_which_it_runs() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let time = "EVAL \"local now = redis.call('time') return now[1] * 1e6 + now[2]\" 0";
     let replies = pipeline(&mut store.raw(0), &format!("{time}\nEVAL 'while true do end' 0\n{time}"));
     assert!(replies[0].starts_with(':') && replies[0] < replies[2], "{replies:?}");

@@ -5,8 +5,8 @@ use std::net::Shutdown;
 use haystack_e2e::poll;
 use haystack_e2e::process::outcome;
 
+use super::Store;
 use super::raw::Raw;
-use super::{PATIENT, Store};
 
 const REDELIVER: &[&str] = &["--resp-redeliver", "true"];
 
@@ -45,7 +45,7 @@ pub(super) fn block(store: &Store, lines: &str) -> Raw {
 
 #[test]
 fn every_kind_of_write_on_any_daemon_wakes_a_blocked_client() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     for mut writer in [store.raw(0), store.raw(1)] {
         for (command, writes, expected) in [
             ("BRPOP a b c d 0", "LPUSH c x", "*2 $1 c $1 x"),
@@ -82,7 +82,7 @@ fn every_kind_of_write_on_any_daemon_wakes_a_blocked_client() {
 
 #[test]
 fn clients_are_served_in_order_and_their_pipelines_continue() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut clients = [(); 4].map(|()| block(&store, "SELECT 2;BLPOP q 0;ECHO after"));
     clients.iter_mut().for_each(|client| assert_eq!(read(client), "+OK"));
     let [leaver, served @ ..] = &mut clients;
@@ -96,7 +96,7 @@ fn clients_are_served_in_order_and_their_pipelines_continue() {
 
 #[test]
 fn wait_outlasts_the_timeouts_of_the_daemon_and_the_library() {
-    let store = Store::start(&[]);
+    let store = Store::start(&["--resp-timeout=2700ms"]);
     assert_eq!(ask(&mut store.raw(0), "CLIENT SETINFO LIB-NAME go-redis;BLPOP q 3;LLEN q"), ":0");
 }
 
@@ -106,7 +106,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
     let file = dir.path().join("users").display().to_string();
     let [app, other] = ["app", "other"]
         .map(|name| format!("AUTH {name} {}", outcome(&["user", "add", name, "--file", &file]).1.trim()));
-    let mut store = Store::start(&[PATIENT, &["--resp-threads", "2", "--resp-users", &file]].concat());
+    let mut store = Store::start(&["--resp-threads", "2", "--resp-users", &file]);
     let [mut client, mut control, mut stranger] = [&app, &app, &other].map(|auth| {
         let mut redis = store.raw(0);
         assert_eq!(ask(&mut redis, auth), "+OK");
@@ -133,7 +133,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 
 #[test]
 fn elements_return_in_order_if_their_reply_was_never_written() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut client, mut observer, large) = (store.raw(0), store.raw(1), "x".repeat(1 << 20));
     // The reply is too large for the sockets' buffers.
     assert_eq!(ask(&mut observer, "RPUSH q first second"), ":2");
@@ -147,7 +147,7 @@ fn elements_return_in_order_if_their_reply_was_never_written() {
 
 #[test]
 fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
-    let store = Store::start(&[PATIENT, REDELIVER].concat());
+    let store = Store::start(REDELIVER);
     let (mut client, mut observer) = (store.raw(0), store.raw(1));
     assert_eq!(ask(&mut observer, "RPUSH q 1 2 3 4;ZADD z 1.5 m;EXPIRE z 1000"), ":1");
     assert_eq!(ask(&mut client, "BRPOP q 0"), "*2 $1 q $1 4");
@@ -162,20 +162,20 @@ fn redelivery_requeues_only_what_no_later_command_has_confirmed() {
 
 #[test]
 fn claims_in_a_backup_are_requeued_after_its_restore() {
-    let (dir, flags) = (tempfile::tempdir().unwrap(), [PATIENT, REDELIVER].concat());
-    let (file, source) = (dir.path().join("backup").display().to_string(), Store::start(&flags));
+    let dir = tempfile::tempdir().unwrap();
+    let (file, source) = (dir.path().join("backup").display().to_string(), Store::start(REDELIVER));
     let mut client = source.raw(0);
     assert_eq!(ask(&mut client, "SELECT 1;RPUSH q 1 2;BLPOP q 0;BLPOP q 0"), "*2 $1 q $1 2");
     source.cluster.order(&["backup", &file]);
     drop(source);
-    let target = Store::start(&flags);
+    let target = Store::start(REDELIVER);
     target.cluster.order(&["restore", &file]);
     assert_eq!(ask(&mut target.raw(0), "SELECT 1;BLMPOP 0 1 q LEFT COUNT 3"), "*2 $1 q *2 $1 1 $1 2");
 }
 
 #[test]
 fn redelivery_works_on_a_full_store() {
-    let store = Store::start(&[PATIENT, REDELIVER, &["--memory-limit", "16MiB"]].concat());
+    let store = Store::start(&[REDELIVER, &["--memory-limit", "16MiB"]].concat());
     let (mut client, mut observer) = (store.raw(0), store.raw(1));
     assert_eq!(ask(&mut observer, "RPUSH b 1 2"), ":2");
     for bytes in [256 << 10, 8 << 10, 256, 1] {
@@ -189,7 +189,7 @@ fn redelivery_works_on_a_full_store() {
 
 #[test]
 fn blocked_commands_beyond_the_memory_limit_are_refused() {
-    let store = Store::start(&[PATIENT, &["--resp-threads", "8"]].concat());
+    let store = Store::start(&["--resp-threads", "8"]);
     let reply = ask(&mut store.raw(0), &format!("BLPOP {}0", "q ".repeat(20_000)));
     assert!(reply.starts_with("-ERR the blocked commands"), "{reply}");
 }

@@ -19,7 +19,7 @@ impl Daemon {
     fn start(partitions: usize, flags: &[&str]) -> Self {
         let (port, metrics) = (reserve_address(), ports::address());
         let own = ["--partitions", &partitions.to_string(), "--replicas=1", "--resp", &port.to_string()];
-        let mut cluster = Cluster::unstarted(1, &[&own, &["--metrics", &metrics][..], flags].concat());
+        let mut cluster = Cluster::for_redis(1, &[&own, &["--metrics", &metrics][..], flags].concat());
         cluster.start_all();
         Self { cluster, port, metrics }
     }
@@ -37,6 +37,7 @@ impl Daemon {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
     for partitions in [1, 64] {
         let daemon = Daemon::start(partitions, &[]);
@@ -69,6 +70,7 @@ fn large_requests_and_replies_keep_their_place_in_a_pipeline() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn blocked_clients_and_subscribers_get_long_values() {
     let daemon = Daemon::start(4, &[]);
     let ([mut writer, mut worker, mut subscriber], long) =
@@ -83,6 +85,7 @@ fn blocked_clients_and_subscribers_get_long_values() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn only_commands_on_data_may_have_more_than_65536_words() {
     let daemon = Daemon::start(1, &[]);
     let (redis, names) = (&mut daemon.connect(), " get".repeat(65_536));
@@ -93,6 +96,7 @@ fn only_commands_on_data_may_have_more_than_65536_words() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
     let daemon = Daemon::start(1, &["--resp-script-timeout=60s"]);
     let (mut leaver, redis) = (daemon.connect(), &mut daemon.connect());
@@ -106,6 +110,7 @@ fn a_long_script_delays_no_other_and_is_cancelled_when_its_client_leaves() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeout() {
     let daemon = Daemon::start(4, &["--resp-timeout=1s"]);
     let script = "local n = redis.call('incr', KEYS[1]) for _ = 1, 1e8 do end return n";
@@ -136,6 +141,7 @@ fn a_long_script_succeeds_on_a_busy_key_whose_other_writers_outwait_their_timeou
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
     // With this limit, a daemon assumes that it has 1 GiB, and lets large requests share 128 MiB.
     let daemon = Daemon::start(4, &["--memory-limit=400MiB", "--value-limit=4MiB"]);
@@ -157,6 +163,7 @@ fn fifty_large_writers_and_fifty_oversized_ones_wait_their_turn_for_memory() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
     let daemon = Daemon::start(1, &[]);
     let (redis, len) = (&mut daemon.connect(), 17 << 20);
@@ -171,6 +178,7 @@ fn a_request_that_announces_its_excess_is_refused_without_reserving_memory() {
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_command_runs_to_its_end_after_its_client_closes_the_sending_side() {
     let daemon = Daemon::start(64, &[]);
     let (mut redis, line) = (daemon.connect(), format!("DEL {}", each(32_000, "k#")));

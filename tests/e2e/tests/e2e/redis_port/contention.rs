@@ -4,7 +4,7 @@ use std::thread;
 
 use redis::{Commands, Connection, RedisResult, Script};
 
-use super::{PATIENT, Store, TAGS};
+use super::{Store, TAGS};
 
 const CLIENTS: usize = 12;
 const ROUNDS: usize = 25;
@@ -23,7 +23,7 @@ fn contend<T: Send>(store: &Store, step: impl Fn(&mut Connection, usize) -> Redi
 
 #[test]
 fn concurrent_appends_land_at_the_offsets_in_their_replies() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let ends =
         contend(&store, |redis, client| Ok((redis.append::<_, _, usize>("log", client % 10)?, client % 10)));
     let mut expected = vec![0; ends.len()];
@@ -33,7 +33,7 @@ fn concurrent_appends_land_at_the_offsets_in_their_replies() {
 
 #[test]
 fn watch_loops_lose_no_update() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     contend(&store, |redis, _| {
         redis::transaction(redis, &["a", "b"], |redis, pipeline| {
             let (a, b): (Option<i64>, Option<i64>) = redis.mget(&["a", "b"])?;
@@ -46,7 +46,7 @@ fn watch_loops_lose_no_update() {
 
 #[test]
 fn a_rate_limiter_admits_exactly_its_limit() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let limiter = Script::new(
         "local used = tonumber(redis.call('get', KEYS[1]) or 0)
          if used >= tonumber(ARGV[1]) then return 0 end
@@ -61,7 +61,7 @@ fn a_rate_limiter_admits_exactly_its_limit() {
 
 #[test]
 fn mget_never_sees_a_part_of_an_mset() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let seen = contend(&store, |redis, client| {
         let () = redis.mset(&TAGS.map(|key| (key, client)))?;
         redis.mget::<_, [usize; 4]>(&TAGS)
@@ -71,7 +71,7 @@ fn mget_never_sees_a_part_of_an_mset() {
 
 #[test]
 fn transfers_by_script_and_by_multi_all_succeed() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let transfer = Script::new("redis.call('decr', KEYS[1]) redis.call('incr', KEYS[2])");
     contend(&store, |redis, client| {
         let (from, to) = (TAGS[client % 4], TAGS[(client + 1) % 4]);
@@ -86,7 +86,7 @@ fn transfers_by_script_and_by_multi_all_succeed() {
 
 #[test]
 fn a_script_never_fails_on_a_state_that_did_not_exist() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let loops_if_torn = Script::new("while redis.call('get', KEYS[1]) ~= redis.call('get', KEYS[2]) do end");
     contend::<()>(&store, |redis, client| match client % 3 {
         0 => loops_if_torn.key(&TAGS[..2]).invoke(redis),
@@ -96,7 +96,7 @@ fn a_script_never_fails_on_a_state_that_did_not_exist() {
 
 #[test]
 fn mget_of_many_absent_keys_finishes_while_other_keys_are_set_and_deleted() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut reader, mut writer) = (store.connect(0), store.connect(1));
     let absent: Vec<String> = (0..2000).map(|number| format!("absent{number}")).collect();
     let reads = thread::spawn(move || {

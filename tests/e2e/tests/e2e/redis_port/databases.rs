@@ -3,7 +3,7 @@
 use haystack_e2e::process::outcome;
 
 use super::raw::Raw;
-use super::{PATIENT, Store, reserve_address};
+use super::{Store, reserve_address};
 
 /// Starts a cluster with the unrestricted user `root`, and the user `web`, who has all rights on the prefix `web/`.
 /// Returns a connection of each.
@@ -16,7 +16,7 @@ pub(super) fn start_with_users() -> (Store, [Raw; 2]) {
         assert_eq!(code, 0, "{error}");
         format!("AUTH {} {}", user[0], token.trim())
     });
-    let store = Store::start(&[PATIENT, &["--resp-users", &file]].concat());
+    let store = Store::start(&["--resp-users", &file]);
     let connections = logins.map(|login| {
         let mut redis = store.raw(0);
         assert_eq!(redis.pipeline(&login), "+OK");
@@ -27,7 +27,7 @@ pub(super) fn start_with_users() -> (Store, [Raw; 2]) {
 
 #[test]
 fn listings_cover_one_database_across_daemons_splits_and_restarts() {
-    let mut store = Store::start(&[PATIENT, &["--durable=true"]].concat());
+    let mut store = Store::start(&["--durable=true"]);
     let mut clients = [0, 1, 2].map(|daemon| store.raw(daemon));
     // The names of database 0 sort both before and after the stored keys of the other databases.
     let names = |database| -> Vec<String> {
@@ -90,9 +90,8 @@ fn prefixes_of_a_user_apply_in_every_database() {
 #[test]
 fn cluster_port_has_only_database_0() {
     let port = reserve_address();
-    let store = Store::start_with(3, PATIENT, |cluster| {
-        cluster.add_flags("n1", &["--resp-cluster", &port.to_string()])
-    });
+    let store =
+        Store::start_with(3, &[], |cluster| cluster.add_flags("n1", &["--resp-cluster", &port.to_string()]));
     let (mut standalone, mut cluster) = (store.raw(0), Raw::connect(port));
     assert_eq!(standalone.pipeline("SET a 0; SELECT 1; SET a 1"), "+OK; +OK; +OK");
     for command in ["SELECT 1", "MOVE a 2", "COPY a b DB 1", r#"EVAL "return redis.call('select', 1)" 0"#] {
@@ -106,7 +105,7 @@ fn cluster_port_has_only_database_0() {
 
 #[test]
 fn transaction_that_fails_keeps_the_selected_database() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut redis = store.raw(0);
     assert_eq!(redis.pipeline("SELECT 2; MULTI; SELECT 3"), "+OK; +OK; +QUEUED");
     assert_eq!(redis.ask(&["SETRANGE", "k", "100000000", "x"]), "+QUEUED");
@@ -116,7 +115,7 @@ fn transaction_that_fails_keeps_the_selected_database() {
 
 #[test]
 fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collections() {
-    let mut store = Store::start(PATIENT);
+    let mut store = Store::start(&[]);
     assert_eq!(store.raw(0).pipeline("RPUSH list a; SELECT 1; RPUSH list a b"), ":1; +OK; :2");
     store.cluster.kill("n1");
     ["n2", "n3"].iter().for_each(|name| store.cluster.signal(name, "STOP"));

@@ -2,14 +2,14 @@
 
 use haystack_e2e::poll;
 
-use super::{PATIENT, Store};
+use super::Store;
 
 /// A time in the year 2100, in milliseconds.
 const DATE: u64 = 4_102_444_800_123;
 
 #[test]
 fn dates_survive_other_writes_failovers_and_restarts() {
-    let mut store = Store::start(&[PATIENT, &["--durable=true"]].concat());
+    let mut store = Store::start(&["--durable=true"]);
     // A daemon learns the feature level shortly after it has started.
     for daemon in 0..3 {
         let probe = format!("SET probe v PXAT {}; PEXPIRETIME probe", i64::MAX);

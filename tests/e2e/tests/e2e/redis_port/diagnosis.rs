@@ -5,9 +5,9 @@ use haystack_e2e::{Cluster, binary, json, poll, text};
 use haystack_wire::keys::Rights;
 use serde_json::{Value, json};
 
+use super::Store;
 use super::databases::start_with_users;
 use super::raw::{Frame, Raw, encode};
-use super::{PATIENT, Store};
 
 /// Takes several milliseconds on any processor.
 const SLOW_SCRIPT: &str = "for n = 1, 3e6 do end return redis.call('incr', KEYS[1])";
@@ -34,7 +34,7 @@ fn logged(redis: &mut Raw) -> Vec<String> {
 
 #[test]
 fn slow_log_of_any_daemon_has_the_script_of_a_pipeline() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     store.lead("counter", "n3");
     let [mut worker, mut observer, _] = connect_all(&store);
     assert_eq!(observer.pipeline("CONFIG SET slowlog-log-slower-than 1000"), "+OK");
@@ -78,7 +78,7 @@ fn slow_log_omits_passwords_blocked_time_and_other_users() {
 
 #[test]
 fn slow_log_and_command_statistics_omit_the_time_of_clients() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut admin = store.raw(0);
     let setup =
         "XGROUP CREATE events g 0 MKSTREAM; SETRANGE long 2000000 x; CONFIG SET slowlog-log-slower-than 0";
@@ -129,7 +129,7 @@ fn slow_log_and_command_statistics_omit_the_time_of_clients() {
 
 #[test]
 fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let [mut admin, mut worker, mut other] = connect_all(&store);
     let ids = [&mut admin, &mut worker, &mut other].map(|redis| redis.pipeline("CLIENT ID").replace(':', ""));
     assert!(ids[0] != ids[1] && ids[1] != ids[2] && ids[0] != ids[2], "{ids:?}");
@@ -159,7 +159,7 @@ fn client_commands_reach_other_daemons_and_skip_a_frozen_one() {
 
 #[test]
 fn top_and_status_show_the_load_of_redis_and_native_clients() {
-    let mut store = Store::start(PATIENT);
+    let mut store = Store::start(&[]);
     let [_, mut worker, _] = connect_all(&store);
     let native = BlockingClient::connect(store.cluster.client()).unwrap();
     let script = "return redis.call('incr', 'undeclared')";
@@ -203,7 +203,7 @@ fn top_and_status_show_the_load_of_redis_and_native_clients() {
 
 #[test]
 fn top_finds_the_largest_keys_among_those_loaded_from_disk() {
-    let mut store = Store::start(&[PATIENT, &["--durable=true"]].concat());
+    let mut store = Store::start(&["--durable=true"]);
     let mut redis = store.raw(0);
     // One partition gets more keys than a node examines at once, and the largest ones come last.
     for batch in 0..20 {
@@ -250,7 +250,7 @@ fn slow_log_is_empty_for_a_user_who_may_not_read() {
         format!("AUTH {name} {}", token.trim())
     };
     let [root, writer] = [add("root", "read,write,admin"), add("writer", "write")];
-    let store = Store::start(&[PATIENT, &["--resp-users", &file]].concat());
+    let store = Store::start(&["--resp-users", &file]);
     let [mut admin, mut redis] = [store.raw(0), store.raw(0)];
     assert_eq!(admin.pipeline(&format!("{root}; CONFIG SET slowlog-log-slower-than 0")), "+OK; +OK");
     assert_eq!(

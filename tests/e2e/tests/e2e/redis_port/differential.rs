@@ -9,13 +9,13 @@ mod pubsub;
 mod watches;
 
 use std::collections::BTreeSet;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use haystack_wire::rng::Rng;
 
 use super::raw::{Frame, Raw, encode, escaped};
-use super::{PATIENT, Store, reserve_address};
+use super::{Store, reserve_address};
 
 type Words = Vec<Vec<u8>>;
 
@@ -96,17 +96,14 @@ struct Pair {
 
 impl Pair {
     fn start() -> Self {
-        let (program, addr) = (std::env::var("HAYSTACK_REDIS_SERVER"), reserve_address());
-        let child = Command::new("setpriv")
-            .args(["--pdeathsig", "KILL", program.as_deref().unwrap_or("redis-server")])
-            .args(["--bind", &addr.ip().to_string(), "--port", &addr.port().to_string()])
-            .args(["--save", ""])
+        let addr = reserve_address();
+        let child = haystack_e2e::redis_server(&addr.to_string())
             // The locale decides the order of SORT with ALPHA.
             .env("LC_ALL", "C")
             .stdout(Stdio::null())
             .spawn()
             .unwrap();
-        let (store, queued) = (Store::start(PATIENT), Default::default());
+        let (store, queued) = (Store::start(&[]), Default::default());
         Self {
             store,
             server: (child, addr),
@@ -282,6 +279,7 @@ impl Generator {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 #[expect(clippy::disallowed_methods, reason = "both servers convert absolute times by the wall clock")]
 fn random_commands_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (Pair::start(), Vec::new());
@@ -301,6 +299,7 @@ fn random_commands_get_the_replies_of_a_real_server() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn chosen_commands_and_scripts_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (Pair::start(), Vec::new());
     for protocol in ["2", "3"] {

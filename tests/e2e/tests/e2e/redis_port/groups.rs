@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use super::Store;
 use super::blocking::{ask, block, read, send};
-use super::{PATIENT, Store};
 
 const WAIT: &str = "XREADGROUP GROUP g # COUNT 1 BLOCK 0 STREAMS s >";
 
 #[test]
 fn each_entry_goes_to_one_blocked_consumer_of_every_group() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     for (mut writer, first) in [(store.raw(0), 1), (store.raw(1), 11)] {
         ask(&mut writer, "XGROUP CREATE s g $ MKSTREAM;XGROUP CREATE s other $");
         let mut consumers = ["a", "b", "c", "d"].map(|name| block(&store, &WAIT.replace('#', name)));
@@ -31,7 +31,7 @@ fn each_entry_goes_to_one_blocked_consumer_of_every_group() {
 
 #[test]
 fn blocked_consumers_learn_of_any_change_to_their_group() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     for mut writer in [store.raw(0), store.raw(1)] {
         for (writes, expected) in [
             ("XGROUP SETID s g 0", "*1 *2 $1 s *1 "),
@@ -54,7 +54,7 @@ fn blocked_consumers_learn_of_any_change_to_their_group() {
 
 #[test]
 fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut consumer, mut writer) = (store.raw(0), store.raw(1));
     for _ in 0..30 {
         assert_eq!(ask(&mut writer, "XGROUP CREATE s g $ MKSTREAM"), "+OK");
@@ -66,7 +66,7 @@ fn a_deletion_that_races_with_a_new_consumer_ends_its_wait() {
 
 #[test]
 fn a_delivery_records_its_own_time_and_a_wait_writes_nothing() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut redis = store.raw(1);
     ask(&mut redis, "XGROUP CREATE s g $ MKSTREAM");
     let mut consumers = ["a", "b"].map(|name| block(&store, &WAIT.replace('#', name)));
@@ -83,7 +83,7 @@ fn a_delivery_records_its_own_time_and_a_wait_writes_nothing() {
 
 #[test]
 fn groups_follow_their_stream_and_outlive_its_entries() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut redis = store.raw(0);
     ask(&mut redis, "XADD a 1 f v;XADD a 2 f v;XGROUP CREATE a g 0;XREADGROUP GROUP g c COUNT 1 STREAMS a >");
     let expected = "*4 :1 $3 1-0 $3 1-0 *1 *2 $1 c $1 1";

@@ -3,12 +3,12 @@
 use haystack_e2e::text;
 use redis::{Commands, ExistenceCheck, Script, SetExpiry, SetOptions};
 
+use super::Store;
 use super::raw::Raw;
-use super::{PATIENT, Store};
 
 #[test]
 fn redis_rs_works_over_resp2_and_resp3() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     for protocol in ["resp2", "resp3"] {
         let client = redis::Client::open(format!("redis://{}/?protocol={protocol}", store.ports[0])).unwrap();
         let mut redis = client.get_connection().unwrap();
@@ -38,7 +38,7 @@ fn redis_rs_works_over_resp2_and_resp3() {
 
 #[test]
 fn redis_port_and_haystackctl_see_the_same_keys() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut redis, ctl) = (store.raw(0), |args: &[&str]| text(&store.cluster.ctl(args).stdout));
     assert_eq!(redis.ask(&["SET", "count", "41", "EX", "1000"]), "+OK");
     assert_eq!(ctl(&["incr", "count"]).trim(), "42");
@@ -53,7 +53,7 @@ fn redis_port_and_haystackctl_see_the_same_keys() {
 
 #[test]
 fn each_holder_of_a_lock_gets_a_higher_token() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let take = SetOptions::default().conditional_set(ExistenceCheck::NX).with_expiration(SetExpiry::EX(1000));
     let mut highest = None;
     for owner in 0..6 {
@@ -72,7 +72,7 @@ fn each_holder_of_a_lock_gets_a_higher_token() {
 
 #[test]
 fn scan_cursor_stays_valid_across_daemons_and_partition_splits() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let keys: Vec<String> = (0..2000).map(|number| format!("key{number:04}")).collect();
     let () = store.connect(0).mset(&keys.iter().map(|key| (key, 1)).collect::<Vec<_>>()).unwrap();
     let (mut daemons, mut pages) = ([0, 1, 2].map(|daemon| store.raw(daemon)), 0);

@@ -4,7 +4,7 @@ use haystack_e2e::{metrics, ports};
 use haystack_wire::rng::Rng;
 
 use super::raw::{Frame, Raw, encode};
-use super::{PATIENT, Store, TAGS};
+use super::{Store, TAGS};
 
 type Words = Vec<String>;
 
@@ -131,7 +131,7 @@ impl Trial {
 
 #[test]
 fn no_limit_leaves_a_partial_effect_at_any_position_of_a_transaction_or_script() {
-    let mut trial = Trial::start(PATIENT);
+    let mut trial = Trial::start(&[]);
     let mut subscriber = trial.store.raw(1);
     subscriber.ask(&["subscribe", "news"]);
     trial.redis.call(&words("set long x*1000000"));

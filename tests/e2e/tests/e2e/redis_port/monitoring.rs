@@ -2,12 +2,12 @@
 
 use haystack_e2e::poll;
 
+use super::Store;
 use super::databases::start_with_users;
 use super::raw::Raw;
-use super::{PATIENT, Store};
 
 fn start() -> (Store, [Raw; 2]) {
-    let store = Store::start(&[PATIENT, &["--resp-threads", "2"]].concat());
+    let store = Store::start(&["--resp-threads", "2"]);
     let clients = [(); 2].map(|()| store.raw(0));
     (store, clients)
 }

@@ -6,7 +6,7 @@ use haystack_client::{BlockingClient, EventKind};
 use haystack_e2e::{Cluster, feed, poll, text};
 
 use super::raw::{Frame, Raw, encode};
-use super::{PATIENT, reserve_address};
+use super::reserve_address;
 
 const BULK: usize = 20_000;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -16,8 +16,8 @@ const FAR_FUTURE: u64 = 253_402_300_799;
 /// Starts a cluster of one daemon, and returns it with a function that connects to its Redis port.
 pub(super) fn start(partitions: usize, flag: &str) -> (Cluster, impl Fn() -> Raw + use<>) {
     let flags = ["--partitions", &partitions.to_string(), "--replicas=1", flag];
-    let (mut cluster, port) = (Cluster::unstarted(1, &flags), reserve_address());
-    cluster.add_flags("n1", &[&["--resp", &port.to_string()], PATIENT].concat());
+    let (mut cluster, port) = (Cluster::for_redis(1, &flags), reserve_address());
+    cluster.add_flags("n1", &["--resp", &port.to_string()]);
     cluster.start_all();
     (cluster, move || Raw::connect(port))
 }

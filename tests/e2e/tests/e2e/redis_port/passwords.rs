@@ -7,7 +7,7 @@ use haystack_e2e::{feed, metrics, ports, text};
 use tempfile::TempDir;
 
 use super::raw::Raw;
-use super::{PATIENT, Store, reserve_address};
+use super::{Store, reserve_address};
 
 fn users_file() -> (TempDir, String) {
     let dir = tempfile::tempdir().unwrap();
@@ -28,7 +28,7 @@ fn password_costs_one_hash_for_all_threads_and_ports_and_can_be_replaced() {
     assert!(code == 0 && out.is_empty() && error.contains("chmod 640"), "{error}");
     assert!(!fs::read_to_string(&file).unwrap().contains("hunter2"));
     let (cluster_port, sentinel_port, http) = (reserve_address(), reserve_address(), ports::address());
-    let store = Store::start_with(3, &[PATIENT, &["--resp-users", &file]].concat(), |cluster| {
+    let store = Store::start_with(3, &["--resp-users", &file], |cluster| {
         cluster.add_flags("n1", &["--resp-threads", "3", "--metrics", &http]);
         cluster.add_flags("n1", &["--resp-cluster", &cluster_port.to_string()]);
         cluster

@@ -5,9 +5,9 @@ use std::{fs, thread};
 use haystack_e2e::process::outcome;
 use haystack_e2e::{metrics, poll, ports, text};
 
+use super::Store;
 use super::ordinary::{check, each, fill, run, start};
 use super::raw::Raw;
-use super::{PATIENT, Store};
 
 const PUBLISH_COUNT: &str = "return redis.call('publish', ARGV[1], redis.call('incr', KEYS[1]))";
 
@@ -35,7 +35,7 @@ fn check_error(redis: &mut Raw, command: &str, part: &str) {
 
 #[test]
 fn messages_and_counts_cover_all_daemons_threads_and_databases() {
-    let mut store = Store::start(&[PATIENT, &["--resp-threads", "2"]].concat());
+    let mut store = Store::start(&["--resp-threads", "2"]);
     let mut subscribers = Vec::from([0, 0].map(|daemon| subscribed(store.raw(daemon), "SUBSCRIBE news")));
     let redis = &mut store.raw(0);
     check(redis, "PUBSUB NUMSUB news", "*2 $4 news :2");
@@ -77,7 +77,7 @@ fn a_subscription_covers_exactly_the_messages_that_its_daemon_acknowledges_meanw
 #[test]
 fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
     const MAILBOX: &str = "{haystack.pubsub.bbei}";
-    let mut store = Store::start(PATIENT);
+    let mut store = Store::start(&[]);
     store.lead(MAILBOX, "n3");
     let (subscriber, redis) = (&mut subscribed(store.raw(0), "SUBSCRIBE c"), &mut store.raw(1));
     let mut publish = || redis.ask(&["EVAL", PUBLISH_COUNT, "1", "count", "c"]).starts_with(':');
@@ -177,7 +177,7 @@ fn rights_and_prefixes_apply_to_channels_also_after_a_reload() {
 
 #[test]
 fn keyspace_notifications_are_a_setting_of_the_whole_cluster() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     check_error(&mut store.raw(0), "CONFIG SET notify-keyspace-events Em", "'m' is not supported");
     check(&mut store.raw(0), "CONFIG SET notify-keyspace-events K$x; DBSIZE", ":0");
     for daemon in [1, 2] {

@@ -12,7 +12,7 @@ use redis::{AsyncCommands, Commands, Pipeline, RedisResult, Script, Value};
 use tokio::runtime::{Builder, Runtime};
 
 use super::raw::encode;
-use super::{NAMES, PATIENT, Store, TAGS, reserve_address};
+use super::{NAMES, Store, TAGS, reserve_address};
 
 type Job<T> = Box<dyn FnOnce() -> T + Send>;
 
@@ -74,7 +74,7 @@ fn stored_list(store: &Store, key: &str) -> Vec<String> {
 
 #[test]
 fn the_asynchronous_client_works_over_resp2_and_resp3() {
-    let (store, port) = start(PATIENT);
+    let (store, port) = start(&[]);
     for protocol in ["resp2", "resp3"] {
         let Async { runtime, mut redis } = Async::connect(&client(port, protocol));
         let keys = TAGS.map(|tag| format!("{tag}{protocol}"));

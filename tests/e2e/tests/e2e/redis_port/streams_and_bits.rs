@@ -1,7 +1,7 @@
 //! The limits of streams and bit commands. The differential test covers their replies.
 
+use super::Store;
 use super::raw::{Raw, encode};
-use super::{PATIENT, Store};
 
 /// Runs commands in one transaction, and returns its reply.
 fn transaction(redis: &mut Raw, commands: impl Iterator<Item = String>) -> String {
@@ -12,7 +12,7 @@ fn transaction(redis: &mut Raw, commands: impl Iterator<Item = String>) -> Strin
 
 #[test]
 fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut redis = store.raw(0);
     transaction(&mut redis, (1..=1099).map(|id| format!("XADD s MAXLEN ~ 1000 {id} f v")));
     for (command, expected) in [
@@ -34,7 +34,7 @@ fn approximate_trims_remove_entries_in_steps_and_keep_the_expiry() {
 
 #[test]
 fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let (mut redis, value) = (store.raw(0), "x".repeat(1_000_000));
     redis.send(&encode(&["XADD", "s", "1-*", "f", &value]).repeat(18));
     (0..18).for_each(|seq| assert_eq!(redis.next().unwrap().body, format!("1-{seq}")));
@@ -50,7 +50,7 @@ fn approximate_trim_removes_entries_that_are_too_large_to_read_together() {
 
 #[test]
 fn transaction_can_set_many_bits_of_a_long_string_but_not_count_them_without_bound() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut redis = store.raw(0);
     assert!(redis.ask(&["SETBIT", "b", "134217728", "1"]).contains("value_limit"));
     assert!(

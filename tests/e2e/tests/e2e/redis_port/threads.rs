@@ -5,11 +5,11 @@ use std::{fs, thread};
 use haystack_e2e::process::outcome;
 use haystack_e2e::{Cluster, poll};
 
+use super::Store;
 use super::raw::{Raw, encode};
-use super::{PATIENT, Store};
 
 fn start(flags: &[&str], prepare: impl FnOnce(&mut Cluster)) -> Store {
-    Store::start_with(3, &[PATIENT, &["--resp-threads", "3"], flags].concat(), prepare)
+    Store::start_with(3, &[&["--resp-threads", "3"], flags].concat(), prepare)
 }
 
 /// Opens a connection, and waits until a thread has admitted it.
@@ -81,7 +81,7 @@ fn connection_limit_and_user_reload_cover_all_threads() {
     };
     let token = user("add", "app");
     // This limit on open files allows 32 connections.
-    let store = start(&["--resp-users", &file], |cluster| cluster.wrap("n1", &["prlimit", "--nofile=256"]));
+    let store = start(&["--resp-users", &file], |cluster| cluster.ulimit("n1", "-n 256"));
     let mut anonymous = admitted(&store);
     // The last of these connections is dealt to the third thread, but only the first thread can make room.
     let mut clients = [(); 32].map(|()| {

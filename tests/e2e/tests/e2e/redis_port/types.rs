@@ -8,7 +8,7 @@ use haystack_e2e::process::{Process, outcome};
 
 use super::ordinary::{check, each, fill, run, start};
 use super::raw::Raw;
-use super::{NAMES, PATIENT, Store, TAGS};
+use super::{NAMES, Store, TAGS};
 
 #[track_caller]
 fn check_refused(redis: &mut Raw, commands: &str, error: &str) {
@@ -232,7 +232,7 @@ fn no_transaction_causes_quadratic_work() {
 
 #[test]
 fn a_watch_tells_sets_from_empty_strings_through_splits_and_leader_changes() {
-    let store = Store::start(PATIENT);
+    let store = Store::start(&[]);
     let mut command = store.cluster.ctl_command(&["watch", "--prefix", "k", "--timeout", "60"]);
     let watch = Process::start(command.stdout(Stdio::piped()).stderr(Stdio::piped()));
     watch.logs_until("watching");

@@ -6,12 +6,12 @@ use haystack_e2e::Cluster;
 use haystack_e2e::process::outcome;
 
 use super::raw::{Raw, encode};
-use super::{NAMES, PATIENT, Store, reserve_address};
+use super::{NAMES, Store, reserve_address};
 
 /// Runs a test on one partition, and on many.
 fn on_both_layouts(flags: &[&str], test: impl Fn(&Store)) {
     for partitions in ["1", "16"] {
-        let mut cluster = Cluster::unstarted(3, &[&["--partitions", partitions], PATIENT, flags].concat());
+        let mut cluster = Cluster::for_redis(3, &[&["--partitions", partitions], flags].concat());
         let ports = NAMES.map(|_| reserve_address());
         NAMES
             .iter()

@@ -1,7 +1,9 @@
 //! The files that `haystackctl init --redis` of the fourth release writes, and its golden bundle and backups.
 
 use std::fs;
+use std::io::Read as _;
 
+use flate2::read::GzDecoder;
 use haystack_e2e::{Place, ports};
 use redis::{Client, RedisResult, TlsCertificates};
 
@@ -158,7 +160,10 @@ fn the_golden_bundle_installs_and_the_golden_backups_restore() {
     assert_eq!(query(redis, "GET dated"), Ok("v".to_owned()));
     assert!(query::<i64>(redis, "PTTL dated").unwrap() > 0);
 
-    let long = feed(Command::new("gzip").arg("-d"), include_bytes!("../../../golden/backup-long-value.gz"));
-    read_backup(&ctl, "restore --prefix long -", &long.stdout);
+    let mut long = Vec::new();
+    GzDecoder::new(&include_bytes!("../../../golden/backup-long-value.gz")[..])
+        .read_to_end(&mut long)
+        .unwrap();
+    read_backup(&ctl, "restore --prefix long -", &long);
     assert!(ctl.ok("get long") == "0123456789".repeat(420_000));
 }

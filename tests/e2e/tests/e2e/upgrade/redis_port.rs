@@ -18,7 +18,7 @@ fn upgrade(cluster: &mut Cluster, ctl: &Ctl, name: &str) -> Raw {
     ctl.ok("rolling-check --wait");
     cluster.stop(name);
     cluster.use_haystackd(binary("haystackd"));
-    cluster.add_flags(name, &["--resp", &port.to_string(), "--resp-timeout=5s", "--resp-threads=2"]);
+    cluster.add_flags(name, &["--resp", &port.to_string(), "--resp-threads=2"]);
     cluster.start(name);
     Raw::connect(port)
 }

@@ -3,6 +3,7 @@
 use super::*;
 
 #[test]
+#[ignore = "needs redis-server"]
 fn every_type_returns_to_redis_unchanged() {
     let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
     from.run("SET text v EX 900; PFADD seen a b; SELECT 3");
@@ -25,6 +26,7 @@ fn every_type_returns_to_redis_unchanged() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn existing_keys_are_replaced_or_deleted_only_on_request() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
     for line in ["RPUSH app:list a", "MSET app:same v other v", "EXPIRE other 900"] {
@@ -55,6 +57,7 @@ fn existing_keys_are_replaced_or_deleted_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
     let (cluster, mut redis) = (cluster(), Redis::start(&["--maxmemory", "4mb"]));
     let list = json!({ "key": "list", "type": "list", "elements": vec!["x".repeat(10_000); 600] });
@@ -73,6 +76,7 @@ fn a_key_that_does_not_fit_or_is_refused_leaves_nothing_and_evicts_nothing() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn jobs_that_await_redelivery_are_reported() {
     let (cluster, redis) = (cluster(), Redis::start(&[]));
     let claims =

@@ -41,6 +41,7 @@ impl Redis {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
     let ([source, target], [mut from, mut to]) =
         ([(); 2].map(|()| cluster()), [(); 2].map(|()| Redis::start(&[])));
@@ -76,6 +77,7 @@ fn groups_survive_an_import_a_backup_a_dump_and_an_export() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn groups_move_with_the_commands_of_redis_5() {
     let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
     redis::cmd("EVAL").arg((FILL_GROUPS, 1, "few", 5)).exec(&mut from.connection).unwrap();

@@ -27,6 +27,7 @@ fn lossy(redis: &Redis) -> String {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_write_whose_reply_is_lost_is_applied_once() {
     let (cluster, [mut from, mut to]) = (cluster(), [(); 2].map(|()| Redis::start(&[])));
     from.run("SELECT 1; SET text v; RPUSH short a a");
@@ -60,6 +61,7 @@ fn restarting(redis: &Redis, verb: &'static str, meanwhile: &'static str) -> Str
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.fill(3);
@@ -75,6 +77,7 @@ fn a_restart_begins_the_copy_again_unless_the_source_has_lost_keys() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_restart_between_two_sessions_makes_no_mirror_delete_keys() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.run("SET a 1; SELECT 1; SET b 2");

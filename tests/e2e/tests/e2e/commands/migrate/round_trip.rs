@@ -15,7 +15,7 @@ use super::*;
 /// A new cluster, and a client of its Redis port. The settings that concern the tools are the defaults.
 fn new_cluster() -> (Cluster, redis::Client) {
     let (mut cluster, port) = (Cluster::unstarted(3, &[]), ports::address());
-    cluster.add_flags("n1", &["--resp", &port, "--resp-timeout=5s"]);
+    cluster.add_flags("n1", &["--resp", &port]);
     cluster.start_all();
     (cluster, redis::Client::open(format!("redis://{port}")).unwrap())
 }
@@ -53,6 +53,7 @@ fn copy_in_every_way(seed: u64, fill: impl FnOnce(&mut Generator<'_>)) {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_random_store_survives_every_tool() {
     let seed = std::env::var("HAYSTACK_STORE_SEED").map_or(0, |seed| seed.parse().unwrap());
     println!("HAYSTACK_STORE_SEED={seed}");
@@ -66,6 +67,7 @@ fn a_random_store_survives_every_tool() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn odd_states_survive_every_tool() {
     copy_in_every_way(0, |generator| generator.run_script(include_str!("round_trip/odd_states.txt")));
 }

@@ -16,6 +16,7 @@ pub(super) fn lying(redis: &Redis, replies: &[(&'static str, &'static str)]) -> 
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn every_database_is_imported_although_the_source_counts_no_keys() {
     let (cluster, mut redis) = (cluster(), Redis::start(&["--databases", "20"]));
     redis.run("MSET a 1 b 2; SELECT 15; SET c 3");
@@ -30,6 +31,7 @@ fn every_database_is_imported_although_the_source_counts_no_keys() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.run("SET a 1; ACL SETUSER default -select");
@@ -41,6 +43,7 @@ fn a_database_that_cannot_be_selected_does_not_pass_for_an_empty_one() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.run("SET a 1; RPUSH b x y");
@@ -65,6 +68,7 @@ fn an_incomplete_source_fails_the_import_and_nothing_is_deleted() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
     let (cluster, mut redis) = (cluster(), Redis::start(&[]));
     redis.run("SET a 1; SET b 2 EX 900");
@@ -77,6 +81,7 @@ fn expired_keys_that_the_source_still_counts_are_told_from_hidden_ones() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
     ["SET a 1", "SELECT 1", "SET b 2"].into_iter().for_each(|line| call::<()>(&mut ours, line));
@@ -88,6 +93,7 @@ fn a_destination_that_ignores_select_gets_only_database_0_and_keeps_it() {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn a_key_that_is_renewed_or_counted_meanwhile_is_copied_as_it_ends_up() {
     let ((cluster, mut ours), mut redis) = (with_redis_port(&[]), Redis::start(&[]));
     redis.run("SET session 1 EX 100; PFADD seen a");

@@ -12,6 +12,7 @@ fn exchange(redis: &mut Raw, commands: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs redis-server"]
 fn subscribers_and_publishers_get_the_replies_of_a_real_server() {
     let (mut pair, mut differences) = (Pair::start(), Vec::new());
     for protocol in ["2", "3"] {

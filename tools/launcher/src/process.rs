@@ -1,16 +1,49 @@
-//! Child processes whose output is read line by line.
+//! Child processes that end with this process, and whose output is read line by line.
 
+use std::ffi::OsStr;
 use std::io::{BufRead as _, BufReader, Read};
+use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::LazyLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
-use crate::binary;
+use crate::binaries::{PREBUILT, binary};
 
 /// The timeout of every wait, long enough for a busy host.
 pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Variables that would change what a daemon logs, or whom it notifies.
+const WITHHELD: [&str; 6] =
+    ["JOURNAL_STREAM", "NOTIFY_SOCKET", "REDIS_PASSWORD", "WATCHDOG_PID", "WATCHDOG_USEC", PREBUILT];
+
+/// A shell that kills its own process group once its input closes, which happens when this process ends in any way.
+static WATCHDOG: LazyLock<Child> = LazyLock::new(|| {
+    // If a member is stopped when the group loses its parent, the kernel first sends SIGHUP to all members.
+    let mut shell = Command::new("/bin/sh");
+    shell.args(["-c", "trap '' HUP; read -r line; kill -s KILL 0"]).process_group(0);
+    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+});
+
+/// Builds a command whose process is killed when this one ends, with all descendants that stay in its process group.
+pub fn command(program: impl AsRef<OsStr>) -> Command {
+    // All tests of a binary share one process, and each child costs it several descriptors.
+    raise_open_file_limit();
+    let mut command = Command::new(program);
+    command.process_group(WATCHDOG.id() as i32).stdin(Stdio::null());
+    for name in WITHHELD {
+        command.env_remove(name);
+    }
+    command
+}
+
+/// Raises this process's soft limit on open files to the hard limit.
+pub fn raise_open_file_limit() {
+    let limit = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).unwrap();
+}
 
 /// A running process, which is killed when dropped.
 #[derive(Debug)]
@@ -25,9 +58,8 @@ pub struct Process {
 
 /// Builds a `haystackd` command with piped output.
 pub fn haystackd(args: &[&str]) -> Command {
-    let mut command = Command::new(binary("haystackd"));
-    command.args(args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    command.env_remove("NOTIFY_SOCKET");
+    let mut command = command(binary("haystackd"));
+    command.args(args).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 

@@ -14,8 +14,13 @@ use haystack_wire::keys::{Rights, new_cluster_key};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::process::PATIENCE;
-use crate::{binary, ctl_command, json, ports, signal, text};
+use crate::binaries::is_unoptimized;
+use crate::process::{self, PATIENCE};
+use crate::{binary, ctl_command, json, ports, prebuilt, signal, text};
+
+/// What `haystackctl init` writes, apart from addresses and files.
+const INIT_SETTINGS: [(&str, &str); 3] =
+    [("--durable", "true"), ("--partitions", "auto"), ("--resp-redeliver", "unread")];
 
 /// Daemons on reserved ports, each with its own state directory. Dropping the cluster kills them. A failed test keeps
 /// their logs and prints the path.
@@ -54,13 +59,13 @@ impl Place {
         Self { listen: addr.clone(), addr, within: Vec::new() }
     }
 
-    /// Builds the command that runs a daemon here. The daemon is killed when the thread that spawns it exits.
+    /// Builds the command that runs a daemon here. The daemon is killed when this process ends.
     pub fn command(&self, haystackd: &Path, name: &str, state_dir: &Path) -> Command {
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL"]).args(&self.within).arg(haystackd);
+        let mut words = self.within.iter().map(Path::new).chain([haystackd]);
+        let mut command = process::command(words.next().unwrap());
+        command.args(words);
         command.args(["run", "--name", name, "--listen", &self.listen, "--advertise", &self.addr]);
-        command.arg("--state-dir").arg(state_dir).env_remove("NOTIFY_SOCKET");
-        command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        command.arg("--state-dir").arg(state_dir).stdout(Stdio::null()).stderr(Stdio::piped());
         command
     }
 }
@@ -108,6 +113,19 @@ impl Cluster {
     /// [`Cluster::start_all`].
     pub fn unstarted(count: usize, flags: &[&str]) -> Self {
         Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), flags, None)
+    }
+
+    /// Like [`Cluster::unstarted`], for tests of the Redis port. With [`prebuilt`] daemons, the cluster has a key and
+    /// the other settings that `haystackctl init` writes, unless `flags` has them.
+    pub fn for_redis(count: usize, flags: &[&str]) -> Self {
+        if prebuilt().is_none() {
+            return Self::unstarted(count, flags);
+        }
+        let is_free = |(name, _): &(&str, &str)| !flags.iter().any(|flag| flag.starts_with(name));
+        let added = INIT_SETTINGS.into_iter().filter(is_free).flat_map(|(name, value)| [name, value]);
+        let flags: Vec<&str> = flags.iter().copied().chain(added).collect();
+        let key = new_cluster_key([7; 32]);
+        Self::new(&temp_dir(), binary("haystackd"), Self::reserve_places(count), &flags, Some(key))
     }
 
     fn found_with(haystackd: PathBuf, places: Vec<Place>, flags: &[&str], key: Option<String>) -> Self {
@@ -165,12 +183,16 @@ impl Cluster {
         let daemon = self.daemons.get_mut(name).unwrap();
         let is_founder = self.founders.contains(&daemon.place.addr);
         let log = File::options().append(true).create(true).open(dir.join(format!("{name}.log"))).unwrap();
+        let has_flag = |name| self.flags.iter().chain(&daemon.flags).any(|flag| flag.starts_with(name));
+        // Unoptimized daemons that share a few cores miss the default deadline of Redis commands.
+        let needs_time = has_flag("--resp") && !has_flag("--resp-timeout") && is_unoptimized(&self.haystackd);
         let process = daemon
             .place
             .command(&self.haystackd, name, &dir.join(name))
             .args([if is_founder { "--founders" } else { "--seeds" }, &self.founders.join(",")])
             .args(&self.flags)
             .args(&daemon.flags)
+            .args(needs_time.then_some("--resp-timeout=5s"))
             .stderr(log)
             .spawn()
             .unwrap();
@@ -192,6 +214,11 @@ impl Cluster {
     pub fn wrap(&mut self, name: &str, command: &[&str]) {
         self.daemons.get_mut(name).unwrap().place.within =
             command.iter().map(|word| (*word).to_owned()).collect();
+    }
+
+    /// Runs every later start of a daemon after `ulimit` with these arguments.
+    pub fn ulimit(&mut self, name: &str, limit: &str) {
+        self.wrap(name, &["/bin/sh", "-c", &format!("ulimit {limit} && exec \"$@\""), "sh"]);
     }
 
     /// The process ID of a running daemon.

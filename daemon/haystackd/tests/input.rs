@@ -1,12 +1,27 @@
 //! Spellings and encodings of the command line, the config file and the key file.
+//!
+//! Cargo builds a package's programs for its integration tests, so this file also makes `cargo test` build the daemon.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 use std::fs::{self, File};
+use std::process::Command;
 
 use tempfile::NamedTempFile;
 
-use haystack_e2e::process::{haystackd, outcome};
-
 const FOUNDERS: &str = "founders = [\"127.0.0.1\"]\n";
+
+fn haystackd(args: &[&str]) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_haystackd"));
+    command.args(args).env_clear();
+    command
+}
+
+/// The exit status, standard output and standard error of a run.
+fn outcome(args: &[&str]) -> (i32, String, String) {
+    let output = haystackd(args).output().unwrap();
+    let text = |bytes| String::from_utf8(bytes).unwrap();
+    (output.status.code().unwrap(), text(output.stdout), text(output.stderr))
+}
 
 fn file(bytes: impl AsRef<[u8]>) -> NamedTempFile {
     let file = NamedTempFile::new().unwrap();

@@ -1,0 +1,78 @@
+//! Launches real daemons for tests and benchmarks, and drives them through the binaries as a user does.
+//!
+//! # Contract
+//!
+//! A [`Cluster`] starts, signals and restarts daemons on reserved ports, and runs `haystackctl` against them. It needs
+//! no privileges, and no other program than `/bin/sh`. Helpers panic if an operation fails or a wait takes more than a
+//! minute.
+//!
+//! # Invariants
+//!
+//! - No daemon outlives the process that started it, even if that process is killed ([`process::command`]).
+//! - Under `cargo test`, the programs match the source, unless `HAYSTACK_BINARIES` names others ([`binary`]).
+//! - No two processes reserve the same port ([`ports`]).
+//!
+//! # Where to start
+//!
+//! `cluster.rs`.
+#![allow(clippy::unwrap_used, reason = "a panic fails the test")]
+
+mod binaries;
+mod cluster;
+mod dev;
+pub mod metrics;
+pub mod ports;
+pub mod process;
+
+use std::io::Write;
+use std::process::{Command, Output, Stdio};
+
+use rustix::process::Signal;
+
+pub use binaries::{binary, locate, prebuilt, root};
+pub use cluster::{Cluster, Place, is_whole, poll};
+pub use dev::Dev;
+
+/// Builds a `haystackctl` command that connects to the addresses in `connect`.
+pub fn ctl_command(connect: &str, args: &[&str]) -> Command {
+    let mut command = Command::new(binary("haystackctl"));
+    command.args(["--connect", connect]).args(args).stdin(Stdio::null());
+    command.env_remove("REDISCLI_AUTH").env_remove("VALKEYCLI_AUTH");
+    command
+}
+
+/// Sends a signal, named as for `kill -s`, to a process that this test started.
+pub fn signal(process: u32, name: &str) {
+    let signal = match name {
+        "ABRT" => Signal::ABORT,
+        "CONT" => Signal::CONT,
+        "HUP" => Signal::HUP,
+        "INT" => Signal::INT,
+        "KILL" => Signal::KILL,
+        "QUIT" => Signal::QUIT,
+        "STOP" => Signal::STOP,
+        "TERM" => Signal::TERM,
+        _ => panic!("unknown signal {name}"),
+    };
+    process::kill(process, signal);
+}
+
+/// Runs a command to completion with `input` as its standard input.
+pub fn feed(command: &mut Command, input: &[u8]) -> Output {
+    let mut child =
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // The write fails if the child exits early. Its output then shows the reason.
+    let _ = child.stdin.take().unwrap().write_all(input);
+    child.wait_with_output().unwrap()
+}
+
+/// Decodes process output as UTF-8, replacing invalid bytes.
+pub fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// Parses a process's standard output as JSON.
+pub fn json(output: &Output) -> serde_json::Value {
+    serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|error| panic!("{error}: {}{}", text(&output.stdout), text(&output.stderr)))
+}
