@@ -1,10 +1,9 @@
 //! The commands.
 
 mod ask;
-mod backup;
 mod config;
 mod coordinator;
-mod dump;
+pub(crate) mod copy;
 mod each;
 mod events;
 mod found;
@@ -12,19 +11,15 @@ mod get;
 mod init;
 mod key;
 mod kubernetes;
-mod load;
 mod locate;
 mod lock;
 mod members;
-mod meter;
-mod migrate;
 mod node;
 mod orders;
 mod partitions;
 mod plans;
 mod prefix;
 mod recover;
-mod restore;
 mod rolling;
 mod status;
 mod top;
@@ -32,17 +27,17 @@ mod txn;
 mod until;
 mod upgrade;
 mod verify;
-mod walk;
 mod watch;
 mod write;
 
 use haystack_wire::message::data::Expiry;
 
 use crate::cli::Command;
-use crate::collections::check_database;
 use crate::context::Context;
 use crate::failure::{Exit, Failure};
 use crate::output;
+use copy::collections::check_database;
+use copy::{backup, dump, load, migrate, restore};
 pub(crate) use lock::run_if_helper;
 
 /// Runs a command.

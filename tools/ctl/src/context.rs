@@ -12,7 +12,7 @@ use haystack_client::{
 
 use crate::cli::{Addresses, Options};
 use crate::failure::{Exit, Failure, RequestDetails};
-use crate::output::shell_word;
+use crate::output::{quoted, shell_word};
 
 /// The daemons of `haystackd dev`.
 const DEV_CLUSTER: [&str; 3] = ["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"];
@@ -204,4 +204,14 @@ pub(crate) fn say_contact(has_contact: bool) {
     } else {
         "lost contact with the cluster, or with a partition's leader; still trying. See `haystackctl status`"
     });
+}
+
+/// Explains why a prefix that looks like a pattern has matched no key.
+pub(crate) fn warn_of_glob(prefix: &[u8]) {
+    if prefix.iter().any(|byte| b"*?[".contains(byte)) {
+        say(&format!(
+            "no key starts with {}. A prefix is not a glob: `*`, `?` and `[` match only themselves",
+            quoted(prefix)
+        ));
+    }
 }

@@ -5,8 +5,8 @@ use haystack_wire::ids::Slot;
 use haystack_wire::slot::SLOTS;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::archive::{Defect, Item, Reader, Summary, Writer};
-use crate::lines::{Found, Lines, Record, parse, write, write_json};
+use crate::commands::copy::archive::{Defect, Item, Reader, Summary, Writer};
+use crate::commands::copy::lines::{Found, Lines, Record, parse, write, write_json};
 
 /// The read size in bytes; small, so that lines span several reads.
 const PIECE: usize = 7;

@@ -3,10 +3,8 @@
 //! Data goes to standard output, and diagnostics to standard error. JSON output and exit statuses are described in
 //! `docs/reference/json.md` and `docs/reference/errors.md`.
 
-mod archive;
 mod cli;
 mod clock;
-mod collections;
 mod commands;
 mod context;
 mod failure;
@@ -15,7 +13,7 @@ mod failure;
 mod fixtures;
 pub mod fuzz;
 mod instances;
-mod lines;
+mod meter;
 mod output;
 mod platform;
 mod signals;

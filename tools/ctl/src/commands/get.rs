@@ -11,11 +11,11 @@ use haystack_wire::database::Database;
 use haystack_wire::layout::part::Part;
 use serde_json::{Value, json};
 
+use super::copy::collections::reader::{self, ReadError};
+use super::copy::lines::fits_plain;
 use crate::cli::Get;
-use crate::collections::reader::{self, ReadError};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::lines::fits_plain;
 use crate::output;
 
 /// How long a stale read waits for a leader to say whether an empty value stands for a collection.

@@ -11,12 +11,12 @@ use haystack_wire::database::{COMMON_PREFIX, Database};
 use haystack_wire::message::data::Pattern;
 use serde_json::Value;
 
-use super::meter::Meter;
+use super::copy::collections::claims::delete_claims;
+use super::copy::lines;
 use crate::cli::{Db, List};
-use crate::collections::claims::delete_claims;
-use crate::context::{Context, confirm, say};
+use crate::context::{Context, confirm, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
-use crate::lines;
+use crate::meter::Meter;
 use crate::output::{self, count};
 use crate::signals::stop_after_cleanup;
 
@@ -72,16 +72,6 @@ pub(crate) fn list(asked: &List, context: &Context) -> Result<Exit, Failure> {
         }
     }
     out.flush().map_or_else(unwritable, |()| Ok(Exit::Done))
-}
-
-/// Explains why a prefix that looks like a pattern has matched no key.
-pub(super) fn warn_of_glob(prefix: &[u8]) {
-    if prefix.iter().any(|byte| b"*?[".contains(byte)) {
-        say(&format!(
-            "no key starts with {}. A prefix is not a glob: `*`, `?` and `[` match only themselves",
-            output::quoted(prefix)
-        ));
-    }
 }
 
 /// Names the first of databases 1 to 15 that has keys, so that an empty listing is not mistaken for an empty cluster.

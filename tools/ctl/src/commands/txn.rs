@@ -13,12 +13,12 @@ use haystack_wire::message::data::{Action, Condition, Expiry, Op, Test, Transact
 use haystack_wire::message::rows::Type;
 use serde_json::{Map, Value, json};
 
+use super::copy::collections::reader::type_of;
+use super::copy::lines::{self, Record};
 use super::write::{execute, out_of_turn};
 use crate::cli::{Db, Incr, OneKey};
-use crate::collections::reader::type_of;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
-use crate::lines::{self, Record};
 use crate::output;
 
 /// Reads a transaction from standard input and runs it.

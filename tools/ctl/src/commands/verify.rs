@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 use haystack_client::{Connection, Error, Operation, Refusal, Ticket};
 use haystack_linear::Action;
 
-use super::meter::Meter;
 use crate::cli::Verify;
 use crate::clock::{now, wall};
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::meter::Meter;
 use crate::output::{self, count, quoted};
 use crate::signals::stop_after_cleanup;
 use client::Client;

@@ -10,10 +10,10 @@ use haystack_client::{ClientError, Event, EventKind, ResumeToken, WatchOptions};
 use haystack_wire::internal::is_listed;
 use serde_json::Value;
 
+use super::copy::lines::{self, Record};
 use crate::cli::Watch;
 use crate::context::{Context, say, say_contact};
 use crate::failure::{Exit, Failure};
-use crate::lines::{self, Record};
 use crate::output;
 use crate::signals::stop_after_report;
 

@@ -15,11 +15,11 @@ use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use haystack_wire::message::rows::Type;
 use serde_json::{Value, json};
 
+use super::copy::collections::claims::delete_claims;
+use super::copy::collections::reader::type_of;
 use super::prefix;
 use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
-use crate::collections::claims::delete_claims;
-use crate::collections::reader::type_of;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::output;

@@ -9,7 +9,7 @@ use haystack_wire::message::data::{Action, Condition, Expiry, Op, TTL_MAX_MS, Te
 use serde::{Deserialize, Deserializer};
 
 use crate::cli::{ttl_ms, version};
-use crate::lines::{BYTE_ORDER_MARK, BadLine, LINE_LIMIT, field};
+use crate::commands::copy::lines::{BYTE_ORDER_MARK, BadLine, LINE_LIMIT, field};
 
 /// The maximum input size in bytes. It fits the longest value with every byte escaped, plus the JSON syntax.
 const INPUT_BYTES_MAX: usize = LINE_LIMIT;

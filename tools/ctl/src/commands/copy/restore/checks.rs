@@ -1,0 +1,219 @@
+//! Checks whether a backup can be restored into a cluster.
+
+use haystack_client::{SlotRange, Status};
+use haystack_elements::{Element, elements_of};
+use haystack_wire::database::Database;
+use haystack_wire::message::client::VALUE_LIMIT;
+use haystack_wire::message::data::LEVEL_3_TTL_MAX_MS;
+use haystack_wire::message::memory::MemoryUsage;
+use haystack_wire::message::rows::ROW_BYTES_MAX;
+use haystack_wire::slot::{SLOTS, slot_of};
+
+use crate::commands::copy::archive::Totals;
+use crate::commands::copy::collections::claims::holds_claims;
+use crate::commands::copy::lines::Record;
+use crate::commands::status::{View, counter};
+use crate::failure::Failure;
+use crate::{output, units};
+
+/// The bytes charged to the memory limit for each record, in addition to its key and value. See
+/// `docs/reference/limits.md`.
+const RECORD_OVERHEAD: u64 = 34;
+
+/// The fewest bytes by which a replica prefixes the subkey of a row.
+const ROW_PREFIX_BYTES: usize = 3;
+
+/// A row may have this many bytes beyond two values.
+const ROW_FRAMING_BYTES: u64 = (ROW_BYTES_MAX - 2 * VALUE_LIMIT) as u64;
+
+/// Adds the remedy for a cluster that has no partition map yet.
+pub(super) fn with_wait_advice(failure: Failure) -> Failure {
+    let advice = "If the cluster is still bootstrapping, run `haystackctl wait --ready` first";
+    Failure { message: format!("{}\n{advice}", failure.message), ..failure }
+}
+
+#[derive(Default)]
+struct Longest {
+    bytes: u64,
+    key: Vec<u8>,
+}
+
+impl Longest {
+    fn add(&mut self, bytes: usize, key: &[u8]) {
+        if bytes as u64 > self.bytes {
+            *self = Self { bytes: bytes as u64, key: key.to_vec() };
+        }
+    }
+}
+
+/// The sizes of a backup's records.
+pub(super) struct Sizes {
+    /// For each slot, the records that a replica would store, including heads and rows.
+    slots: Vec<Totals>,
+    /// The length and key of the longest value.
+    longest: Longest,
+    /// The same for rows, which may hold several values.
+    longest_row: Longest,
+    /// The number of records with a time to live, including any that are dropped.
+    pub(super) expiring: u64,
+    /// The number of records whose time to live is too long for feature level 3.
+    pub(super) long_lived: u64,
+    /// Whether the backup has collections, or keys outside database 0.
+    pub(super) is_typed: bool,
+    pub(super) has_groups: bool,
+}
+
+impl Sizes {
+    pub(super) fn new() -> Self {
+        Self {
+            slots: vec![Totals::default(); SLOTS.into()],
+            longest: Longest::default(),
+            longest_row: Longest::default(),
+            expiring: 0,
+            long_lived: 0,
+            is_typed: false,
+            has_groups: false,
+        }
+    }
+
+    pub(super) fn add(&mut self, record @ Record { key, value, ttl_ms, part, .. }: &Record) {
+        let slot = &mut self.slots[usize::from(slot_of(key).0)];
+        let mut store = |bytes: usize| {
+            slot.records += 1;
+            slot.bytes += bytes as u64;
+        };
+        if record.is_last() {
+            self.expiring += u64::from(ttl_ms.is_some());
+            self.long_lived += u64::from(*ttl_ms > Some(LEVEL_3_TTL_MAX_MS));
+            self.is_typed |= part.is_some() || Database::split(key).0.number() > 0;
+            store(key.len() + value.len());
+            part.iter().for_each(|part| store(key.len() + part.metadata.len()));
+        }
+        self.has_groups |= part.as_ref().is_some_and(|part| part.has_groups());
+        for row in part.iter().flat_map(|part| part.stored_rows()) {
+            let bytes = row.value.map_or(0, |value| value.len());
+            store(ROW_PREFIX_BYTES + row.subkey.len() + bytes);
+            self.longest_row.add(bytes, key);
+        }
+        // A claim is longer than the element that it holds, so only the limit on rows applies to it.
+        if !holds_claims(record) {
+            let longest = part.as_ref().and_then(|part| elements_of(part).iter().map(Element::longest).max());
+            self.longest.add(longest.unwrap_or(value.len()), key);
+        }
+    }
+
+    /// The memory that the records of each of these slots take.
+    pub(super) fn memory(&self, slots: SlotRange) -> impl Iterator<Item = u64> + Clone {
+        let slots =
+            self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)).unwrap_or_default();
+        slots.iter().map(|slot| slot.bytes + slot.records * RECORD_OVERHEAD)
+    }
+
+    /// How much of the backup fits on the disk of the daemon that sent `status`, in the unit of [`Self::memory`]. `None` if
+    /// the whole backup fits, or the daemon uses no disk.
+    pub(super) fn disk_room(&self, status: &Status) -> Option<u64> {
+        let needed = counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes")?.saturating_sub(needed);
+        let bytes: u64 = self.slots.iter().map(|slot| slot.bytes).sum();
+        let overhead: u64 = self.slots.iter().map(|slot| slot.records * RECORD_OVERHEAD).sum();
+        (free < bytes).then(|| (u128::from(free) * u128::from(bytes + overhead) / u128::from(bytes)) as u64)
+    }
+
+    /// Returns the reason if the daemon that sent `status` would refuse the longest value.
+    pub(super) fn oversized_value(&self, status: &Status) -> Option<String> {
+        let (name, limit) = (&status.name, counter(status, "limits.value_bytes")?);
+        let row_limit = limit.saturating_mul(2).saturating_add(ROW_FRAMING_BYTES);
+        let limits = [("the value", &self.longest, limit), ("an element", &self.longest_row, row_limit)];
+        let (what, Longest { bytes, key }, limit) =
+            limits.into_iter().find(|(_, longest, limit)| longest.bytes > *limit)?;
+        Some(format!(
+            "{what} of {} has {bytes} bytes, and {name} allows {limit}. Raise `value_limit` on all nodes. \
+             Below feature level 5, run `haystackctl upgrade finalize` first",
+            output::quoted_key(key)
+        ))
+    }
+
+    /// Returns the reason if the daemon that sent `status` cannot hold its share of the backup. Skips the disk check
+    /// for a resumed restore, whose earlier run has already used some of the space.
+    pub(super) fn misfit(&self, view: &View, status: &Status, resumed: bool) -> Option<String> {
+        let name = &status.name;
+        if let Some(reason) = self.oversized_value(status) {
+            return Some(reason);
+        }
+        let held =
+            view.partitions().filter(|group| group.replicas.iter().any(|held| held.node == status.node));
+        let slots = held
+            .filter_map(|group| group.slots)
+            .filter_map(|slots| self.slots.get(usize::from(slots.first.0)..=usize::from(slots.last.0)))
+            .flatten();
+        let (records, bytes) = slots.fold((0, 0), |sum, slot| (sum.0 + slot.records, sum.1 + slot.bytes));
+        let memory = bytes + records * RECORD_OVERHEAD;
+        if let Some(usage) =
+            MemoryUsage::from_status(status, status.node).filter(|usage| memory > usage.limit)
+        {
+            return Some(format!(
+                "{name} would hold {}, and its memory limit is {}. Raise `memory_limit`, or add nodes",
+                units::about(memory),
+                units::about(usage.limit)
+            ));
+        }
+        let disk = bytes + counter(status, "storage.needed_bytes").unwrap_or(0);
+        let free = counter(status, "storage.free_bytes").filter(|free| !resumed && disk > *free)?;
+        Some(format!(
+            "{name} needs at least {} of disk space, and has {}. Free some in its `state_dir`, or add nodes",
+            units::about(disk),
+            units::about(free)
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_wire::claims::claim_key;
+    use serde_json::json;
+
+    use super::*;
+    use crate::fixtures::{node, status_of, view_of};
+
+    #[test]
+    fn restore_checks_a_nodes_limits_against_its_share_of_the_backup() {
+        let mut sizes = Sizes::new();
+        (0..100).for_each(|n| sizes.add(&Record::string(format!("k{n:02}").into(), vec![0; 63].into())));
+        let status = |value, memory, free| {
+            let mut status = status_of(1);
+            status.counters.extend(MemoryUsage { used: 0, limit: memory }.to_counters(node(1)));
+            status
+                .counters
+                .extend([("limits.value_bytes".into(), value), ("storage.free_bytes".into(), free)]);
+            status
+        };
+        let view = view_of([status_of(1)]);
+        let misfit = |status| sizes.misfit(&view, &status, false).unwrap_or_default();
+        assert_eq!(misfit(status(63, 10_000, 6600)), "");
+        assert!(misfit(status(62, 10_000, 6600)).contains("`k00` has 63 bytes, and n1 allows 62"));
+        assert!(misfit(status(63, 9_999, 6600)).contains("`memory_limit`"));
+        assert!(misfit(status(63, 10_000, 6599)).contains("disk space"));
+        assert_eq!(sizes.misfit(&view, &status(63, 10_000, 0), true), None);
+
+        let mut half = status_of(1);
+        half.groups[2].replicas.remove(0);
+        assert_eq!(sizes.misfit(&view_of([half]), &status(63, 7_000, 6600), false), None);
+    }
+
+    #[test]
+    fn restore_applies_the_limit_on_rows_to_stream_entries_and_claims() {
+        let mut status = status_of(1);
+        status.counters.push(("limits.value_bytes".into(), 100));
+        let refusal = |line: serde_json::Value| {
+            let mut sizes = Sizes::new();
+            sizes.add(&crate::commands::copy::lines::parse_json(line.to_string().as_bytes()).unwrap());
+            sizes.oversized_value(&status).unwrap_or_default()
+        };
+        let words = vec!["v".repeat(99); 4];
+        let entry = refusal(json!({ "key": "s", "type": "stream", "elements": [["1-1", words]] }));
+        assert!(entry.contains("`s` has 404 bytes, and n1 allows 264"), "{entry}");
+        let list = |key: &str| refusal(json!({ "key": key, "type": "list", "elements": ["v".repeat(120)] }));
+        assert!(list("queue").contains("120 bytes"));
+        assert_eq!(list(str::from_utf8(&claim_key(7, b"queue")).unwrap()), "");
+    }
+}

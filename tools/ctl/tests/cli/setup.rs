@@ -1,0 +1,221 @@
+//! Sets up hosts from a bundle, with a directory for each host.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::process::{Command, Stdio};
+
+use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use serde_json::Value;
+use tempfile::TempDir;
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted_cert};
+
+struct Hosts(TempDir);
+
+impl Hosts {
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// The exit status, standard output and standard error.
+    fn run(&self, args: &str) -> (i32, String, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_haystackctl"));
+        let output =
+            command.args(args.split(' ')).current_dir(&self.0).stdin(Stdio::null()).output().unwrap();
+        let [out, error] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+        (output.status.code().unwrap(), out, error)
+    }
+
+    fn succeeds(&self, args: &str) -> Value {
+        let (status, out, error) = self.run(&format!("{args} --json"));
+        assert_eq!(status, 0, "{args}: {error}");
+        serde_json::from_str(&out).unwrap()
+    }
+
+    /// Checks that a command fails for this reason, and leaves the host `dir` as it was.
+    fn refuses(&self, dir: &str, args: &str, why: &str) {
+        let (before, (status, _, error)) = (self.files(dir), self.run(&format!("{args} --dir {dir}")));
+        assert!(status == 2 && error.contains(why), "{args}: {error}");
+        assert_eq!(self.files(dir), before, "{args}");
+    }
+
+    fn files(&self, dir: &str) -> BTreeMap<String, String> {
+        let entries = fs::read_dir(self.0.path().join(dir)).into_iter().flatten().flatten();
+        entries
+            .map(|it| (it.file_name().into_string().unwrap(), fs::read_to_string(it.path()).unwrap()))
+            .collect()
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.0.path().join(path)).unwrap()
+    }
+
+    fn write(&self, path: &str, text: &str) {
+        fs::write(self.0.path().join(path), text).unwrap();
+    }
+
+    /// Whether a client that trusts the first host's CA accepts the certificate of the host `dir` under this name.
+    fn accepts(&self, dir: &str, name: &str) -> bool {
+        let [ca, own] = ["a/ca.crt", &format!("{dir}/redis.pem")]
+            .map(|path| CertificateDer::from_pem_slice(self.read(path).as_bytes()).unwrap());
+        let (roots, own) = ([anchor_from_trusted_cert(&ca).unwrap()], EndEntityCert::try_from(&own).unwrap());
+        let (now, usage) = (UnixTime::now(), KeyUsage::server_auth());
+        own.verify_for_usage(ALL_VERIFICATION_ALGS, &roots, &[], now, usage, None, None).is_ok()
+            && own.verify_is_valid_for_subject_name(&ServerName::try_from(name).unwrap()).is_ok()
+    }
+
+    /// Writes a self-signed `FILE.crt` and `FILE.key`.
+    fn own_certificate(&self, file: &str, name: &str, last_year: i32) {
+        use base64::Engine as _;
+        let (mut params, key) =
+            (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
+        params.not_after = date_time_ymd(last_year, 1, 1);
+        let certificate = params.self_signed(&key).unwrap();
+        for (end, label, der) in
+            [("crt", "CERTIFICATE", &**certificate.der()), ("key", "PRIVATE KEY", key.serialized_der())]
+        {
+            let body = base64::engine::general_purpose::STANDARD.encode(der);
+            self.write(
+                &format!("{file}.{end}"),
+                &format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n"),
+            );
+        }
+    }
+}
+
+#[test]
+fn each_host_gets_the_shared_files_and_a_certificate_of_its_own() {
+    let hosts = Hosts::new();
+    let said = hosts.succeeds("init --redis ::1 --in-memory --instances 2 --dir a");
+    let token = said["url"].as_str().unwrap().strip_prefix("rediss://default:").unwrap();
+    let token = token.strip_suffix("@[::1]:6379").unwrap();
+    assert_eq!((&said["sentinels"][0], &said["ca_cert"]), (&"[::1]:26379".into(), &"a/ca.crt".into()));
+    hosts.succeeds("install a/cluster.bundle --announce n4.example --dir b");
+    let (first, second) = (hosts.files("a"), hosts.files("b"));
+    for (name, text) in &first {
+        let mode = fs::metadata(hosts.0.path().join("a").join(name)).unwrap().permissions().mode() & 0o777;
+        let expected = match name.as_str() {
+            "admin.key" | "ca.key" | "cluster.bundle" => 0o600,
+            "cluster.key" | "redis.pem" | "users" => 0o640,
+            _ => 0o644,
+        };
+        assert!(mode == expected && !text.contains(token), "{name}: {mode:o}");
+    }
+    for name in ["cluster.key", "admin.key", "users", "ca.crt"] {
+        assert_eq!(first[name], second[name]);
+    }
+    let config: toml::Table = second["instance-2.toml"].parse().unwrap();
+    assert_eq!([&config["resp"], &config["resp_announce"]], [&"[::]:6380".into(), &"n4.example".into()]);
+    assert!(!config.contains_key("durable"));
+    assert!(
+        hosts.accepts("a", "::1") && hosts.accepts("b", "n4.example") && !hosts.accepts("a", "n4.example")
+    );
+}
+
+#[test]
+fn install_completes_its_own_cluster_and_changes_no_existing_file() {
+    let hosts = Hosts::new();
+    hosts.succeeds("init --redis 127.0.0.1 --dir a");
+    hosts.succeeds("install a/cluster.bundle --dir b");
+    hosts.write("b/users", "# All revoked.\n");
+    let before = hosts.files("b");
+    assert_eq!(hosts.succeeds("install a/cluster.bundle --dir b")["written"].as_array().unwrap().len(), 0);
+    fs::remove_file(hosts.0.path().join("b/haystackd.toml")).unwrap();
+    assert!(hosts.run("install a/cluster.bundle --dir b").2.contains("kept b/users"));
+    assert_eq!(hosts.files("b"), before);
+
+    hosts.succeeds("init --redis 127.0.0.1 --dir other");
+    hosts.refuses("b", "install other/cluster.bundle", "cluster.key already exists");
+    hosts.refuses("b", "init --redis 127.0.0.1", "haystackd.toml already exists");
+    hosts.write("b/instance-1.toml", "");
+    hosts.refuses("b", "install a/cluster.bundle", "instance-1.toml already exists");
+
+    fs::create_dir(hosts.0.path().join("c")).unwrap();
+    hosts.write("c/haystackd.next", "");
+    hosts.refuses("c", "install a/cluster.bundle", "cannot write c/haystackd.next");
+    let bundle = hosts.read("a/cluster.bundle");
+    for (text, why) in [
+        (&bundle[..bundle.len() - 3], "only part of one"),
+        (&bundle.replace("7400", "7401").replace("6379", "6378"), "damaged or was edited"),
+        (&bundle.replace("\"version\": 1", "\"version\": 2"), "upgrade this host's package"),
+    ] {
+        hosts.write("wrong", text);
+        hosts.refuses("d", "install wrong", why);
+    }
+}
+
+#[test]
+fn a_new_bundle_has_the_current_files_without_the_settings_of_one_host() {
+    let hosts = Hosts::new();
+    hosts.succeeds("init --redis 127.0.0.1 --announce n1.example --dir a");
+    let key = hosts.read("a/cluster.key") + &hosts.run("key new").1;
+    hosts.write("a/cluster.key", &key);
+    hosts.write("a/users", "# All revoked.\n");
+    hosts.write("a/haystackd.toml", &(hosts.read("a/haystackd.toml") + "zone = 'east'\nresp_threads = 2"));
+    hosts.succeeds("certificate --tls-name redis.example --dir a");
+    assert!(hosts.accepts("a", "redis.example") && hosts.accepts("a", "n1.example"));
+    hosts.succeeds("bundle --dir a");
+    hosts.succeeds("install a/cluster.bundle --dir b");
+    assert_eq!([hosts.read("b/cluster.key"), hosts.read("b/users")], [&key, "# All revoked.\n"]);
+    let config: toml::Table = hosts.read("b/haystackd.toml").parse().unwrap();
+    assert_eq!(
+        ["resp_threads", "zone", "resp_announce"].map(|key| config.contains_key(key)),
+        [true, false, false]
+    );
+    assert!(hosts.accepts("b", "redis.example") && !hosts.accepts("b", "n1.example"));
+
+    hosts.succeeds("init 127.0.0.1 --dir plain");
+    hosts.refuses("plain", "bundle", "init --join");
+}
+
+#[test]
+fn a_supplied_certificate_is_checked_before_anything_is_written() {
+    let hosts = Hosts::new();
+    hosts.own_certificate("good", "localhost", 4000);
+    hosts.own_certificate("old", "localhost", 2001);
+    hosts.own_certificate("n4", "*.example.com", 4000);
+    for (args, why) in [
+        ("localhost --tls-cert good.crt --tls-key old.key", "does not belong"),
+        ("localhost --tls-cert good.key --tls-key good.crt", "expected PEM certificates"),
+        ("localhost --tls-cert good.crt", "--tls-key"),
+        ("localhost --tls-cert old.crt --tls-key old.key", "expired"),
+        ("127.0.0.1 --tls-cert good.crt --tls-key good.key", "lacks `127.0.0.1`"),
+    ] {
+        hosts.refuses("a", &format!("init --redis {args}"), why);
+    }
+    let said = hosts.succeeds("init --redis localhost --tls-cert good.crt --tls-key good.key --dir a");
+    assert!(said["ca_cert"].is_null() && !hosts.files("a").contains_key("ca.key"));
+    assert!(hosts.read("a/haystackd.toml").contains("resp_announce = \"localhost\""));
+    hosts.refuses("a", "certificate", "--tls-cert");
+    hosts.refuses("a", "certificate --tls-cert n4.crt --tls-key n4.key", "lacks `localhost`");
+
+    let add = "install a/cluster.bundle --announce n4.example.com";
+    hosts.refuses("b", add, "lacks `n4.example.com`");
+    hosts.succeeds(&format!("{add} --tls-cert n4.crt --tls-key n4.key --dir b"));
+}
+
+#[test]
+fn after_a_switch_to_a_supplied_certificate_new_hosts_get_that_one() {
+    let hosts = Hosts::new();
+    hosts.own_certificate("own", "127.0.0.1", 4000);
+    hosts.succeeds("init --redis 127.0.0.1 --dir a");
+    hosts.succeeds("certificate --tls-cert own.crt --tls-key own.key --dir a");
+    hosts.refuses("a", "certificate", "a certificate of yours");
+    hosts.succeeds("bundle --dir a");
+    hosts.succeeds("install a/cluster.bundle --dir b");
+    assert_eq!(hosts.read("b/redis.pem"), hosts.read("a/redis.pem"));
+}
+
+#[test]
+fn a_chosen_password_is_neither_printed_nor_stored() {
+    let hosts = Hosts::new();
+    hosts.write("password", "correct-horse\n");
+    hosts.refuses("a", "init 127.0.0.1 --password-file password", "add --redis");
+    hosts.refuses("a", "init --join --redis localhost", "haystackctl install");
+    hosts.refuses("a", "init --redis 127.0.0.1 --password-file -", "empty");
+    let (status, out, error) = hosts.run("init --redis 127.0.0.1 --password-file password --dir a");
+    assert!(status == 0 && out.contains("rediss://default:PASSWORD@127.0.0.1:6379"), "{out}{error}");
+    assert!(!hosts.files("a").into_values().chain([out, error]).any(|text| text.contains("correct-horse")));
+}
