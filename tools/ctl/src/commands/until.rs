@@ -78,12 +78,12 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
     loop {
         let missing = match watch.look(goal, connection, context) {
             Seen::Reached => {
-                progress.finish();
+                drop(progress);
                 say(&format!("{} (waited {})", goal.reached(), units::about_time(now() - start)));
                 return Ok(Waited::Reached);
             }
             Seen::Revoked(why) => {
-                progress.finish();
+                drop(progress);
                 say(&why);
                 return Ok(Waited::Open(vec![why]));
             }
@@ -98,7 +98,7 @@ pub(crate) fn wait(goal: &Goal, connection: &mut Connection, context: &Context) 
         };
         let is_over = limit.is_some_and(|limit| limit.left() <= PERIOD);
         if is_over || stop.load(std::sync::atomic::Ordering::Relaxed) {
-            progress.finish();
+            drop(progress);
             let why = if is_over { "timed out" } else { "interrupted" };
             say(&format!("{why}: {}. {}", missing.join("; "), goal.goes_on()));
             return Ok(Waited::Open(missing));

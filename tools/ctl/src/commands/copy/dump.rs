@@ -9,7 +9,6 @@ use haystack_wire::claims::claims_prefix;
 use haystack_wire::database::Database;
 use haystack_wire::internal::{claimed_queue, is_listed};
 use haystack_wire::message::data::{Item, Listed, TypedEntry};
-use indicatif::ProgressBar;
 
 use super::collections::reader::ReadError;
 use super::lines::{self, DumpWriter, Record};
@@ -18,6 +17,7 @@ use crate::cli::Dump;
 use crate::clock::now;
 use crate::context::{Context, say, warn_of_glob};
 use crate::failure::{Exit, Failure};
+use crate::meter::Meter;
 use crate::output;
 
 /// With a prefix, keys are collected up to this memory, so that their collections are read together.
@@ -34,7 +34,8 @@ pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
     let start = now();
     let mut connection = context.open()?;
     let map = connection.map().map_err(|error| context.failure(&error, false))?;
-    let bar = progress();
+    // A spinner would be drawn between the records on a terminal.
+    let meter = (!io::stdout().is_terminal()).then(Meter::new);
     let mut tally = Tally::default();
     let ended = write_all(
         &slots_of(&map),
@@ -43,14 +44,12 @@ pub(crate) fn dump(asked: &Dump, context: &Context) -> Result<Exit, Failure> {
         &mut io::stdout().lock(),
         &mut tally,
         |tally| {
-            if let Some(bar) = &bar {
+            if let Some(bar) = meter.as_ref().and_then(Meter::bar) {
                 bar.set_message(format!("{} keys from {} partitions", tally.keys, tally.parts));
             }
         },
     );
-    if let Some(bar) = bar {
-        bar.finish_and_clear();
-    }
+    drop(meter);
     let seconds = (now() - start).as_secs_f64();
     let done = tally.text();
     match ended {
@@ -144,12 +143,6 @@ fn unwritable(error: io::Error) -> Result<Exit, Failure> {
         io::ErrorKind::BrokenPipe => Ok(Exit::Done),
         _ => Err(output::cannot_write(&error).prefixed("the dump is NOT complete")),
     }
-}
-
-/// Creates a progress indicator if standard error is a terminal and standard output is not.
-fn progress() -> Option<ProgressBar> {
-    let is_wanted = io::stderr().is_terminal() && !io::stdout().is_terminal();
-    is_wanted.then(ProgressBar::new_spinner)
 }
 
 /// Totals of the output so far.

@@ -87,7 +87,7 @@ pub(crate) fn load(asked: &Load, context: &Context) -> Result<Exit, Failure> {
         report.resume_flags =
             Some(format!("--format {}{database} {}", syntax.name(), context.cluster_flags()));
     }
-    progress.finish();
+    drop(progress);
     let stop = report.stop.as_ref().map(|stop| match &stop.error {
         Error::Refused(Refusal::Malformed) if report.stopped_at_collection => {
             Failure::new(Exit::Refused, NEEDS_LEVEL)

@@ -1,18 +1,16 @@
 //! Shows the progress of `--wait` on standard error: a bar on a terminal, and otherwise a periodic line.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal as _};
 use std::time::{Duration, Instant};
 
 use haystack_wire::message::plan::{PlanId, Plans};
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
 use super::Left;
 use crate::context::say;
+use crate::meter::{LINE_PERIOD, Meter};
 use crate::units;
 
-/// The interval between progress lines when standard error is not a terminal.
-const LINE_PERIOD: Duration = Duration::from_secs(10);
 /// The resolution of the progress bar.
 const PARTS: u64 = 1000;
 /// The minimum elapsed time and completed fraction for a useful estimate of the remaining time.
@@ -92,7 +90,7 @@ const BLOCKED_GRACE: Duration = Duration::from_secs(5);
 
 /// The progress display of a wait.
 pub(super) struct Progress {
-    bar: Option<ProgressBar>,
+    meter: Meter,
     tally: Tally,
     told: Option<Instant>,
     noted: String,
@@ -104,9 +102,8 @@ pub(super) struct Progress {
 impl Progress {
     /// The progress of a wait that begins now.
     pub(super) fn new(start: Instant) -> Self {
-        let bar = io::stderr().is_terminal().then(bar);
         Self {
-            bar,
+            meter: Meter::with_bar(ProgressBar::new(PARTS), "{bar:16} {wide_msg}"),
             tally: Tally::new(start),
             told: None,
             noted: String::new(),
@@ -120,7 +117,7 @@ impl Progress {
         let (part, line) = self.tally.update(now, left, plans, bytes);
         let is_news = !self.noted.is_empty();
         self.noted.clear();
-        if let Some(bar) = &self.bar {
+        if let Some(bar) = self.meter.bar() {
             bar.set_position((part * PARTS as f64) as u64);
             bar.set_message(line);
         } else if is_news || self.told.is_none_or(|told| now.saturating_duration_since(told) >= LINE_PERIOD) {
@@ -144,10 +141,7 @@ impl Progress {
             "" => "no longer blocked".to_owned(),
             why => format!("blocked: {why}"),
         };
-        match &self.bar {
-            Some(bar) => bar.suspend(|| say(&text)),
-            None => say(&text),
-        }
+        self.meter.say(&text);
     }
 
     /// Shows why the progress is unknown, unless this reason was the last one shown.
@@ -156,24 +150,9 @@ impl Progress {
             return;
         }
         why.clone_into(&mut self.noted);
-        match &self.bar {
+        match self.meter.bar() {
             Some(bar) => bar.set_message(why.to_owned()),
             None => say(&format!("waiting: {why}")),
         }
-    }
-
-    /// Clears the bar.
-    pub(super) fn finish(&self) {
-        if let Some(bar) = &self.bar {
-            bar.finish_and_clear();
-        }
-    }
-}
-
-fn bar() -> ProgressBar {
-    let bar = ProgressBar::new(PARTS);
-    match ProgressStyle::with_template("{bar:16} {wide_msg}") {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
     }
 }
