@@ -8,6 +8,7 @@ mod clock;
 mod commands;
 mod context;
 mod failure;
+mod fate;
 #[cfg(test)]
 #[path = "../../../daemon/status/src/fixtures.rs"]
 mod fixtures;

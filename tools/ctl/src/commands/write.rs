@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_client::{
     Answer, BlockingClient, ClientError, Connection, Effect, Error, Expect, OpResult, Operation, Refusal,
-    Resolution, Resolved, Ticket, TxnOutcome, Version, Versioned, Write,
+    Resolution, Ticket, TxnOutcome, Version, Versioned, Write,
 };
 use haystack_wire::message::data::{Expiry, Pattern, Transaction};
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
@@ -22,6 +22,7 @@ use crate::cli::{Cas, Delete, Put};
 use crate::clock::Limit;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
+use crate::fate::{Fate, Settled};
 use crate::output;
 
 /// Sets a key.
@@ -240,23 +241,6 @@ trait Writer {
     fn resolve(&mut self, ticket: &Ticket, limit: Duration) -> Result<Settled<Self::Done>, Error>;
 }
 
-/// What became of a write of unknown outcome.
-enum Settled<T> {
-    Applied(T),
-    NeverApplies,
-    Expired,
-}
-
-impl From<Resolved> for Settled<(Version, Effect)> {
-    fn from(resolved: Resolved) -> Self {
-        match resolved {
-            Resolved::Applied { at, effect } => Self::Applied((at, effect)),
-            Resolved::NeverApplies => Self::NeverApplies,
-            Resolved::Expired => Self::Expired,
-        }
-    }
-}
-
 impl Writer for BlockingClient {
     type Write = Transaction;
     type Done = Result<TxnOutcome, ClientError>;
@@ -316,28 +300,28 @@ const RETRY_TIME_MIN: Duration = Duration::from_millis(50);
 /// time remains.
 fn settle<W: Writer>(writer: &mut W, write: &W::Write, timeout: Duration) -> Result<W::Done, Unsettled> {
     let limit = Limit::of(timeout);
+    let mut resolving = None;
     loop {
-        match writer.write(write, limit.left().mul_f64(WRITE_SHARE)) {
-            Ok(done) => return Ok(done),
-            Err(Error::Unknown(ticket)) => match writer.resolve(&ticket, limit.left()) {
-                Ok(Settled::Applied(done)) => return Ok(done),
-                Ok(Settled::NeverApplies) if limit.left() < RETRY_TIME_MIN => {
-                    return Err(Unsettled::GivenUp(ticket));
-                }
-                Ok(Settled::NeverApplies) => {}
-                Ok(Settled::Expired) => return Err(Unsettled::Expired(ticket)),
-                // Report the unknown outcome, which matters more than why the resolve failed.
-                Err(_) => return Err(Unsettled::Error(Error::Unknown(ticket))),
-            },
-            Err(Error::SessionExpired { ticket, maybe_applied: true }) => {
-                return Err(Unsettled::Expired(ticket));
-            }
-            Err(
-                Error::SessionExpired { maybe_applied: false, .. }
+        let outcome = match &resolving {
+            Some(ticket) => writer.resolve(ticket, limit.left()),
+            None => writer.write(write, limit.left().mul_f64(WRITE_SHARE)).map(Settled::Applied),
+        };
+        let has_time = limit.left() >= RETRY_TIME_MIN;
+        match Fate::of(outcome, resolving.take()) {
+            Fate::Applied(done) => return Ok(done),
+            Fate::Unresolved(ticket) => resolving = Some(ticket),
+            Fate::Unapplied(Some(_), _)
+            | Fate::Unapplied(
+                None,
+                Error::SessionExpired { .. }
                 | Error::Unreachable(_)
                 | Error::Refused(Refusal::NotLeader | Refusal::NotReady | Refusal::Overloaded),
-            ) if limit.left() >= RETRY_TIME_MIN => {}
-            Err(error) => return Err(Unsettled::Error(error)),
+            ) if has_time => {}
+            Fate::Unapplied(Some(ticket), _) => return Err(Unsettled::GivenUp(ticket)),
+            Fate::Expired(ticket, _) => return Err(Unsettled::Expired(ticket)),
+            // Report the unknown outcome, which matters more than why the resolve failed.
+            Fate::Unknown(Some(ticket), _) => return Err(Unsettled::Error(Error::Unknown(ticket))),
+            Fate::Unapplied(None, error) | Fate::Unknown(None, error) => return Err(Unsettled::Error(error)),
         }
     }
 }

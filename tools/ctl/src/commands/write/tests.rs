@@ -1,6 +1,6 @@
 use std::collections::VecDeque;
 
-use haystack_client::{ClusterId, GroupId, LogIndex};
+use haystack_client::{ClusterId, GroupId, LogIndex, Resolved};
 use haystack_wire::ids::SessionId;
 
 use serde_json::json;

@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 use haystack_client::core::data::{Answer, Request};
-use haystack_client::{AdminTarget, Connection, Error, OpId, Refusal, Ticket, Usage, Version, Wait};
+use haystack_client::{AdminTarget, Connection, Error, OpId, Refusal, Ticket, Version};
 use haystack_elements::Roster;
 use haystack_status::Levels;
 use haystack_wire::layout::part::Part;
@@ -21,6 +21,7 @@ use haystack_wire::message::turn::TurnRequest;
 use super::draft::{self, Draft};
 use super::{ask, random};
 use crate::commands::copy::lines::Record;
+use crate::fate::{Fate, Settled, is_backpressure, is_lost, is_oversized};
 
 /// The maximum number of writes in flight. Other clients' requests queue behind these writes.
 const FLIGHTS_MAX: usize = 256;
@@ -364,28 +365,22 @@ fn step(outcome: Result<Answer, Error>, ticket: Option<Ticket>) -> Step {
         [OpResult::Done { previous }, ..] => *previous,
         _ => None,
     };
-    match (outcome, ticket) {
-        (Ok(Answer::Executed { at, verdict: Verdict::Then(results) }), _) => {
+    match Fate::of(outcome.map(Settled::from), ticket.clone()) {
+        Fate::Applied(Answer::Executed { at, verdict: Verdict::Then(results) }) => {
             Step::Applied { at, existed: previous(&results).is_some() }
         }
-        (Ok(Answer::Executed { verdict: Verdict::Otherwise(results), .. }), _) => {
+        Fate::Applied(Answer::Executed { verdict: Verdict::Otherwise(results), .. }) => {
             Step::Declined { draft: previous(&results) }
         }
-        (Ok(Answer::NeverApplies), _) => Step::Retry(Error::NeverApplied),
-        // If the `Resolve` request fails, the write's outcome remains unknown.
-        (_, Some(ticket)) => Step::Unknown(Error::Unknown(ticket)),
-        (Ok(other), None) => Step::Unknown(Error::Protocol(format!("{other:?}"))),
-        (Err(error), None) => match error {
-            Error::Unknown(ticket) => Step::Resolve(ticket),
-            _ if !error.is_definite() => Step::Unknown(error),
-            Error::NeverApplied
-            | Error::SessionExpired { .. }
-            | Error::Refused(Refusal::Overloaded)
-            | Error::Unreachable(Wait::Window(_) | Wait::Link) => Step::Retry(error),
-            Error::Refused(Refusal::TooLarge { .. })
-            | Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }) => Step::Oversized(error),
-            _ => Step::Failed(error),
-        },
+        Fate::Applied(other) => {
+            Step::Unknown(ticket.map_or_else(|| Error::Protocol(format!("{other:?}")), Error::Unknown))
+        }
+        Fate::Unresolved(ticket) => Step::Resolve(ticket),
+        Fate::Unapplied(_, error) if is_lost(&error) || is_backpressure(&error) => Step::Retry(error),
+        Fate::Unapplied(_, error) if is_oversized(&error) => Step::Oversized(error),
+        Fate::Unapplied(_, error) => Step::Failed(error),
+        Fate::Expired(_, error) => Step::Unknown(error),
+        Fate::Unknown(ticket, error) => Step::Unknown(ticket.map_or(error, Error::Unknown)),
     }
 }
 

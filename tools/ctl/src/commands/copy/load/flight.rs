@@ -10,9 +10,10 @@
 //! client overwrote the key after the first write: then the line is applied again.
 
 use bytes::Bytes;
-use haystack_client::{Answer, Effect, Error, Expect, Operation, Refusal, Ticket, Usage, Versioned, Wait};
+use haystack_client::{Answer, Effect, Error, Expect, Operation, Ticket, Versioned};
 
 use crate::commands::copy::lines::Record;
+use crate::fate::{Fate, Settled, is_backpressure, is_lost, is_oversized};
 
 /// The maximum number of attempts per line. Reaching it requires a separate fault for every attempt.
 const TRIES: u32 = 16;
@@ -30,6 +31,8 @@ pub(crate) struct Flight {
     /// The number of lines that the load had written when this line was last submitted.
     pub(crate) written_before: u64,
     stage: Stage,
+    /// Set while the unknown outcome of the stage's write is being resolved.
+    resolving: Option<Ticket>,
     tries: u32,
 }
 
@@ -38,8 +41,6 @@ pub(crate) struct Flight {
 enum Stage {
     /// The first write, or a retry after the previous one was resolved as never applied.
     Put,
-    /// The `Resolve` of an unknown write. The flag says whether that write was the CAS.
-    Resolve(Ticket, bool),
     /// A read of the key, after the write's session expired.
     Read,
     /// A CAS against the state that was read.
@@ -78,19 +79,50 @@ impl Flight {
         span: u64,
     ) -> (Self, Operation) {
         let put = Operation::put(key.clone(), value.clone());
-        (Self { number, key, value, ttl_ms, span, written_before: 0, stage: Stage::Put, tries: 0 }, put)
+        (
+            Self {
+                number,
+                key,
+                value,
+                ttl_ms,
+                span,
+                written_before: 0,
+                stage: Stage::Put,
+                resolving: None,
+                tries: 0,
+            },
+            put,
+        )
     }
 
     /// Handles the outcome of the line's latest operation.
     pub(crate) fn step(&mut self, outcome: Result<Answer, Error>) -> Step {
-        match self.stage.clone() {
-            Stage::Put => self.on_put(outcome),
-            Stage::Resolve(ticket, is_swap) => self.on_resolved(ticket, is_swap, outcome),
-            Stage::Read => match outcome {
+        if self.stage == Stage::Read {
+            return match outcome {
                 Ok(Answer::Read { found, .. }) => self.swap(found),
                 other => Step::Unknown(None, error_of(other)),
-            },
-            Stage::Swap => self.on_swapped(outcome),
+            };
+        }
+        let is_swap = self.stage == Stage::Swap;
+        let resolving = self.resolving.take();
+        match Fate::of(outcome.map(Settled::from), resolving.clone()) {
+            Fate::Applied(Answer::Applied { effect: Effect::Written, .. }) => Step::Done,
+            Fate::Applied(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) if is_swap => {
+                self.swap(actual)
+            }
+            Fate::Applied(other) => Step::Unknown(resolving, error_of(Ok(other))),
+            Fate::Unresolved(ticket) => {
+                self.resolving = Some(ticket.clone());
+                Step::Next(Next::Settle, Operation::Resolve(ticket))
+            }
+            Fate::Expired(..) => self.read(),
+            // The put before this CAS may have been applied, so the line is neither missing nor safe to put again.
+            Fate::Unapplied(_, error) if is_swap && is_lost(&error) => self.read(),
+            Fate::Unapplied(_, error) if is_swap => Step::Unknown(None, error),
+            Fate::Unapplied(_, error) if is_lost(&error) => self.put_again(error),
+            Fate::Unapplied(_, error) if is_oversized(&error) => Step::Refused(error.to_string()),
+            Fate::Unapplied(_, error) => Step::Missing(error),
+            Fate::Unknown(ticket, error) => Step::Unknown(ticket, error),
         }
     }
 
@@ -99,47 +131,10 @@ impl Flight {
     /// far.
     pub(crate) fn step_or_retry(&mut self, outcome: Result<Answer, Error>, written: u64) -> Step {
         match self.step(outcome) {
-            Step::Missing(
-                error @ (Error::Refused(Refusal::Overloaded)
-                | Error::Unreachable(Wait::Window(_) | Wait::Link)),
-            ) if written > self.written_before => self.put_again(error),
-            step => step,
-        }
-    }
-
-    fn on_put(&mut self, outcome: Result<Answer, Error>) -> Step {
-        match outcome {
-            Ok(Answer::Applied { effect: Effect::Written, .. }) => Step::Done,
-            Err(Error::Unknown(ticket)) => self.resolve(ticket, false),
-            Err(error @ (Error::SessionExpired { maybe_applied: false, .. } | Error::NeverApplied)) => {
+            Step::Missing(error) if is_backpressure(&error) && written > self.written_before => {
                 self.put_again(error)
             }
-            Err(Error::SessionExpired { maybe_applied: true, .. }) => self.read(),
-            Err(error @ Error::Usage(Usage::KeyTooLong { .. } | Usage::ValueTooLong { .. }))
-            | Err(error @ Error::Refused(Refusal::TooLarge { .. })) => Step::Refused(error.to_string()),
-            Err(error) if error.is_definite() => Step::Missing(error),
-            other => Step::Unknown(None, error_of(other)),
-        }
-    }
-
-    fn on_resolved(&mut self, ticket: Ticket, is_swap: bool, outcome: Result<Answer, Error>) -> Step {
-        match outcome {
-            Ok(Answer::Applied { effect: Effect::Written, .. }) => Step::Done,
-            Ok(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) if is_swap => self.swap(actual),
-            Ok(Answer::NeverApplies) if is_swap => self.read(),
-            Ok(Answer::NeverApplies) => self.put_again(Error::NeverApplied),
-            Ok(Answer::Expired) => self.read(),
-            other => Step::Unknown(Some(ticket), error_of(other)),
-        }
-    }
-
-    fn on_swapped(&mut self, outcome: Result<Answer, Error>) -> Step {
-        match outcome {
-            Ok(Answer::Applied { effect: Effect::Written, .. }) => Step::Done,
-            Ok(Answer::Applied { effect: Effect::Mismatch { actual }, .. }) => self.swap(actual),
-            Err(Error::Unknown(ticket)) => self.resolve(ticket, true),
-            Err(Error::SessionExpired { .. } | Error::NeverApplied) => self.read(),
-            other => Step::Unknown(None, error_of(other)),
+            step => step,
         }
     }
 
@@ -149,11 +144,6 @@ impl Flight {
         }
         self.stage = Stage::Put;
         Step::Next(Next::Again, Operation::put(self.key.clone(), self.value.clone()))
-    }
-
-    fn resolve(&mut self, ticket: Ticket, is_swap: bool) -> Step {
-        self.stage = Stage::Resolve(ticket.clone(), is_swap);
-        Step::Next(Next::Settle, Operation::Resolve(ticket))
     }
 
     fn read(&mut self) -> Step {
