@@ -4,6 +4,7 @@
 pub(crate) mod claims;
 pub(crate) mod draft;
 pub(crate) mod frozen;
+pub(crate) mod pages;
 pub(crate) mod reader;
 pub(crate) mod spool;
 pub(crate) mod writer;

@@ -6,12 +6,11 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
 use haystack_client::{Connection, Error, PartitionMap, Refusal, SlotRange, Usage, Version};
 use haystack_wire::internal::is_draft;
-use haystack_wire::message::data::{Query, Response, TypedEntry};
+use haystack_wire::message::data::{Query, TypedEntry};
 
-use super::collections::ask;
+use super::collections::pages::next_page;
 use super::collections::reader::{self, ReadError, Visit};
 use super::lines::Record;
 
@@ -36,9 +35,9 @@ impl Page {
         self.records.push((Record::stored(listed, None), version));
     }
 
-    fn of(entries: Vec<impl Into<TypedEntry>>, more: bool) -> Self {
+    fn of(entries: Vec<TypedEntry>, more: bool) -> Self {
         let mut page = Self { more, ..Self::default() };
-        entries.into_iter().for_each(|entry| page.push(entry.into()));
+        entries.into_iter().for_each(|entry| page.push(entry));
         page
     }
 }
@@ -54,31 +53,20 @@ pub(super) trait Pages {
 }
 
 impl Pages for Connection {
-    fn page(&mut self, slots: SlotRange, after: Option<Bytes>) -> Result<Page, Error> {
-        let (mut start, mut is_typed) = (after, true);
-        loop {
-            let (prefix, after, limit, values) = (Bytes::new(), start.clone(), PAGE_BYTES, true);
-            let query = if is_typed {
-                Query::ListTyped { slots, prefix, after, limit, values }
-            } else {
-                Query::List { slots, prefix, after, limit, values }
-            };
-            match ask(self, Request::Query(query)) {
-                Ok(Answer::Response(Response::Skipped(key))) => start = Some(key),
-                Ok(Answer::Response(Response::TypedPage { entries, more, .. })) => {
-                    return Ok(Page::of(entries, more));
-                }
-                Ok(Answer::Response(Response::Page { entries, more, .. })) => {
-                    return Ok(Page::of(entries, more));
-                }
-                // A cluster below feature level 4 has no collections, and one below level 3 has no expiring keys. Every
-                // page tries the newest query first, since the level may be raised during the walk.
-                Err(Error::Refused(Refusal::Malformed)) if is_typed => is_typed = false,
-                Err(Error::Refused(Refusal::Malformed)) => break,
-                other => return Err(Error::Protocol(format!("{:?}", other?))),
+    fn page(&mut self, slots: SlotRange, mut after: Option<Bytes>) -> Result<Page, Error> {
+        // A cluster below feature level 4 has no collections, and one below level 3 has no expiring keys. Every page
+        // tries the newest query first, since the level may be raised during the walk.
+        let queries: [&dyn Fn(Option<Bytes>) -> Query; 2] = [
+            &|after| Query::ListTyped { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
+            &|after| Query::List { slots, prefix: Bytes::new(), after, limit: PAGE_BYTES, values: true },
+        ];
+        for query in queries {
+            match next_page(self, &mut after, query) {
+                Err(Error::Refused(Refusal::Malformed)) => {}
+                page => return page.map(|(entries, more)| Page::of(entries, more)),
             }
         }
-        let page = self.scan(slots, start, PAGE_BYTES)?;
+        let page = self.scan(slots, after, PAGE_BYTES)?;
         let records = page.pairs.into_iter().map(|pair| (Record::string(pair.key, pair.value), pair.version));
         Ok(Page { records: records.collect(), collections: Vec::new(), more: page.more })
     }

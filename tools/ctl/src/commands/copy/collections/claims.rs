@@ -3,17 +3,18 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::Request;
 use haystack_client::{Connection, Error, Refusal, SlotRange, Usage};
 use haystack_wire::claims::{is_ownerless, ownerless_key};
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::{claimed_queue, is_listed};
-use haystack_wire::message::data::{Action, Pattern, Query, Response, Transaction};
+use haystack_wire::message::data::{Action, Pattern, Query, Transaction};
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::{SLOTS, slot_of};
 
 use super::ask;
+use super::pages::next_page;
 use super::writer::{Mode, Outcome, Writer};
 use crate::commands::copy::lines::Record;
 use crate::context::{Context, say};
@@ -107,27 +108,23 @@ impl Claims {
     }
 
     fn list_partition(&mut self, connection: &mut Connection, slots: SlotRange) -> Result<(), Error> {
+        let query = |after| Query::ListTyped {
+            slots,
+            prefix: CLAIMS_PREFIX.into(),
+            after,
+            limit: PAGE_BYTES,
+            values: false,
+        };
         let mut after = None;
         loop {
-            let query = Query::ListTyped {
-                slots,
-                prefix: CLAIMS_PREFIX.into(),
-                after,
-                limit: PAGE_BYTES,
-                values: false,
-            };
-            after = match ask(connection, Request::Query(query))? {
-                Answer::Response(Response::Skipped(key)) => Some(key),
-                Answer::Response(Response::TypedPage { entries, more, .. }) => {
-                    let keys = entries.iter().map(|entry| &entry.listed.key);
-                    for (key, queue) in keys.filter_map(|key| Some((key, claimed_queue(key)?))) {
-                        self.existing.entry(queue.to_vec()).or_default().push(key.clone());
-                    }
-                    let Some(last) = entries.last().filter(|_| more) else { return Ok(()) };
-                    Some(last.listed.key.clone())
-                }
-                other => return Err(Error::Protocol(format!("{other:?}"))),
-            };
+            let (entries, more) = next_page(connection, &mut after, query)?;
+            let keys = entries.iter().map(|entry| &entry.listed.key);
+            for (key, queue) in keys.filter_map(|key| Some((key, claimed_queue(key)?))) {
+                self.existing.entry(queue.to_vec()).or_default().push(key.clone());
+            }
+            if !more || entries.is_empty() {
+                return Ok(());
+            }
         }
     }
 }
