@@ -7,14 +7,11 @@ use serde::Deserialize as _;
 use toml::{Table, Value};
 
 use super::file::{is_password, meant};
-use super::places::Places;
+use super::places::{PASSWORD, PREFIX, Places, variable};
 use super::settings::is_list;
 use super::{KEYS, Settings};
 use crate::error::Problem;
 
-const PREFIX: &str = "HAYSTACK_";
-/// The password is no config key: a flag would show it in process lists, and config files are readable by all.
-pub(super) const PASSWORD: &str = "resp_password";
 /// The variables that both programs read for other purposes.
 const OTHER_USES: [&str; 3] = ["connect", "dumpable", "mutation"];
 
@@ -25,11 +22,6 @@ pub(crate) struct Environment {
     values: BTreeMap<String, OsString>,
     /// Compose passes an undefined `${NAME}` as an empty value, which unsets the image's default.
     is_durable_empty: bool,
-}
-
-/// The variable that sets `key`.
-pub(super) fn variable(key: &str) -> String {
-    format!("{PREFIX}{}", key.to_ascii_uppercase())
 }
 
 impl Environment {

@@ -4,8 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::Settings;
-use super::environment::{PASSWORD, variable};
 use crate::error::Problem;
+
+/// The start of every variable's name.
+pub(super) const PREFIX: &str = "HAYSTACK_";
+/// The password is no config key: a flag would show it in process lists, and config files are readable by all.
+pub(super) const PASSWORD: &str = "resp_password";
+
+/// The variable that sets `key`.
+pub(super) fn variable(key: &str) -> String {
+    format!("{PREFIX}{}", key.to_ascii_uppercase())
+}
 
 /// The file line, variable or flag that set each key.
 #[derive(Debug, Default)]

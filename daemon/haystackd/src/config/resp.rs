@@ -11,7 +11,7 @@ use haystack_resp::{Port, Users, limits};
 use haystack_wire::keys::KeyRing;
 use haystack_wire::message::membership::{RESP_ANNOUNCE_TAG, RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG};
 
-use super::environment::PASSWORD;
+use super::places::PASSWORD;
 use super::resolve::Check;
 use super::secret::{Others, read, read_password};
 use super::sentinel::Sentinel;

@@ -1,5 +1,6 @@
 //! `load`: writes every record of a file to the cluster.
 
+mod batch;
 mod binary;
 mod consul;
 mod detect;
@@ -27,9 +28,9 @@ use crate::cli::Load;
 use crate::context::{Context, say};
 use crate::failure::{Exit, Failure};
 use crate::{output, signals};
+pub(super) use batch::{Batch, Content, Line};
 use detect::Parser;
 pub(super) use engine::{Engine, Watcher};
-pub(super) use input::{Batch, Content, Line};
 pub(super) use pipe::ConnectionPipe;
 use progress::Progress;
 use renumber::Renumbering;

@@ -12,8 +12,8 @@ use bytes::Bytes;
 use haystack_client::{Answer, Error, Operation};
 use haystack_wire::database::Database;
 
+use super::batch::{Batch, Content, Line};
 use super::flight::{Flight, Next, Step};
-use super::input::{Batch, Content, Line};
 use super::renumber::Renumbering;
 use super::report::{Report, Stop, UnknownLine};
 use crate::clock::now;

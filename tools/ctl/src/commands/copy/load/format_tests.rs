@@ -7,8 +7,8 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use structopt::StructOpt as _;
 
-use super::input::{self, Content};
-use super::source;
+use super::batch::Content;
+use super::{input, source};
 use crate::cli::Load;
 use crate::commands::copy::lines::{DumpWriter, Record};
 

@@ -1,110 +1,36 @@
 //! Reads and parses the input in a separate thread, so that a slow pipe never stalls the connection.
 
-use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread;
 
+use super::batch::{Batch, Content, EMPTY_KEY, Flushing, Sink};
 use super::detect::{Parser, Syntax};
 use super::{json, table};
 use crate::commands::copy::lines::{
-    BadLine, Found, Lines, Record, is_blank, looks_like_json, parse, parse_json, redis,
+    BadLine, Found, Lines, is_blank, looks_like_json, parse, parse_json, redis,
 };
 use crate::context::say;
 
-/// The maximum number of lines per batch.
-const BATCH_LINES: usize = 256;
 /// The maximum size of a batch in bytes; a single line may exceed it.
 const BATCH_BYTES: usize = 256 * 1024;
 /// The maximum number of batches to read ahead. At the maximum line length of 10 MiB, they take 40 MiB.
 const BATCHES: usize = 4;
-/// The warning for a row whose key column is empty.
-pub(super) const EMPTY_KEY: &str =
-    "has an empty key; such rows overwrite each other, so check the key column";
-
-/// What a line holds.
-#[derive(Debug)]
-pub(crate) enum Content {
-    /// A record to be put.
-    Record(Record),
-    Blank,
-    /// A line that cannot be loaded.
-    Bad(BadLine),
-}
-
-impl From<Result<Record, BadLine>> for Content {
-    fn from(result: Result<Record, BadLine>) -> Self {
-        result.map_or_else(Self::Bad, Self::Record)
-    }
-}
-
-/// A line of the input, or a CSV or JSON record with the number of its line.
-#[derive(Debug)]
-pub(crate) struct Line {
-    /// The line number, from 1.
-    pub(crate) number: u64,
-    /// The length in bytes, including the line ending.
-    pub(crate) span: u64,
-    pub(crate) content: Content,
-}
-
-/// Consecutive lines of the input. The last batch is an error if the input could not be read to its end.
-pub(crate) type Batch = Result<Vec<Line>, String>;
 
 /// Starts the reader thread, which ends with the input or when the receiver is dropped.
 pub(super) fn start(input: impl Read + Send + 'static, parser: Parser) -> Receiver<Batch> {
     let (sender, receiver) = sync_channel(BATCHES);
     thread::spawn(move || {
-        let sink = Sink { sender, batch: RefCell::default(), offset: Cell::new(0) };
+        let sink = Sink::new(sender);
         let input = Flushing { input, sink: &sink };
         let result = match parser {
             Parser::Lines { syntax, header } => read_lines(input, syntax, header, &sink),
             Parser::Csv(layout) => table::read(input, layout, &sink),
             Parser::Json(schema) => json::read(input, schema, &sink),
         };
-        // Flush before reporting an error, because the records parsed up to the error are valid.
-        if let Err(error) = sink.flush().and(result) {
-            drop(sink.sender.send(Err(error.to_string())));
-        }
+        sink.finish(result);
     });
     receiver
-}
-
-/// Collects parsed records into batches.
-pub(super) struct Sink {
-    sender: SyncSender<Batch>,
-    batch: RefCell<Vec<Line>>,
-    /// The input offset at which the previous record ended.
-    offset: Cell<u64>,
-}
-
-impl Sink {
-    /// Adds the record on line `number`, which ends at input offset `end`. Fails if the load has stopped.
-    pub(super) fn push(&self, number: u64, end: u64, content: Content) -> io::Result<()> {
-        self.batch.borrow_mut().push(Line { number, span: end - self.offset.replace(end), content });
-        if self.batch.borrow().len() < BATCH_LINES { Ok(()) } else { self.flush() }
-    }
-
-    fn flush(&self) -> io::Result<()> {
-        let batch = self.batch.take();
-        if batch.is_empty() {
-            return Ok(());
-        }
-        self.sender.send(Ok(batch)).map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
-}
-
-/// Flushes the batch before every read, which may block. This also bounds the bytes in a batch.
-struct Flushing<'a, R> {
-    input: R,
-    sink: &'a Sink,
-}
-
-impl<R: Read> Read for Flushing<'_, R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.sink.flush()?;
-        self.input.read(buffer)
-    }
 }
 
 fn read_lines(input: impl Read, syntax: Syntax, header: Option<bool>, sink: &Sink) -> io::Result<()> {

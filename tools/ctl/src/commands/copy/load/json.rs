@@ -11,8 +11,8 @@ use serde::de::{DeserializeSeed, Error as _, IgnoredAny, MapAccess, SeqAccess, V
 use serde::{Deserialize, Deserializer};
 use serde_json::{Number, Value};
 
+use super::batch::Sink;
 use super::consul::Scope;
-use super::input::Sink;
 use crate::commands::copy::lines::{BadLine, LINE_LIMIT, Record, decode_base64, field, value_field};
 use crate::context::say;
 

@@ -5,7 +5,7 @@ use haystack_wire::database::Database;
 use haystack_wire::internal::claimed_queue;
 use haystack_wire::slot::slot_of;
 
-use super::input::{Content, Line};
+use super::batch::{Content, Line};
 use crate::commands::copy::lines::{BadLine, Record};
 
 /// Rewrites the keys of a load for the target database.

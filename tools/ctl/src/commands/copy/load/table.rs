@@ -5,7 +5,7 @@ use std::io::{self, Read};
 use bytes::Bytes;
 use csv::{ByteRecord, Reader, ReaderBuilder};
 
-use super::input::{Content, EMPTY_KEY, Sink};
+use super::batch::{Content, EMPTY_KEY, Sink};
 use crate::commands::copy::lines::{BadLine, LINE_LIMIT, Record};
 use crate::context::say;
 

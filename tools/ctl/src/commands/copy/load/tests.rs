@@ -12,9 +12,10 @@ use haystack_wire::ids::{HistoryId, SessionId};
 use haystack_wire::rng::Rng;
 use serde_json::json;
 
+use super::batch::Batch;
 use super::detect::{Parser, Syntax};
 use super::engine::{End, Engine, Pipe, Watcher};
-use super::input::{self, Batch};
+use super::input;
 use super::report::{Report, Stop};
 use crate::commands::copy::collections::writer::Outcome;
 use crate::commands::copy::lines::Record;
