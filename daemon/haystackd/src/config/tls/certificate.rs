@@ -1,12 +1,10 @@
 //! Parses a certificate's public key and expiry time. Clients validate the other fields.
-//!
-//! The rustls parser is not used because it accepts only X.509 version 3, whereas `openssl x509 -req` of OpenSSL 3.0
-//! writes version 1.
 
 use std::time::SystemTime;
 
-use pkcs8::der::asn1::{AnyRef, GeneralizedTime, UintRef, UtcTime};
-use pkcs8::der::{Decode as _, Encode as _, Tagged as _};
+use haystack_input::certificate::Fields;
+use pkcs8::der::asn1::UintRef;
+use pkcs8::der::{Decode as _, Encode as _};
 use pkcs8::{ObjectIdentifier, SubjectPublicKeyInfoRef};
 use rustls::sign::SigningKey;
 
@@ -30,15 +28,8 @@ pub(super) struct Certificate<'a> {
 impl<'a> Certificate<'a> {
     /// Parses a DER certificate (RFC 5280, section 4.1).
     pub(super) fn parse(der: &'a [u8]) -> Option<Self> {
-        let [body, _algorithm, _signature] = *Vec::<AnyRef<'a>>::from_der(der).ok()?.first_chunk()?;
-        let fields: Vec<AnyRef<'a>> = body.decode_as().ok()?;
-        let has_version = fields.first()?.tag().is_context_specific();
-        let [_serial, _algorithm, _issuer, validity, _subject, key] =
-            *fields[has_version.into()..].first_chunk()?;
-        let [_start, end] = *validity.decode_as::<Vec<AnyRef<'a>>>().ok()?.first_chunk()?;
-        let end = (end.decode_as().map(|time: UtcTime| time.to_unix_duration()))
-            .or_else(|_| end.decode_as().map(|time: GeneralizedTime| time.to_unix_duration()));
-        let expiry = end.ok().and_then(|end| SystemTime::UNIX_EPOCH.checked_add(end));
+        let Fields { validity: [_, end], key, .. } = Fields::of(der)?;
+        let expiry = end.and_then(|end| SystemTime::UNIX_EPOCH.checked_add(end));
         Some(Self { key: key.decode_as().ok()?, expiry })
     }
 

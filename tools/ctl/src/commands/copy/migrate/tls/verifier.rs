@@ -6,9 +6,10 @@
 use std::sync::Once;
 use std::time::Duration;
 
+use haystack_input::certificate::Fields;
 use pkcs8::ObjectIdentifier;
-use pkcs8::der::asn1::{AnyRef, BitStringRef, GeneralizedTime, UtcTime};
-use pkcs8::der::{Decode as _, Encode as _, Tagged as _};
+use pkcs8::der::asn1::{AnyRef, BitStringRef};
+use pkcs8::der::{Decode as _, Encode as _};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
@@ -153,7 +154,7 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// The fields of a certificate of any version (RFC 5280, section 4.1).
+/// A certificate whose signature and dates are well-formed.
 struct Certificate<'a> {
     /// The bytes that the issuer has signed.
     body: Vec<u8>,
@@ -174,15 +175,8 @@ impl<'a> Certificate<'a> {
     }
 
     fn decode(der: &'a [u8]) -> Option<Self> {
-        let [body, algorithm, signature] = *Vec::<AnyRef<'a>>::from_der(der).ok()?.first_chunk()?;
-        let fields: Vec<AnyRef<'a>> = body.decode_as().ok()?;
-        let has_version = fields.first()?.tag().is_context_specific();
-        let [_serial, _algorithm, issuer, validity, subject, key] =
-            *fields[has_version.into()..].first_chunk()?;
-        let [start, end] = validity.decode_as::<Vec<AnyRef<'a>>>().ok()?.first_chunk()?.map(|time| {
-            let short = time.decode_as().map(|time: UtcTime| time.to_unix_duration());
-            short.or_else(|_| time.decode_as().map(|time: GeneralizedTime| time.to_unix_duration())).ok()
-        });
+        let Fields { body, algorithm, signature, has_version, issuer, validity: [start, end], subject, key } =
+            Fields::of(der)?;
         Some(Self {
             body: body.to_der().ok()?,
             algorithm: algorithm.value(),
