@@ -4,6 +4,7 @@ pub(crate) mod audience;
 pub(crate) mod backend;
 pub(crate) mod budget;
 pub(crate) mod census;
+mod claim_pages;
 pub(crate) mod contact;
 pub(crate) mod cursors;
 mod evaluation;

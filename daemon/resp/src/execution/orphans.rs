@@ -9,22 +9,22 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Listed, Query, Response};
+use haystack_wire::message::data::Listed;
 use haystack_wire::slot::SLOTS;
 
 use super::backend::{Backend, Failure, Owner};
+use super::claim_pages::ClaimPage;
 use super::returns::Returns;
 
 /// The pause between two sweeps, and the timeout of their requests.
 const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 /// The number of sweeps that must find the same version. They span at least 10 s.
 const EXPIRY_SWEEPS: u32 = 6;
-const PAGE_BYTES: u32 = 64 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Orphans {
@@ -56,9 +56,8 @@ impl Orphans {
     }
 
     fn list(&mut self, now: Instant, backend: &mut Backend, slots: SlotRange, after: Option<Bytes>) {
-        let query =
-            Query::List { slots, prefix: CLAIMS_PREFIX.into(), after, limit: PAGE_BYTES, values: false };
-        backend.submit(now, Owner::Sweep(slots), Request::Query(query), now + SWEEP_PERIOD);
+        let request = ClaimPage::request(slots, CLAIMS_PREFIX.into(), after);
+        backend.submit(now, Owner::Sweep(slots), request, now + SWEEP_PERIOD);
         self.in_flight += 1;
     }
 
@@ -71,7 +70,7 @@ impl Orphans {
         outcome: Result<Answer, Failure>,
     ) {
         (self.in_flight, self.next_sweep) = (self.in_flight - 1, now + SWEEP_PERIOD);
-        let Ok(Answer::Response(Response::Page { entries, more, .. })) = outcome else { return };
+        let Some(ClaimPage { entries, next }) = outcome.ok().and_then(ClaimPage::of) else { return };
         for Listed { key, item } in &entries {
             let mut hasher = DefaultHasher::new();
             (key, item.version.index.0).hash(&mut hasher);
@@ -81,8 +80,43 @@ impl Orphans {
                 returns.recover(now, key);
             }
         }
-        if let Some(last) = entries.last().filter(|_| more) {
-            self.list(now, backend, slots, Some(last.key.clone()));
+        if next.is_some() {
+            self.list(now, backend, slots, next);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use haystack_client::core::{Client, Config};
+    use haystack_wire::claims::claim_key;
+    use haystack_wire::message::data::{Item, Response, UNCOMMITTED};
+    use haystack_wire::rng::Rng;
+
+    use super::*;
+
+    #[test]
+    fn claims_behind_a_page_of_expired_keys_are_recovered() {
+        let mut now = Instant::ZERO;
+        let mut rng = Rng::from_u64(1);
+        let client = Client::new(Config::new(vec![([127, 0, 0, 1], 7400).into()]), now, rng.fork()).unwrap();
+        let mut backend = Backend::new(client, rng, Default::default(), Default::default());
+        let mut orphans = Orphans::default();
+        let mut returns = Returns::default();
+        let slots = SlotRange { first: Slot(0), last: Slot(SLOTS - 1) };
+        let item = Item { value: Bytes::new(), version: UNCOMMITTED, ttl_ms: None, date: None };
+        let entries = vec![Listed { key: claim_key(2, b"queue"), item }];
+        for _ in 0..EXPIRY_SWEEPS {
+            assert_eq!(returns.poll_timeout(), None);
+            orphans.run(now, &mut backend);
+            let skipped = Response::Skipped(claim_key(1, b"queue"));
+            let page = Response::Page { at: UNCOMMITTED.index, entries: entries.clone(), more: false };
+            for response in [skipped, page] {
+                assert_eq!(orphans.poll_timeout(), None, "the sweep has ended before its last page");
+                orphans.handle_answer(now, &mut backend, &mut returns, slots, Ok(Answer::Response(response)));
+            }
+            now = orphans.poll_timeout().unwrap();
+        }
+        assert!(returns.poll_timeout().is_some());
     }
 }

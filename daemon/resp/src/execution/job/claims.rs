@@ -3,21 +3,20 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client::core::data::Answer;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;
 use haystack_wire::key_filter::KeyFilter;
 use haystack_wire::message::admin::SlotRange;
-use haystack_wire::message::data::{Action, Expiry, Listed, Op, Query, Response, Transaction};
+use haystack_wire::message::data::{Action, Expiry, Listed, Op, Transaction};
 use haystack_wire::slot::slot_of;
 
 use super::{Context, Job, Phase, Progress, check_key_count};
 use crate::commands::view::Fate;
 use crate::execution::backend::{Failure, Owner, Reader};
-
-const PAGE_BYTES: u32 = 64 << 10;
+use crate::execution::claim_pages::ClaimPage;
 
 /// The keys that a native transaction removes, at once or by a deadline. A string without a deadline needs no check: no
 /// element returns while it exists, and whatever removes it is checked.
@@ -102,8 +101,8 @@ impl Job {
             Some(_) => CLAIMS_PREFIX.into(),
             None => Bytes::copy_from_slice(&claims_tag(first)),
         };
-        let query = Query::List { slots, prefix, after, limit: PAGE_BYTES, values: false };
-        cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), Request::Query(query), self.deadline);
+        let request = ClaimPage::request(slots, prefix, after);
+        cx.backend.submit(cx.now, Owner::Part(Reader::Job(self.id), 0), request, self.deadline);
         (self.phase, self.supplement_start) = (Phase::Searching(search), cx.now);
         Ok(Progress::Waits)
     }
@@ -115,7 +114,8 @@ impl Job {
         outcome: Result<Answer, Failure>,
     ) -> Result<Progress, Failure> {
         match outcome {
-            Ok(Answer::Response(Response::Page { entries, more, .. })) => {
+            Ok(answer) => {
+                let ClaimPage { entries, next } = ClaimPage::of(answer).ok_or_else(Failure::unexpected)?;
                 for Listed { key, .. } in entries.iter().filter(|it| self.claims_action(&it.key).is_some()) {
                     search.found.insert(Bytes::copy_from_slice(key));
                 }
@@ -123,14 +123,12 @@ impl Job {
                     self.inputs.needs.len() + search.found.len(),
                     self.inputs.limits.probed_keys,
                 )?;
-                search.after = entries.last().map(|last| last.key.clone());
-                if let Some(finished) = search.partition.take_if(|_| !more) {
+                search.after = next;
+                if let Some(finished) = search.partition.take_if(|_| search.after.is_none()) {
                     search.slots.retain(|slot| *slot > finished.last);
                 }
             }
-            Ok(Answer::Response(Response::Skipped(key))) => search.after = Some(key),
             Err(Failure::Split) => {}
-            Ok(_) => return Err(Failure::unexpected()),
             Err(failure) => return Err(failure),
         }
         self.continue_search(cx, search)
