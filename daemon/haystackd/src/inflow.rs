@@ -57,8 +57,8 @@ impl Receiver for Node {
     }
 }
 
-/// The event loop's receive path.
-pub(crate) struct Inflow {
+/// The event loop's receive path. An iteration takes `BUDGET` datagrams before it sends.
+pub(crate) struct Inflow<const BUDGET: usize = READ_BUDGET> {
     pub(crate) intake: Intake,
     pub(crate) arrivals: Arrivals,
     backlog: Backlog,
@@ -66,7 +66,7 @@ pub(crate) struct Inflow {
     failures: usize,
 }
 
-impl Inflow {
+impl<const BUDGET: usize> Inflow<BUDGET> {
     pub(crate) fn new() -> Self {
         Self {
             intake: Intake::default(),
@@ -105,7 +105,7 @@ impl Inflow {
         if late {
             now = self.read_ahead(socket, clock, (DRAIN, DRAIN), to)?;
         }
-        for count in 1..=READ_BUDGET {
+        for count in 1..=BUDGET {
             if let Some((from, mut datagram)) = self.backlog.pop() {
                 to.handle_datagram(now, from, &mut datagram);
             } else {
@@ -121,7 +121,7 @@ impl Inflow {
         }
         // Limit peer datagrams too, so that the loop soon sends the acknowledgements that such busy peers are waiting
         // for.
-        self.read_ahead(socket, clock, (AHEAD, READ_BUDGET), to)
+        self.read_ahead(socket, clock, (AHEAD, BUDGET), to)
     }
 
     /// Reads up to `most` datagrams, or until `most_of_peers` have come from peers. Delivers the peer datagrams and
@@ -185,10 +185,13 @@ mod tests {
 
     use super::*;
 
+    /// The tests queue three budgets. Without root, Linux by default grants a socket room for about 500 datagrams.
+    const BUDGET: usize = 4 * BATCH;
+
     /// A socket under test, with a client and a peer that send to it.
     struct Fixture {
         socket: Socket,
-        inflow: Inflow,
+        inflow: Inflow<BUDGET>,
         client: std::net::UdpSocket,
         peer: std::net::UdpSocket,
         ears: Ears,
@@ -275,7 +278,7 @@ mod tests {
 
     #[test]
     fn peer_datagrams_overtake_a_client_flood_which_stays_in_order() {
-        let (mut rig, turn) = (Fixture::new(), READ_BUDGET as u32);
+        let (mut rig, turn) = (Fixture::new(), BUDGET as u32);
         rig.say(0..3 * turn);
         rig.say(PEER..PEER + 2);
         let first: Vec<u32> = (0..turn).chain(PEER..PEER + 2).collect();
@@ -291,11 +294,11 @@ mod tests {
 
     #[test]
     fn stalled_process_handles_all_peer_datagrams_first() {
-        let (mut rig, turn) = (Fixture::new(), READ_BUDGET as u32);
+        let (mut rig, turn) = (Fixture::new(), BUDGET as u32);
         rig.say(0..2 * turn);
         rig.say(PEER..PEER + turn + 1);
         let heard = rig.step(true);
-        assert_eq!(heard[..=READ_BUDGET], Vec::from_iter(PEER..PEER + turn + 1));
-        assert_eq!(heard[READ_BUDGET + 1..], Vec::from_iter(0..turn));
+        assert_eq!(heard[..=BUDGET], Vec::from_iter(PEER..PEER + turn + 1));
+        assert_eq!(heard[BUDGET + 1..], Vec::from_iter(0..turn));
     }
 }

@@ -15,6 +15,7 @@ use haystack_wire::link::Features;
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{Order, PlanId, Settings};
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 /// Starts a daemon that offers no link features, as the oldest release does.
@@ -144,11 +145,11 @@ fn an_admin_request_of_unknown_outcome_exits_with_4() {
 fn an_unanswered_change_exits_as_unknown_and_an_unanswered_query_as_unreachable() {
     let daemon = cluster();
     daemon.script(|cluster| cluster.is_headless = true);
-    let (status, shape) = json(&daemon, "drain n3 --timeout 0.3");
+    let (status, shape) = json(&daemon, "drain n3 --timeout 1");
     assert_eq!((status, &shape["error"]["kind"]), (4, &"unknown".into()), "{shape}");
     assert!(shape["error"]["message"].as_str().unwrap().contains("haystackctl plans"), "{shape}");
     for line in ["drain n3 --plan", "plans", "config get", "config set pause_repairs yes"] {
-        let (status, shape) = json(&daemon, &format!("{line} --timeout 0.3"));
+        let (status, shape) = json(&daemon, &format!("{line} --timeout 1"));
         assert_eq!((status, &shape["error"]["kind"]), (5, &"unreachable".into()), "{line}: {shape}");
     }
 }
@@ -220,7 +221,7 @@ fn a_timed_out_or_interrupted_wait_can_be_resumed() {
         cluster.status.groups.remove(0);
         cluster.plans.held_up = "n4 is full".to_owned();
     });
-    let (status, shape) = json(&daemon, "set replicas 4 --wait --timeout 0.7");
+    let (status, shape) = json(&daemon, "set replicas 4 --wait --timeout 2");
     assert_eq!((status, &shape["complete"], &shape["message"]), (1, &false.into(), &"it is taken".into()));
     assert_eq!(shape["missing"][1], "n4 is full", "{shape}");
 
@@ -229,8 +230,7 @@ fn a_timed_out_or_interrupted_wait_can_be_resumed() {
     let mut first = String::new();
     said.read_line(&mut first).unwrap();
     assert!(first.starts_with("haystackctl: waiting: "), "{first}");
-    let interrupted = Command::new("kill").args(["-INT", &child.id().to_string()]).status().unwrap();
-    assert!(interrupted.success());
+    kill_process(Pid::from_child(&child), Signal::INT).unwrap();
     let mut rest = String::new();
     said.read_to_string(&mut rest).unwrap();
     assert_eq!(child.wait().unwrap().code(), Some(1), "{rest}");
@@ -318,7 +318,7 @@ fn rolling_check_fails_while_a_node_is_joining_or_partitions_are_under_replicate
     let (status, shape) = json(&daemon, "rolling-check");
     let missing = json!({ "ready": false, "missing": ["n4 (127.0.0.4:7400) is joining"] });
     assert_eq!((status, shape), (1, missing));
-    let (status, _, said) = ctl(&daemon, "rolling-check --wait --timeout 0.2");
+    let (status, _, said) = ctl(&daemon, "rolling-check --wait --timeout 2");
     assert_eq!(status, 1);
     assert!(said.contains("timed out: n4 (127.0.0.4:7400) is joining"), "{said}");
     daemon.script(|cluster| cluster.set_state(4, NodeState::Up));
