@@ -1,7 +1,15 @@
 //! `haystackctl`: reads and writes a stormy-haystack cluster, and administers it.
 //!
+//! # Contract
 //! Data goes to standard output, and diagnostics to standard error. JSON output and exit statuses are described in
 //! `docs/reference/json.md` and `docs/reference/errors.md`.
+//!
+//! # Invariants
+//! A write of unknown outcome is never sent again before it has been resolved or its session has expired (`fate.rs`).
+//! An outcome that stays unknown has an exit status of its own.
+//!
+//! # Where to start
+//! `commands.rs` dispatches the commands that `cli.rs` declares. Those that copy data are in `commands/copy.rs`.
 
 mod cli;
 mod clock;
