@@ -137,10 +137,10 @@ impl Listeners {
         log: &Logger,
     ) -> Result<RedisPort, Failure> {
         let Self { config, mut sockets } = self;
-        let client = haystack_client::core::Config {
+        let client = haystack_client_core::Config {
             keys: node.keys.clone(),
             network: node.network,
-            ..haystack_client::core::Config::new(vec![own])
+            ..haystack_client_core::Config::new(vec![own])
         };
         let settings = haystack_resp::Config {
             timeout: config.timeout,

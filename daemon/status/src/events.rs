@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use haystack_client::NodeId;
-use haystack_wire::ids::Ballot;
+use haystack_wire::ids::{Ballot, NodeId};
 use haystack_wire::message::admin::{ClusterEvent, EventRecord};
 use haystack_wire::message::splitting::SplitReason;
 use serde_json::{Map, Value, json};

@@ -1,7 +1,7 @@
 //! Summarizes the reports of replicas, per group and for the cluster.
 
-use haystack_client::{GroupId, GroupStatus, LogIndex};
-use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
+use haystack_wire::ids::{GroupId, LogIndex};
+use haystack_wire::message::admin::{GroupStatus, ReplicaReport, ReplicaStatus};
 
 /// A summary of the reports of one group's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

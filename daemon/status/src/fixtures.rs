@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
-use haystack_client::{GroupId, GroupStatus, LogIndex, NodeId, NodeStatus, Status};
 use haystack_status::{Survey, View};
-use haystack_wire::ids::{Ballot, ClusterId, Epoch, HistoryId, Slot, ViewId};
-use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus, SlotRange};
+use haystack_wire::ids::{Ballot, ClusterId, Epoch, GroupId, HistoryId, LogIndex, NodeId, Slot, ViewId};
+use haystack_wire::message::admin::{
+    GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, SlotRange, Status,
+};
 use haystack_wire::message::directory::{NodeState, Partition, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Plan, PlanId, PlanStatus, Plans, Purpose};

@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use haystack_client::{DEFAULT_PORT, GroupId, GroupStatus, NodeStatus};
-use haystack_wire::message::admin::misaddressed_counter;
+use haystack_wire::address::DEFAULT_PORT;
+use haystack_wire::ids::GroupId;
+use haystack_wire::message::admin::{GroupStatus, NodeStatus, misaddressed_counter};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::Plans;

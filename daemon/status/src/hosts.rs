@@ -1,6 +1,6 @@
 //! Warns if the loss of one host would cost a group its majority.
 
-use haystack_client::{GroupStatus, NodeStatus};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 
 use crate::names;
 use crate::view::View;

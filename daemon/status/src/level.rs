@@ -1,6 +1,6 @@
 //! The cluster's current feature level, and the highest level that its nodes support.
 
-use haystack_client::{NodeStatus, Status};
+use haystack_wire::message::admin::{NodeStatus, Status};
 use haystack_wire::message::maintenance::LEVEL_DATA;
 use serde_json::{Value, json};
 

@@ -1,6 +1,7 @@
 //! Memory usage in `status`.
 
-use haystack_client::{NodeId, NodeStatus};
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::memory::{MemoryUsage, Pressure};
 use serde_json::{Value, json};
 

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use haystack_client::{GroupId, GroupStatus, NodeId, Status};
-use haystack_wire::message::admin::{ClusterEvent, EventRecord};
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::admin::{ClusterEvent, EventRecord, GroupStatus, Status};
 use haystack_wire::message::directory::NodeState;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use haystack_client::{GroupId, NodeId};
+use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::plan::{Plan, PlanStatus, Plans, Purpose};
 use serde_json::{Value, json};
 

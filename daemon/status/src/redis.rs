@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use haystack_client::{NodeId, NodeStatus};
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::inspection::RedisLoad;
 use haystack_wire::message::membership::{
     RESP_CLUSTER_TAG, RESP_SENTINEL_TAG, RESP_TAG, port_counter, primary_counter,

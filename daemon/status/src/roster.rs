@@ -3,7 +3,7 @@
 //! Statuses list processes, and several processes can share a name. A restarted node appears as both its old and its
 //! new process until its replicas are rebuilt. Two daemons may also have been given the same name by mistake.
 
-use haystack_client::NodeStatus;
+use haystack_wire::message::admin::NodeStatus;
 use haystack_wire::message::directory::{NodeState, Standing};
 
 use crate::view::View;

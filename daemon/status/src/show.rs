@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
-use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use serde_json::{Map, Value, json};
@@ -88,7 +88,7 @@ fn headline(view: &View) -> String {
 /// Each reason for which daemons are waiting, with the names of those daemons.
 fn waits(view: &View) -> Vec<(Vec<&str>, &str)> {
     let mut said: Vec<(Vec<&str>, &str)> = Vec::new();
-    let waits = |status: &haystack_client::Status| {
+    let waits = |status: &haystack_wire::message::admin::Status| {
         // Skip members, whose `waits_for` text is listed under the problems instead.
         status.standing != Standing::Member && !status.waits_for.is_empty()
     };

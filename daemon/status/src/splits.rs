@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use haystack_client::{NodeStatus, Status};
 use haystack_wire::database::Database;
-use haystack_wire::message::admin::ClusterEvent;
+use haystack_wire::message::admin::{ClusterEvent, NodeStatus, Status};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::plan::{PlanId, Purpose};
 use haystack_wire::message::splitting::{Oversized, SplitReason, SplitSettings};
@@ -93,7 +92,7 @@ mod tests {
     #[test]
     fn warning_about_an_oversized_slot_names_its_redis_database() {
         let (mut status, slot) = (status_of(1), Database::new(3).unwrap().slot().unwrap());
-        status.counters.push(Oversized { group: haystack_client::GroupId(1), slot }.to_counter());
+        status.counters.push(Oversized { group: haystack_wire::ids::GroupId(1), slot }.to_counter());
         assert!(warnings(&view_of([status])).any(|warning| warning.contains("(Redis database 3)")));
     }
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client::{GroupId, GroupStatus, NodeId, NodeStatus};
+use haystack_wire::ids::{GroupId, NodeId};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus};
 use haystack_wire::message::directory::NodeState;
 use haystack_wire::message::maintenance::{Condition, DiskState};
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
-use haystack_client::{Error, GroupId, GroupStatus, LogIndex, NodeStatus, Status, Wait};
-use haystack_wire::ids::ClusterId;
-use haystack_wire::message::admin::{ReplicaReport, ReplicaStatus};
+use haystack_client_core::{Error, Wait};
+use haystack_wire::ids::{ClusterId, GroupId, LogIndex};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus, ReplicaReport, ReplicaStatus, Status};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::membership::MemberState;
 use haystack_wire::message::plan::{Plans, Purpose};
@@ -120,7 +120,8 @@ fn cluster_is_not_ready_until_a_restarted_initial_member_has_its_replicas_back()
 #[test]
 fn status_suggests_removing_a_stopped_node_whose_name_a_standby_needs() {
     let mut status = status_of(1);
-    let (node, addr) = (Some(haystack_client::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
+    let (node, addr) =
+        (Some(haystack_wire::ids::NodeId::new([9; 16], true)), "127.0.0.9:7400".parse().unwrap());
     let state = Some(NodeState::Suspect);
     status.nodes.push(NodeStatus {
         node,

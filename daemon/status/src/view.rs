@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 
-use haystack_client::{AdminTarget, Error, GroupId, GroupStatus, NodeId, NodeStatus, Status, Wait};
-use haystack_wire::ids::Ballot;
+use haystack_client_core::{AdminTarget, Error, Wait};
+use haystack_wire::ids::{Ballot, GroupId, NodeId};
+use haystack_wire::message::admin::{GroupStatus, NodeStatus, Status};
 use haystack_wire::message::directory::{NodeState, Standing};
 use haystack_wire::message::maintenance::Condition;
 use haystack_wire::message::plan::{PlanStatus, Plans};

@@ -13,7 +13,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire", &["haystack-base", "haystack-link"]),
     ("daemon/core", &["haystack-wire"]),
     ("wire/socket", &["haystack-wire"]),
-    ("daemon/resp", &["haystack-wire", "haystack-client", "haystack-password"]),
+    ("daemon/resp", &["haystack-wire", "haystack-client-core", "haystack-password"]),
     ("daemon/script", &["haystack-resp"]),
     (
         "daemon/haystackd",
@@ -23,7 +23,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "haystack-socket",
             "haystack-elements",
             "haystack-input",
-            "haystack-client",
+            "haystack-client-core",
             "haystack-password",
             "haystack-resp",
             "haystack-script",
@@ -31,7 +31,8 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
             "haystack-status",
         ],
     ),
-    ("tools/client", &["haystack-wire", "haystack-socket"]),
+    ("wire/client", &["haystack-wire"]),
+    ("tools/client", &["haystack-wire", "haystack-client-core", "haystack-socket"]),
     (
         "tools/ctl",
         &[
@@ -49,7 +50,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tools/linear", &[]),
     ("daemon/common/password", &[]),
     ("daemon/common/signals", &[]),
-    ("daemon/status", &["haystack-wire", "haystack-client", "haystack-input"]),
+    ("daemon/status", &["haystack-wire", "haystack-client-core", "haystack-input"]),
     ("daemon/common/input", &[]),
     (
         "tools/bench",
@@ -170,7 +171,7 @@ fn every_dependency_is_used() {
 #[test]
 fn protocol_crates_have_no_io_dependency() {
     let mut breaches = Vec::new();
-    for dir in ["wire", "wire/base", "wire/link", "daemon/core", "daemon/resp"] {
+    for dir in ["wire", "wire/base", "wire/link", "wire/client", "daemon/core", "daemon/resp"] {
         let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
         let manifest: toml::Table = manifest.parse().unwrap();
         let dependencies = manifest["dependencies"].as_table().unwrap();
@@ -218,7 +219,7 @@ fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
         "wire/link/src",
         "daemon/core/src",
         "daemon/resp/src",
-        "tools/client/src/core",
+        "wire/client/src",
         "tests/kit/src",
     ] {
         for path in sources(&root().join(dir)) {

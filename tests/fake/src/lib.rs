@@ -1,7 +1,10 @@
 //! A fake daemon for tests of clients: real links, scripted answers.
 //!
-//! [`Server`] is sans-IO, for tests in virtual time. [`Daemon`] runs one on a loopback socket.
+//! [`Server`] is sans-IO, for tests in virtual time. [`Daemon`] runs one on a loopback socket. A
+//! [`Cluster`](cluster::Cluster) is a model of the groups, from which a script can take its answers.
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "a failure here must fail the test")]
+
+pub mod cluster;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -12,6 +12,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::{Error, Ticket};
 use haystack_wire::ids::{NodeId, Version};
 use haystack_wire::link::LinkStats;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, EventRecord, SlotRange, Status};
@@ -22,7 +23,6 @@ use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, Stats, data};
-use crate::error::{Error, Ticket};
 use crate::event_loop::EventLoop;
 use crate::options::Options;
 use driver::{Driver, KEEPER_PAUSE};

@@ -6,13 +6,13 @@ mod socket;
 use std::io;
 use std::time::Duration;
 
+use haystack_client_core::{Error, Wait};
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::rng::Rng;
 
 use crate::core::{Client, Config};
-use crate::error::{Error, Wait};
 use crate::platform::monotonic_time;
 use crate::send_errors::SendErrors;
 use names::Names;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::{Error, Ticket, check_large};
 use haystack_wire::Instant;
 use haystack_wire::ids::Version;
 use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange, Status};
@@ -23,8 +24,7 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::maintenance::Maintenance;
 
 use crate::blocking::{CasOutcome, Deleted, Page, StaleRead, answer, own};
-use crate::core::{AdminTarget, Answer, Operation, check_large, data};
-use crate::error::{Error, Ticket};
+use crate::core::{AdminTarget, Answer, Operation, data};
 use crate::options::Options;
 use shared::Shared;
 use thread::{Output, Work};

@@ -26,9 +26,7 @@
 //! ```
 
 mod blocking;
-mod conflict;
 pub mod core;
-mod error;
 mod event_loop;
 mod handle;
 mod options;
@@ -36,9 +34,7 @@ mod platform;
 mod send_errors;
 
 pub use blocking::{CasOutcome, Connection, Deleted, Page, Resolved, StaleRead};
-pub use conflict::ClusterConflict;
 pub use core::{AdminTarget, Answer, Completion, Limits, OpId, Operation, Timeouts};
-pub use error::{Error, Ticket, Usage, Wait};
 pub use handle::{
     BlockingClient, BlockingList, BlockingLockGuard, BlockingWatch, Client, ClientError, Condition, Entry,
     Event, EventKind, Invalid, InvalidToken, List, ListOptions, LockGuard, LockOptions, Op, OpResult, Record,
@@ -47,6 +43,8 @@ pub use handle::{
 pub use options::Options;
 pub use send_errors::SendErrors;
 
+#[doc(inline)]
+pub use haystack_client_core::{ClusterConflict, Error, Ticket, Usage, Wait};
 pub use haystack_wire::address::DEFAULT_PORT;
 pub use haystack_wire::ids::{
     ClusterId, DEFAULT_CLUSTER_NAME, GroupId, LogIndex, NodeId, SessionId, Version,

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use haystack_client_core::Error;
 use haystack_wire::ids::{DEFAULT_CLUSTER_NAME, NetworkId};
 use haystack_wire::keys::KeyRing;
 
 use crate::core::{Config, Limits, Timeouts};
-use crate::error::Error;
 use crate::event_loop::names::{self, Lookup, Names};
 use crate::send_errors::SendErrors;
 
@@ -120,7 +120,7 @@ mod tests {
     use std::net::SocketAddr;
 
     use super::*;
-    use crate::error::Usage;
+    use haystack_client_core::Usage;
 
     fn resolved(addresses: &[&str]) -> Result<Vec<SocketAddr>, Error> {
         Options::new(addresses.iter().copied()).resolve().map(|(_, config, _)| config.addresses)

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::error::Error;
 use crate::platform::send_error_hint;
+use haystack_client_core::Error;
 
 /// Records the latest failure of this host to send a datagram, for example because of a firewall rule or a missing
 /// route.

@@ -2,6 +2,8 @@
 //!
 //! The thread surveys the cluster only when a page requests data, and all pages share one result.
 
+mod connection;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -10,14 +12,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use haystack_client::{
-    AdminReply, AdminRequest, AdminTarget, Answer, Connection, Error, KeyRing, Options, Timeouts, Wait,
-};
+use haystack_client_core::{AdminTarget, Answer, Config, Error, Timeouts, Wait};
 use haystack_status::{Overview, Survey, View};
 use haystack_wire::Instant;
+use haystack_wire::ids::NetworkId;
+use haystack_wire::keys::KeyRing;
+use haystack_wire::message::admin::{AdminReply, AdminRequest};
 use mio::Waker;
 
 use crate::clock::Clock;
+use connection::Connection;
 
 /// How long a result is reused: less than the 2 s between two requests of a page.
 const FRESH: Duration = Duration::from_millis(1700);
@@ -25,6 +29,9 @@ const FRESH: Duration = Duration::from_millis(1700);
 const TIMEOUT: Duration = Duration::from_millis(900);
 /// The connection is closed once no page has asked for this long.
 const IDLE: Duration = Duration::from_secs(20);
+/// The shortest and longest pause between two services of the links, while no survey runs.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The page's JSON document, or why there is none.
 type Document = Result<String, String>;
@@ -90,15 +97,17 @@ impl Surveyor {
     fn run(&self, mut access: Access, inbox: &Receiver<()>, done: &Waker) {
         let mut session = None;
         loop {
-            match inbox.recv_timeout(IDLE) {
+            match self.await_request(inbox, session.as_mut()) {
                 Ok(()) if self.fresh().is_some() => {}
                 Ok(()) => {
                     let new_keys = self.lock().new_keys.take();
                     if let Some(keys) = new_keys {
                         (access.keys, session) = (keys, None);
                     }
-                    let document =
-                        session.take().map_or_else(|| Session::open(&access), Ok).and_then(|mut open| {
+                    let document = session
+                        .take()
+                        .map_or_else(|| Session::open(&access, self.clock), Ok)
+                        .and_then(|mut open| {
                             let document = open.survey(&access, self.clock)?;
                             session = Some(open);
                             Ok(document)
@@ -117,6 +126,24 @@ impl Surveyor {
             let _ = done.wake();
         }
     }
+
+    /// Waits up to [`IDLE`] for a request, and keeps the links alive meanwhile.
+    fn await_request(
+        &self,
+        inbox: &Receiver<()>,
+        session: Option<&mut Session>,
+    ) -> Result<(), RecvTimeoutError> {
+        let Some(Session { connection, .. }) = session else { return inbox.recv_timeout(IDLE) };
+        let until = self.clock.now() + IDLE;
+        loop {
+            let pause = connection.time_to_next_timer().unwrap_or(PAUSE_MAX).clamp(PAUSE_MIN, PAUSE_MAX);
+            match inbox.recv_timeout(pause) {
+                // The next survey meets an I/O error too, and reports it.
+                Err(RecvTimeoutError::Timeout) if self.clock.now() < until => drop(connection.serve()),
+                received => return received,
+            }
+        }
+    }
 }
 
 struct Session {
@@ -127,15 +154,20 @@ struct Session {
 }
 
 impl Access {
-    fn connect(&self) -> Result<Connection, Error> {
-        let options = Options::new([self.addr.to_string()]).cluster(&*self.cluster).keys(self.keys.clone());
-        Connection::open(options.timeouts(Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() }))
+    fn connect(&self, clock: Clock) -> Result<Connection, Error> {
+        let config = Config {
+            network: NetworkId::of_cluster(&self.cluster),
+            keys: self.keys.clone(),
+            timeouts: Timeouts { retry: 2 * TIMEOUT, ..Timeouts::default() },
+            ..Config::new(vec![self.addr])
+        };
+        Connection::open(config, clock)
     }
 }
 
 impl Session {
-    fn open(access: &Access) -> Result<Self, Error> {
-        Ok(Self { connection: access.connect()?, asked: BTreeSet::new(), overview: Overview::default() })
+    fn open(access: &Access, clock: Clock) -> Result<Self, Error> {
+        Ok(Self { connection: access.connect(clock)?, asked: BTreeSet::new(), overview: Overview::default() })
     }
 
     /// Queries this daemon's status, and then that of some other nodes concurrently. No majority is needed.
@@ -143,34 +175,43 @@ impl Session {
         let (Self { connection, asked, overview }, addr) = (self, access.addr);
         let now = || clock.now().saturating_since(Instant::ZERO);
         let local = AdminTarget::Address(addr);
-        connection.set_timeout(2 * TIMEOUT);
-        let own = connection.status_of(local)?;
+        connection.submit(local, AdminRequest::Status, 2 * TIMEOUT)?;
+        let own = match connection.completion()?.map(|completion| completion.outcome).transpose()? {
+            Some(Answer::Admin(reply)) => match *reply {
+                AdminReply::Status(status) => *status,
+                AdminReply::Done(said) | AdminReply::Refused(said) => return Err(Error::Protocol(said)),
+                other => return Err(Error::Protocol(format!("{other:?}"))),
+            },
+            other => return Err(Error::Protocol(format!("{other:?}"))),
+        };
         let (node, cluster, began) = (own.node, own.cluster, now());
         overview.observe(began, &own);
         // Reconnect if a node has left, since the old connection would keep dialing its address.
         if !asked.is_subset(&own.nodes.iter().map(|row| row.addr).collect()) {
-            (*connection, *asked) = (access.connect()?, BTreeSet::new());
+            (*connection, *asked) = (access.connect(clock)?, BTreeSet::new());
         }
-        connection.set_timeout(TIMEOUT);
         let mut others = BTreeMap::new();
         for other in overview.targets(&own) {
             asked.insert(other);
-            others.insert(connection.submit_admin(AdminTarget::Address(other), AdminRequest::Status)?, other);
+            others.insert(
+                connection.submit(AdminTarget::Address(other), AdminRequest::Status, TIMEOUT)?,
+                other,
+            );
         }
-        connection.submit_admin(local, AdminRequest::Events { from: 0 })?;
+        connection.submit(local, AdminRequest::Events { from: 0 }, TIMEOUT)?;
         // If this node cannot reach the coordinator, it cannot forward the request for plans, so ask the coordinator
         // directly.
         let coordinator = own.coordinator.filter(|ballot| ballot.node != node).map(|ballot| ballot.node);
         let coordinator =
             own.nodes.iter().find(|row| coordinator.is_some() && row.node == coordinator && !row.up);
-        connection.submit_admin(
+        connection.submit(
             coordinator.map_or(local, |row| AdminTarget::Address(row.addr)),
             AdminRequest::Plans,
+            TIMEOUT,
         )?;
         let mut survey = Survey { answers: vec![(addr.to_string(), own)], silent: Vec::new() };
         let (mut events, mut plans) = (Vec::new(), None);
-        while connection.outstanding() > 0 {
-            let Some(completion) = connection.completion(TIMEOUT)? else { continue };
+        while let Some(completion) = connection.completion()? {
             let reply = if let Ok(Answer::Admin(reply)) = completion.outcome { Some(*reply) } else { None };
             match (reply, others.get(&completion.op)) {
                 // Check the cluster ID, since a node of another cluster may now have this address.

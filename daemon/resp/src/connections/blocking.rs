@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::claims::{CLAIM_KEY_OVERHEAD, claim_key};
 use haystack_wire::message::client::KEY_LIMIT;

@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::Error;
-use haystack_client::core::{self, Client, Limits, OPERATIONS_LIMIT};
+use haystack_client_core::{self as core, Client, Error, Limits, OPERATIONS_LIMIT};
 use haystack_wire::Instant;
 use haystack_wire::ids::{Epoch, NodeId};
 use haystack_wire::message::data::LEVEL_DATES;
@@ -656,7 +655,8 @@ impl Gateway {
 
 #[cfg(test)]
 mod tests {
-    use haystack_client::{ClusterId, GroupId, LogIndex, SessionId, Ticket};
+    use haystack_client_core::Ticket;
+    use haystack_wire::ids::{ClusterId, GroupId, LogIndex, SessionId};
 
     use super::*;
     use crate::commands::table::Command;

@@ -2,7 +2,7 @@
 //! (docs/internals/redis.md#feature-levels).
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request as Native};
+use haystack_client_core::data::{Answer, Request as Native};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::data::Query;
 use haystack_wire::message::maintenance::LEVEL_DATA;

@@ -1,7 +1,7 @@
 //! Tracks a connection's command while it waits for the store, and turns its result into replies.
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request as Native};
+use haystack_client_core::data::{Answer, Request as Native};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Query;

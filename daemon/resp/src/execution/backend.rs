@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Absences, Answer, Request};
-use haystack_client::core::{self, Client, OpId, Operation};
-use haystack_client::{ClientError, Error, Ticket, Usage};
+use haystack_client_core::data::{Absences, Answer, Request};
+use haystack_client_core::{
+    self as core, Client, Error, FEATURE_LEVEL_TOO_LOW, OpId, Operation, Ticket, Usage,
+};
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, NodeId};
 use haystack_wire::message::admin::SlotRange;
@@ -280,7 +281,7 @@ impl Failure {
     }
 
     pub(super) fn level_error() -> LimitError {
-        Limit::FeatureLevel.error(format!("ERR {}", ClientError::FeatureLevel))
+        Limit::FeatureLevel.error(format!("ERR {FEATURE_LEVEL_TOO_LOW}"))
     }
 
     /// Whether a leader has refused the request because the feature level that it knows is too low.

@@ -1,7 +1,7 @@
 //! Lists the keys of claims in one partition, page by page.
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{Listed, Query, Response};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Request;
+use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::ids::{GroupId, Slot};

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::message::data::{Action, Verdict, Wanted};
@@ -790,7 +790,7 @@ impl Executor {
 
 #[cfg(test)]
 mod tests {
-    use haystack_client::core::{Client, Config};
+    use haystack_client_core::{Client, Config};
     use haystack_wire::rng::Rng;
 
     use super::*;

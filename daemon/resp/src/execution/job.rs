@@ -22,7 +22,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::ids::{GroupId, Slot};
 use haystack_wire::message::data::Transaction;

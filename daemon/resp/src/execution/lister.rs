@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::ids::Slot;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::Query;

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;
@@ -88,7 +88,7 @@ impl Orphans {
 
 #[cfg(test)]
 mod tests {
-    use haystack_client::core::{Client, Config};
+    use haystack_client_core::{Client, Config};
     use haystack_wire::claims::claim_key;
     use haystack_wire::message::data::{Item, Response, UNCOMMITTED};
     use haystack_wire::rng::Rng;

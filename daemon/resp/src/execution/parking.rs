@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::Request;
+use haystack_client_core::data::Request;
 use haystack_wire::Instant;
 use haystack_wire::message::data::{AwaitedKey, Query};
 

@@ -8,7 +8,7 @@ mod subscriptions;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 use haystack_wire::database::Database;
 use haystack_wire::message::data::Feed;

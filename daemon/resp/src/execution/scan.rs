@@ -4,7 +4,7 @@
 //! that takes. If the key is gone, the partition starts again: `SCAN` may repeat keys.
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::database::SCRIPT_PREFIX;
 use haystack_wire::ids::Slot;
 use haystack_wire::internal::claimed_queue;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::{LogIndex, Slot, Version};

@@ -5,8 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use haystack_client::AdminTarget;
-use haystack_client::core::{Client, OpId};
+use haystack_client_core::{AdminTarget, Client, OpId};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::NodeId;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{AwaitedKey, Query, Response, WAIT_KEYS_MAX};

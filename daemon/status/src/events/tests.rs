@@ -1,5 +1,4 @@
-use haystack_client::GroupId;
-use haystack_wire::ids::{Epoch, ViewId};
+use haystack_wire::ids::{Epoch, GroupId, ViewId};
 use haystack_wire::message::directory::{NodeInfo, NodeState};
 use haystack_wire::message::plan::{PlanId, Purpose};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use haystack_client::{NodeId, NodeStatus, Status};
-use haystack_wire::message::admin::silence_counter;
+use haystack_wire::ids::NodeId;
+use haystack_wire::message::admin::{NodeStatus, Status, silence_counter};
 use serde_json::{Value, json};
 
 use crate::roster::Row;

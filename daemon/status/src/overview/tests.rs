@@ -1,5 +1,4 @@
-use haystack_client::NodeStatus;
-use haystack_wire::message::admin::silence_counter;
+use haystack_wire::message::admin::{NodeStatus, silence_counter};
 
 use super::*;
 use crate::fixtures::{node, status_of, view_of, without};

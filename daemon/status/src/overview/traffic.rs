@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use haystack_client::Status;
-use haystack_wire::message::admin::LATENCY_COUNTERS;
+use haystack_wire::message::admin::{LATENCY_COUNTERS, Status};
 use serde_json::{Value, json};
 
 /// The bound of the last bucket.

@@ -1,5 +1,4 @@
-use haystack_client::LogIndex;
-use haystack_wire::ids::ViewId;
+use haystack_wire::ids::{LogIndex, ViewId};
 use serde_json::json;
 
 use super::super::health::judge;

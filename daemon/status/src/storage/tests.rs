@@ -1,4 +1,4 @@
-use haystack_client::Status;
+use haystack_wire::message::admin::Status;
 use haystack_wire::message::maintenance::{LEVEL_MAX, LEVEL_MIN};
 use haystack_wire::message::plan::Plans;
 

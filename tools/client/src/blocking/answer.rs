@@ -1,11 +1,11 @@
 //! Result types of the blocking calls.
 
+use haystack_client_core::Error;
 use haystack_wire::ids::{LogIndex, Version, ViewId};
 use haystack_wire::message::admin::AdminReply;
 use haystack_wire::message::client::{Effect, Pair, Versioned};
 
 use crate::core::Answer;
-use crate::error::Error;
 
 /// The result of a delete.
 #[derive(Clone, Debug, PartialEq, Eq)]

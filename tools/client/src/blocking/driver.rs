@@ -3,6 +3,7 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
+use haystack_client_core::{Error, Wait};
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 use haystack_wire::message::admin::AdminRequest;
@@ -12,7 +13,6 @@ use haystack_wire::message::maintenance::Maintenance;
 use haystack_wire::message::splitting::SplitSetting;
 
 use crate::core::{AdminTarget, Answer, Completion, Inspected, OpId, Operation, data};
-use crate::error::{Error, Wait};
 use crate::event_loop::EventLoop;
 
 /// The socket is serviced after this many submissions, so that sending overlaps with submitting.

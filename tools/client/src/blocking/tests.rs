@@ -5,7 +5,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::{Error, Ticket, Wait};
 use haystack_fake::Script;
+use haystack_fake::cluster::Cluster;
 use haystack_wire::Instant;
 use haystack_wire::ids::{NetworkId, NodeId};
 use haystack_wire::keys::{KeyRing, new_cluster_key};
@@ -16,9 +18,7 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 
 use super::driver::Driver;
 use super::{CasOutcome, Connection, Options, Resolved};
-use crate::core::tests::cluster::Cluster;
 use crate::core::{AdminTarget, Answer, Operation};
-use crate::error::{Error, Ticket, Wait};
 use crate::event_loop::{Clock, EventLoop};
 
 type Daemon = haystack_fake::Daemon<Store>;

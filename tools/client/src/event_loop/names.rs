@@ -7,10 +7,9 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::thread;
 use std::time::Duration;
 
+use haystack_client_core::{Error, Usage};
 use haystack_wire::Instant;
 use haystack_wire::address::{Address, DEFAULT_PORT};
-
-use crate::error::{Error, Usage};
 
 /// The minimum time between two lookups, the same as in the daemon.
 const PAUSE: Duration = Duration::from_secs(10);

@@ -4,11 +4,11 @@ use std::io::ErrorKind;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use haystack_client_core::Error;
 use haystack_wire::Instant;
 use mio::{Events, Interest, Poll, Token, Waker};
 
 use crate::core::Client;
-use crate::error::Error;
 use crate::platform::{Socket, is_family_unsupported, is_mtu_probe_failure};
 use crate::send_errors::SendErrors;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::{Error, FEATURE_LEVEL_TOO_LOW, Ticket};
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::{Failure, TRANSACTION_BYTES_MAX};
 use haystack_wire::message::rows::Type;
@@ -10,7 +11,6 @@ use thiserror::Error;
 
 use crate::core::DOWNLOAD_LIMIT;
 use crate::core::data::{Invalid, TaskError};
-use crate::error::{Error, Ticket};
 
 /// The reason a call of [`Client`](super::Client) failed.
 ///
@@ -22,10 +22,7 @@ pub enum ClientError {
     #[error(transparent)]
     Request(#[from] Error),
     /// The operation needs a higher feature level than the cluster's.
-    #[error(
-        "this operation needs feature level 3 (level 4 for over 10,000 operations or a time to live over 10 years), \
-         which the cluster has not reached: upgrade all daemons, then run `haystackctl upgrade finalize`"
-    )]
+    #[error("{FEATURE_LEVEL_TOO_LOW}")]
     FeatureLevel,
     /// A transaction or a time to live exceeds a limit.
     #[error(transparent)]
@@ -182,6 +179,7 @@ impl From<TaskError> for ClientError {
             TaskError::OtherPattern => Self::OtherPattern,
             TaskError::NotALock => Self::NotALock,
             TaskError::TtlTooShort => Self::TtlTooShort,
+            other => Self::unexpected(other),
         }
     }
 }

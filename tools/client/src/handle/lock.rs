@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_client_core::{Error, Wait};
 
 use super::shared::Owned;
 use super::task::State;
 use super::{Client, ClientError, Condition, own};
 use crate::core::data::{Lease, LeaseState};
-use crate::error::{Error, Wait};
 use crate::event_loop::seeded_rng;
 
 const DEFAULT_TTL: Duration = Duration::from_secs(15);

@@ -9,6 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use event_listener::EventListener;
+use haystack_client_core::Error;
 use haystack_wire::Instant;
 use haystack_wire::ids::NodeId;
 
@@ -16,7 +17,6 @@ use super::error::ClientError;
 use super::task::{Machine, State, Task};
 use super::thread::{CALLS_MAX, Call, Control, Output, Running, Signals, TaskId, Thread, Work};
 use crate::core::{Limits, OPERATIONS_LIMIT};
-use crate::error::Error;
 use crate::event_loop::{Clock, EventLoop};
 use crate::options::Options;
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
 use event_listener::{Event, EventListener};
+use haystack_client_core::Error;
 use haystack_wire::Instant;
 use haystack_wire::message::directory::PartitionMap;
 
 use crate::core::data::{Answer, Lease, LeaseState, Lister, Request, Tag, Watcher};
-use crate::error::Error;
 
 /// The common interface of the state machines in [`crate::core::data`].
 pub(super) trait Machine: Send + 'static {

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
 use async_channel::{Receiver, Sender};
+use haystack_client_core::{Error, Wait};
 use haystack_wire::Instant;
 use haystack_wire::message::admin::AdminRequest;
 use haystack_wire::message::directory::PartitionMap;
@@ -16,7 +17,6 @@ use super::error::ClientError;
 use super::task::{Machine, Task};
 use crate::core::data::{self, Tag};
 use crate::core::{AdminTarget, Answer, Limits, OPERATIONS_LIMIT, OpId, Operation};
-use crate::error::{Error, Wait};
 use crate::event_loop::EventLoop;
 
 /// The maximum number of calls, and likewise of control messages, handled between two polls of the sockets.

@@ -7,6 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use event_listener::EventListener;
 use futures_core::Stream;
+use haystack_client_core::{Error, Wait};
 use haystack_wire::ids::Version;
 use haystack_wire::message::data::{self as wire, Pattern};
 
@@ -14,7 +15,6 @@ use super::shared::Owned;
 use super::{Client, ClientError, ResumeToken, own};
 use crate::CollectionType;
 use crate::core::data::Watcher;
-use crate::error::{Error, Wait};
 
 /// The keys that [`Client::watch_with`] watches, and the position from which it starts.
 #[derive(Clone, Debug)]

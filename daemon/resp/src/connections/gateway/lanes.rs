@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use haystack_client::core::DOWNLOAD_LIMIT;
+use haystack_client_core::DOWNLOAD_LIMIT;
 use haystack_wire::Instant;
 use haystack_wire::message::rows::ROW_BYTES_MAX;
 

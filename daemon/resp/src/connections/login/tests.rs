@@ -33,7 +33,7 @@ impl Daemon {
         let users = Users::parse(&format!("web {RIGHT} read\nops {OTHER} read\nbot {TOKEN} read")).ok();
         let (pool, config) = (Pool::new(2), Config { users, sentinel_auth: true, ..config });
         let gateways = [0, 1].map(|index| {
-            let client = haystack_client::core::Config::new(vec![SocketAddr::from(([127, 0, 0, 1], 7400))]);
+            let client = haystack_client_core::Config::new(vec![SocketAddr::from(([127, 0, 0, 1], 7400))]);
             Gateway::in_pool(pool.clone(), index, config.clone(), client, Instant::ZERO, Rng::from_u64(1))
                 .unwrap()
         });

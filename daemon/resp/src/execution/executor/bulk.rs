@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use haystack_client::core::data::{Answer, LargeCommit, Request};
+use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Action, Expiry, Op, Transaction};
 
@@ -237,7 +237,7 @@ impl Executor {
 
 #[cfg(test)]
 mod tests {
-    use haystack_client::core::{Client, Config};
+    use haystack_client_core::{Client, Config};
     use haystack_wire::rng::Rng;
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Sends this gateway's units to the daemons that lead their partitions (docs/internals/forwarding.md).
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 
 use super::Executor;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, LargeCommit, Request};
+use haystack_client_core::data::{Answer, LargeCommit, Request};
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
 use haystack_wire::ids::GroupId;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::claims::claims_tag;
 use haystack_wire::database::CLAIMS_PREFIX;
 use haystack_wire::ids::Slot;

@@ -1,7 +1,7 @@
 //! Ends a job: commits its writes and messages, or validates its reads.
 
 use bytes::Bytes;
-use haystack_client::core::data::{Absences, Answer, Request};
+use haystack_client_core::data::{Absences, Answer, Request};
 use haystack_wire::message::data::{Action, Op, OpResult, Transaction, Verdict, Wanted};
 use haystack_wire::message::turn::CommitOptions;
 

@@ -3,7 +3,7 @@
 //! Whatever is unusual about a demand, the job declines it. The script then guesses, and the end of the pass handles the miss.
 
 use bytes::Bytes;
-use haystack_client::core::data::Answer;
+use haystack_client_core::data::Answer;
 use haystack_wire::Instant;
 
 use super::passes::read_rows_ahead;

@@ -1,6 +1,6 @@
 //! Jobs of a gateway that assumes feature level 3, with scripted answers.
 
-use haystack_client::core::{Client, Config};
+use haystack_client_core::{Client, Config};
 use haystack_wire::ids::{LogIndex, Version};
 use haystack_wire::message::data::{Item, Observed, OpResult, Response, UNCOMMITTED, Verdict};
 use haystack_wire::rng::Rng;

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::codec::{Reader, VARINT_MAX, put_varint};
 use haystack_wire::database::Database;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_client::core::data::{Answer, Request};
+use haystack_client_core::data::{Answer, Request};
 use haystack_wire::Instant;
 use haystack_wire::message::data::{Expiry, Observed, Response, Wanted};
 use haystack_wire::message::turn::TurnRequest;

@@ -133,7 +133,8 @@ impl Lease {
     }
 
     /// The version of the lock's key, which is known while the lock is held. Renewals do not change the version.
-    pub(crate) const fn version(&self) -> Option<Version> {
+    #[doc(hidden)]
+    pub const fn version(&self) -> Option<Version> {
         self.version
     }
 

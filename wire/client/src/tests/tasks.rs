@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use haystack_fake::cluster::Cluster;
 use haystack_wire::Instant;
 use haystack_wire::ids::{ClusterId, GroupId, LogIndex, NodeId, SessionId, Version};
 use haystack_wire::message::backup::{BackupReply, Step};
@@ -15,9 +16,8 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::rows::Type;
 use haystack_wire::slot::slot_of;
 
-use super::cluster::Cluster;
 use super::fake::{ClientSim, ms};
-use crate::core::data::{
+use crate::data::{
     Answer, Backup, BackupError, BackupOutput, Lease, LeaseState, Lister, Request, ResumeToken, Tag,
     TaskError, Watcher,
 };

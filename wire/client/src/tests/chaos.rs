@@ -6,8 +6,8 @@ use bytes::Bytes;
 use haystack_wire::message::client::{Refusal, Write};
 
 use super::fake::{Act, ClientSim, lossy, ms};
-use crate::core::{Answer, OpId, Operation};
 use crate::error::Error;
+use crate::{Answer, OpId, Operation};
 
 /// How many times each write was applied, keyed by its unique value.
 fn applied(sim: &ClientSim) -> BTreeMap<Bytes, usize> {

@@ -7,8 +7,8 @@ use haystack_wire::message::client::{Command, Effect, Refusal, SESSION_WINDOW};
 use haystack_wire::message::directory::Partition;
 
 use super::fake::{Act, ClientSim, STATUS, key_of, ms, value};
-use crate::core::{AdminTarget, Answer, Operation};
 use crate::error::{Error, Usage};
+use crate::{AdminTarget, Answer, Operation};
 
 fn written(answer: Result<Answer, Error>) {
     assert!(matches!(answer, Ok(Answer::Applied { effect: Effect::Written, .. })), "{answer:?}");
@@ -379,7 +379,8 @@ fn admin_requests_reach_their_target_and_mutating_ones_are_never_resent() {
 #[test]
 fn a_maintenance_request_is_answered_like_an_admin_request_and_sent_once() {
     let mut sim = ClientSim::new(12, 3, 1);
-    let (deadline, request) = (sim.now + ms(4000), crate::Maintenance::EndRestore);
+    let (deadline, request) =
+        (sim.now + ms(4000), haystack_wire::message::maintenance::Maintenance::EndRestore);
     let target = AdminTarget::Address(sim.daemons[1].addr);
     let op = sim.client.submit_maintenance(sim.now, target, request, deadline).unwrap();
     assert_eq!(sim.finish(op), Ok(Answer::Admin(Box::new(AdminReply::Done("EndRestore at 1".into())))));

@@ -289,7 +289,7 @@ pub(super) fn check_edits(transaction: &Transaction) -> Result<(), Invalid> {
 }
 
 /// Checks a transaction against the limits of large commits.
-pub(crate) fn check_large(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
+pub fn check_large(transaction: &Transaction, limits: &Limits) -> Result<(), Invalid> {
     data::check_items(transaction, limits)?;
     check_rows(transaction, LARGE_ROW_LIMIT)?;
     let count = transaction.conditions.len().max(transaction.then.len() + transaction.otherwise.len());
@@ -306,7 +306,7 @@ pub(crate) fn check_large(transaction: &Transaction, limits: &Limits) -> Result<
 
 impl Client {
     /// Makes writes and [transactions](data::Request::Transaction) that exceed one log entry run as large commits, instead of
-    /// failing. [`Connection`](crate::Connection) and [`Client`](crate::Client) do this.
+    /// failing. The drivers of `haystack-client` do this.
     pub const fn allow_large_writes(&mut self) {
         self.oversized.is_allowed = true;
     }

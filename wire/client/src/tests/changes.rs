@@ -7,8 +7,8 @@ use haystack_wire::message::directory::{NodeInfo, NodeRecord, NodeState};
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, ms, value};
-use crate::core::{Answer, Completion, Operation};
 use crate::error::Error;
+use crate::{Answer, Completion, Operation};
 
 /// Where a write was applied, and under which session and number.
 fn written(completion: Completion) -> (Version, SessionId, u64) {

@@ -357,7 +357,7 @@ impl Ops {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::core::operation::Operation;
+    use crate::operation::Operation;
     use haystack_wire::codec::VARINT_MAX;
 
     fn op() -> Op {

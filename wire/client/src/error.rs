@@ -10,12 +10,18 @@ use haystack_wire::message::data::TRANSACTION_BYTES_MAX;
 use haystack_wire::message::large::LARGE_VALUE_LIMIT;
 use thiserror::Error;
 
-use crate::ClusterConflict;
+use crate::conflict::ClusterConflict;
 
 /// Marks an [`Error::Io`] as a cluster conflict. No system call fails with this kind.
 const CLUSTER_CONFLICT: io::ErrorKind = io::ErrorKind::InvalidData;
 
-/// Identifies a write of unknown outcome, for [`resolve`](crate::Connection::resolve).
+/// The message for a request that the cluster refuses because its feature level is too low.
+#[doc(hidden)]
+pub const FEATURE_LEVEL_TOO_LOW: &str = "this operation needs feature level 3 (level 4 for over 10,000 operations or a \
+    time to live over 10 years), which the cluster has not reached: upgrade all daemons, then run `haystackctl upgrade \
+    finalize`";
+
+/// Identifies a write of unknown outcome, for [`Operation::Resolve`](crate::Operation::Resolve) or `resolve`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
     /// The cluster that the write was sent to. Session IDs are unique only within a cluster.
@@ -124,7 +130,8 @@ impl Error {
         }
     }
 
-    pub(crate) fn io(doing: &'static str, error: &io::Error) -> Self {
+    #[doc(hidden)]
+    pub fn io(doing: &'static str, error: &io::Error) -> Self {
         Self::Io { doing, kind: error.kind(), reason: error.to_string() }
     }
 }
@@ -158,7 +165,7 @@ pub enum Usage {
     /// No address was given to connect to.
     #[error("no address to connect to was given")]
     NoAddress,
-    /// No partition currently covers exactly these slots; see the [map](crate::Connection::map).
+    /// No partition currently covers exactly these slots; see the [map](crate::Client::map).
     #[error("no partition covers exactly the slots {first} to {last}")]
     NoPartition {
         /// The first slot.

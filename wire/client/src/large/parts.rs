@@ -12,20 +12,20 @@ use haystack_wire::message::large::{Cut, Expected, FIRST_PLAIN_PART, Part, Piece
 use haystack_wire::message::rows::{Base, Edit, RowState};
 use haystack_wire::slot::slot_of;
 
-use crate::core::data::{Absences, LargeCommit};
+use crate::data::{Absences, LargeCommit};
 
 /// The limits of a part, and of the parts that one call stages.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::core) struct PartSize {
+pub(crate) struct PartSize {
     /// Pieces and rows.
-    pub(in crate::core) work: usize,
+    pub(crate) work: usize,
     /// Bytes. One piece may exceed this by its key and a few subkeys.
-    pub(in crate::core) bytes: usize,
+    pub(crate) bytes: usize,
 }
 
 impl PartSize {
     /// About two milliseconds of a replica's time.
-    pub(in crate::core) const DEFAULT: Self = Self { work: 2048, bytes: 256 << 10 };
+    pub(crate) const DEFAULT: Self = Self { work: 2048, bytes: 256 << 10 };
 
     pub(super) const fn holds(self, other: Self) -> bool {
         other.work <= self.work && other.bytes <= self.bytes

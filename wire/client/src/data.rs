@@ -217,7 +217,8 @@ pub enum Invalid {
 }
 
 impl Invalid {
-    pub(crate) fn into_error(self) -> Error {
+    #[doc(hidden)]
+    pub fn into_error(self) -> Error {
         match self {
             Self::Usage(usage) => usage.into(),
             _ => Error::Io {

@@ -82,7 +82,8 @@ impl Operation {
     }
 
     /// The total size of the operation's keys and values.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
         let more = match self {
             Self::Write(Write::Put { value, .. }) => value.len(),
             Self::Write(Write::Cas { expect, value, .. }) => {

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_fake::Server;
+use haystack_fake::cluster::Cluster;
 use haystack_kit::{Envelope, Faults, Network};
 use haystack_wire::Instant;
 use haystack_wire::codec::{decode_whole, encode_whole};
@@ -21,9 +22,8 @@ use haystack_wire::message::{ClientMessage, ServerMessage};
 use haystack_wire::rng::Rng;
 use haystack_wire::slot::slot_of;
 
-use super::cluster::Cluster;
-use crate::core::{Answer, Client, Completion, Config, OpId, Operation, data};
 use crate::error::Error;
+use crate::{Answer, Client, Completion, Config, OpId, Operation, data};
 
 /// How a daemon handles a request.
 #[derive(Clone, Debug)]

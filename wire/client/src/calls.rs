@@ -201,7 +201,8 @@ impl Op {
 
 impl Request {
     /// The value of [`Data::bytes`] for this request once it is submitted.
-    pub(crate) fn bytes(&self) -> usize {
+    #[doc(hidden)]
+    pub fn bytes(&self) -> usize {
         match self {
             Self::Transaction(transaction)
             | Self::Commit(transaction, _)

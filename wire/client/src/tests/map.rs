@@ -5,8 +5,8 @@ use haystack_wire::message::client::Effect;
 use haystack_wire::message::directory::NodeState;
 
 use super::fake::{ClientSim, ms};
-use crate::core::{Answer, Operation};
 use crate::error::Error;
+use crate::{Answer, Operation};
 
 /// More nodes than the client's limit on connections learned from the map.
 const MANY: usize = 20;

@@ -3,10 +3,10 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use super::cluster::Cluster;
 use super::fake::{ClientSim, STATUS, ms};
-use crate::core::{AdminTarget, Answer, Operation};
 use crate::error::Error;
+use crate::{AdminTarget, Answer, Operation};
+use haystack_fake::cluster::Cluster;
 
 /// Replaces a daemon with a new process that forms a separate one-node cluster.
 fn split_off(sim: &mut ClientSim, index: usize) {

@@ -1,9 +1,7 @@
 //! The client against fake daemons, over real links, in virtual time.
 
-mod calls;
 mod changes;
 mod chaos;
-pub(crate) mod cluster;
 mod fake;
 mod map;
 mod outcomes;

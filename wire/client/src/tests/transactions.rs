@@ -3,6 +3,7 @@
 mod forwarding;
 
 use bytes::Bytes;
+use haystack_fake::cluster::decode_call;
 use haystack_wire::codec::decode_whole;
 use haystack_wire::ids::{GroupId, HistoryId, LogIndex, SessionId, Slot};
 use haystack_wire::message::admin::SlotRange;
@@ -15,12 +16,11 @@ use haystack_wire::message::large::{LARGE_SEQ, LargeCall, LargeReply, Share};
 use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::cluster::decode_call;
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
-use crate::core::coordinator::PARTICIPANTS_MAX;
-use crate::core::data::{Answer, LargeCommit, Request};
-use crate::core::{self, OpId, Operation};
+use crate::coordinator::PARTICIPANTS_MAX;
+use crate::data::{Answer, LargeCommit, Request};
 use crate::error::Error;
+use crate::{OpId, Operation};
 
 /// A key whose slot is in the given eighth (0 to 7) of the slot range.
 fn key(eighth: u16) -> Bytes {
@@ -210,7 +210,7 @@ fn an_unanswered_execute_is_finished_and_keeps_its_decision_even_after_a_resolve
     assert_eq!(ticket.key, key(7));
     assert_eq!(verdict(sim.request(Request::Resolve(ticket.clone()), 500)), numbers(1, 2));
     let resolved = sim.call(Operation::Resolve(ticket), 500);
-    assert!(matches!(resolved, Ok(core::Answer::Applied { effect: Effect::Written, .. })));
+    assert!(matches!(resolved, Ok(crate::Answer::Applied { effect: Effect::Written, .. })));
     assert!(sim.keeps_first_decision(2, 6));
     assert_eq!((sim.locks(), sim.stored(0)), (0, Some("1".into())));
 }
@@ -629,7 +629,7 @@ fn give_up_ends_a_transaction_whether_or_not_it_has_restarted() {
         let op = sim.begin(increment(&[0]), 5000);
         sim.run(50);
         if restarts {
-            sim.client.try_again(sim.now, core::Key::of_id(op));
+            sim.client.try_again(sim.now, crate::Key::of_id(op));
         }
         sim.client.give_up(sim.now, op);
         sim.run(10);

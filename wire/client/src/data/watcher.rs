@@ -157,7 +157,8 @@ impl Watcher {
     }
 
     /// Makes [`Self::poll_typed_event`] tell collections from empty strings.
-    pub(crate) fn with_types(self) -> Self {
+    #[doc(hidden)]
+    pub fn with_types(self) -> Self {
         Self { needs_types: true, ..self }
     }
 
@@ -260,7 +261,8 @@ impl Watcher {
     }
 
     /// Like [`Self::poll_event`], with the type of the collection that the event wrote.
-    pub(crate) fn poll_typed_event(&mut self) -> Result<Option<(Event, Option<Type>)>, TaskError> {
+    #[doc(hidden)]
+    pub fn poll_typed_event(&mut self) -> Result<Option<(Event, Option<Type>)>, TaskError> {
         let Some(&index) = self.ready.front().filter(|_| self.has_position()) else {
             return self.error.clone().map_or(Ok(None), Err);
         };

@@ -10,7 +10,7 @@ use haystack_wire::message::data::{
 };
 use haystack_wire::slot::slot_of;
 
-use super::cluster::GroupState;
+use super::GroupState;
 
 impl GroupState {
     fn item(&self, key: &Bytes) -> Option<Item> {
@@ -99,7 +99,8 @@ impl GroupState {
         }
     }
 
-    pub(super) fn query(&self, epoch: Epoch, query: Query) -> Result<Outcome, Refusal> {
+    /// Answers a query.
+    pub fn query(&self, epoch: Epoch, query: Query) -> Result<Outcome, Refusal> {
         let at = LogIndex(self.len);
         match query {
             Query::Read { keys } => {

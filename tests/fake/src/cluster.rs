@@ -1,5 +1,7 @@
 //! What fake daemons have in common: the partition map, and a model of each group.
 
+mod calls;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -20,35 +22,43 @@ use haystack_wire::message::turn::{Envelope, TurnRequest};
 use haystack_wire::slot::{even_partitions, slot_of};
 
 /// Replicated state of one group.
-pub(crate) struct GroupState {
-    pub(super) leader: Option<usize>,
-    pub(super) slots: RangeInclusive<Slot>,
-    pub(super) len: u64,
-    pub(super) data: BTreeMap<Bytes, Versioned>,
-    pub(super) sessions: BTreeMap<SessionId, SessionState>,
+pub struct GroupState {
+    /// The position of the leader among the daemons.
+    pub leader: Option<usize>,
+    slots: RangeInclusive<Slot>,
+    /// The length of the log.
+    pub len: u64,
+    /// The keys and their values.
+    pub data: BTreeMap<Bytes, Versioned>,
+    /// The open sessions.
+    pub sessions: BTreeMap<SessionId, SessionState>,
     /// The holder of each locked key, and the entry that locked it.
-    pub(super) locks: BTreeMap<Bytes, (TransactionId, Version)>,
+    pub locks: BTreeMap<Bytes, (TransactionId, Version)>,
     /// Which writes took effect, in order.
-    pub(super) applied: Vec<(SessionId, u64, Write)>,
+    pub applied: Vec<(SessionId, u64, Write)>,
 }
 
+/// Replicated state of one session.
 #[derive(Clone, Default)]
-pub(crate) struct SessionState {
-    pub(super) ack_below: u64,
+pub struct SessionState {
+    /// The client needs no reply below this sequence number.
+    pub ack_below: u64,
     /// Cached replies by sequence number, each with the slot of its key.
-    pub(super) replies: BTreeMap<u64, (Slot, Outcome)>,
+    pub replies: BTreeMap<u64, (Slot, Outcome)>,
 }
 
 /// The cluster state that all fake daemons share.
-pub(crate) struct Cluster {
-    pub(crate) map: Option<PartitionMap>,
-    pub(super) groups: BTreeMap<GroupId, GroupState>,
+pub struct Cluster {
+    /// The map that the daemons send.
+    pub map: Option<PartitionMap>,
+    /// The groups, which may be ahead of the map.
+    pub groups: BTreeMap<GroupId, GroupState>,
     /// Whether a daemon that is not the leader forwards requests to the leader.
-    pub(super) forwards: bool,
+    pub forwards: bool,
 }
 
 /// Decodes a call and drops its options, which make no difference to a fake group because it never waits.
-pub(super) fn decode_call(bytes: &Bytes) -> Call {
+pub fn decode_call(bytes: &Bytes) -> Call {
     decode_whole(&Envelope::open(bytes).map_or_else(|| bytes.clone(), |envelope| envelope.call), "Call")
         .unwrap()
 }
@@ -58,7 +68,8 @@ fn record(node: NodeId, addr: SocketAddr) -> NodeRecord {
 }
 
 impl Cluster {
-    pub(crate) fn new(id: u8, partitions: u32, nodes: &[(NodeId, SocketAddr)]) -> Self {
+    /// A cluster whose partitions all have a replica on each of `nodes`.
+    pub fn new(id: u8, partitions: u32, nodes: &[(NodeId, SocketAddr)]) -> Self {
         let partitions =
             even_partitions(partitions).into_iter().zip(1..).map(|((first, last), group)| Partition {
                 group: GroupId(group),
@@ -97,17 +108,19 @@ impl Cluster {
         Self { map: Some(map), groups, forwards: true }
     }
 
-    pub(super) fn map(&mut self) -> &mut PartitionMap {
+    /// The map, which must exist.
+    pub fn map(&mut self) -> &mut PartitionMap {
         self.map.as_mut().unwrap()
     }
 
-    pub(super) fn group(&mut self, group: u32) -> &mut GroupState {
+    /// The group with this number.
+    pub fn group(&mut self, group: u32) -> &mut GroupState {
         self.groups.get_mut(&GroupId(group)).unwrap()
     }
 
     /// Moves the upper half of a group's slots to a new group, like a split entry in the old group's log. The map stays
     /// unchanged until [`Self::record`] is called.
-    pub(super) fn split(&mut self, group: u32, new: u32) -> Slot {
+    pub fn split(&mut self, group: u32, new: u32) -> Slot {
         let old = self.group(group);
         let (first, last) = (*old.slots.start(), *old.slots.end());
         let at = Slot(first.0.midpoint(last.0) + 1);
@@ -125,7 +138,7 @@ impl Cluster {
     }
 
     /// Updates the map with the groups' current slots.
-    pub(super) fn record(&mut self) {
+    pub fn record(&mut self) {
         let Some(map) = &mut self.map else { return };
         map.epoch.0 += 1;
         let mut parts: Vec<Partition> = Vec::new();
@@ -139,12 +152,12 @@ impl Cluster {
     }
 
     /// How many sessions are open.
-    pub(crate) fn sessions(&self) -> usize {
+    pub fn sessions(&self) -> usize {
         self.groups.values().map(|group| group.sessions.len()).sum()
     }
 
     /// Applies a request to the model of its group.
-    pub(crate) fn perform(&mut self, request: &Request) -> Outcome {
+    pub fn perform(&mut self, request: &Request) -> Outcome {
         let map = self.map.as_ref().unwrap();
         let history = map.partition(request.group).map(|partition| partition.history);
         if let Some(history) = history.filter(|history| request.history != *history) {
@@ -205,7 +218,8 @@ impl Cluster {
 }
 
 impl GroupState {
-    pub(super) fn append(&mut self) -> LogIndex {
+    /// Appends an entry, and returns its index.
+    pub fn append(&mut self) -> LogIndex {
         self.len += 1;
         LogIndex(self.len - 1)
     }
@@ -217,7 +231,7 @@ impl GroupState {
     }
 
     /// The cached reply of a write.
-    pub(super) fn told(&self, session: SessionId, seq: u64) -> Option<Outcome> {
+    pub fn told(&self, session: SessionId, seq: u64) -> Option<Outcome> {
         self.sessions.get(&session)?.replies.get(&seq).map(|(_, reply)| reply.clone())
     }
 
@@ -284,7 +298,8 @@ impl GroupState {
         Outcome::SessionExpired
     }
 
-    pub(super) fn resolve(&mut self, session: SessionId, seq: u64, slot: Slot) -> Outcome {
+    /// Returns the cached reply of a write, or fences the write.
+    pub fn resolve(&mut self, session: SessionId, seq: u64, slot: Slot) -> Outcome {
         self.append();
         let Some(known) = self.sessions.get_mut(&session) else { return Outcome::SessionExpired };
         if seq < known.ack_below {

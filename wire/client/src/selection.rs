@@ -19,7 +19,7 @@ use super::calls::Data;
 use super::operation::{AdminTarget, Work};
 use super::ops::Key;
 use super::servers::Server;
-use crate::ClusterConflict;
+use crate::conflict::ClusterConflict;
 
 /// How long to wait for the remaining addresses after the first daemon has answered. This allows for one handshake
 /// retransmission.
@@ -72,12 +72,14 @@ impl Client {
     }
 
     /// Whether the client still waits for its addresses to answer.
-    pub(crate) fn is_selecting(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_selecting(&self) -> bool {
         self.selection.phase != Phase::Done
     }
 
     /// The conflict that makes new operations fail.
-    pub(crate) const fn blocking_conflict(&self) -> Option<&ClusterConflict> {
+    #[doc(hidden)]
+    pub const fn blocking_conflict(&self) -> Option<&ClusterConflict> {
         self.selection.conflict.as_ref()
     }
 

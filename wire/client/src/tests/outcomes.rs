@@ -5,9 +5,9 @@ use haystack_wire::ids::{Epoch, GroupId, HistoryId};
 use haystack_wire::message::client::{Command, Effect, Expect, Refusal, RequestBody, SESSION_WINDOW};
 
 use super::fake::{Act, ClientSim, ms, value};
-use crate::core::groups::SESSIONS_MAX;
-use crate::core::{Answer, Operation};
 use crate::error::{Error, Usage, Wait};
+use crate::groups::SESSIONS_MAX;
+use crate::{Answer, Operation};
 
 fn effect(answer: Result<Answer, Error>) -> Effect {
     match answer.unwrap() {
