@@ -326,7 +326,7 @@ impl Election {
     pub fn new(config: Config, now: Instant, mut rng: Rng) -> Self {
         assert!(config.round > Duration::ZERO, "the round length must be positive");
         let peers = Peers::new(config.me, &config.replicas);
-        let claim = Ballot { n: 0, priority: config.priority, node: config.me };
+        let advertised = Ballot { n: 0, priority: config.priority, node: config.me };
         Self {
             outputs: VecDeque::with_capacity(2 * config.replicas.len() + 8),
             peers,
@@ -335,7 +335,7 @@ impl Election {
             stats: Stats::default(),
             rtt: Duration::ZERO,
             learned: (Duration::ZERO, 0),
-            highest: claim,
+            highest: advertised,
             rise: 1,
             base: rng.u64() & NONCE_MASK,
             rng: Box::new(rng),
@@ -449,7 +449,7 @@ impl Election {
     }
 
     /// Takes over at once, as the leader designated by the previous view.
-    pub fn claim(&mut self, now: Instant, state: &State) {
+    pub fn lead_as_successor(&mut self, now: Instant, state: &State) {
         self.note(now, state);
         // Skipping the wait is safe, since the broadcast tolerates competing candidates. A lease must still be honored.
         if state.may_lead && state.leased_until.is_none() && state.leads().is_none() {

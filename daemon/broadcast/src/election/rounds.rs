@@ -116,7 +116,7 @@ impl Election {
 
     /// The oldest request whose responses count when this replica reports whether it is happy. Normally the previous
     /// and the current round count. The more overdue the current round is, the fewer responses count.
-    fn claimable(&self, now: Instant) -> Seq {
+    fn reportable_since(&self, now: Instant) -> Seq {
         // After a local stall, the recorded answers are old. Reporting them would delay the replacement of a dead
         // leader.
         if now > self.closes + self.period {
@@ -140,7 +140,7 @@ impl Election {
             // responds again.
             self.end_quiescence(now, Some(from).filter(|from| *from == state.promised.node), state);
         }
-        let since = self.claimable(now);
+        let since = self.reportable_since(now);
         let counts = |peer: &Peer| peer.answered >= since.max(peer.doubted);
         let grants_lease = self.grants_lease(from, ask, state);
         let answer = HeartbeatAck {

@@ -127,7 +127,7 @@ impl Changes {
                 first == Some(Slot(last.0 + 1)) && map.partition(other.group).is_none()
             };
             let candidates = self.reports.values().filter(follows);
-            // Two groups claim the same slots only after a forced recovery. Prefer the planned one, then the newest.
+            // Two groups report the same slots only after a forced recovery. Prefer the planned one, then the newest.
             let planned = directory.plans().get(&report.group).and_then(|plan| plan.split.as_ref());
             let rank = |other: &&GroupReport| {
                 (planned.is_some_and(|planned| planned.group == other.group), other.history, other.group)

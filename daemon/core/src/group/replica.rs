@@ -491,7 +491,7 @@ impl Replica {
         sink.push_back(Out::View { to, message });
         let state = self.state(now);
         if let Some(election) = &mut self.election {
-            election.claim(now, &state);
+            election.lead_as_successor(now, &state);
         }
     }
 

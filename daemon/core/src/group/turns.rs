@@ -4,9 +4,9 @@
 //! and waits only for holders and earlier arrivals. Waiting therefore cannot deadlock while clients visit partitions
 //! in slot order.
 
-mod claims;
 mod ended;
 mod place;
+mod reservations;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -24,9 +24,9 @@ use super::reads::{Read, Reads, Target};
 use super::{Machine, Out, ReplyTo};
 use crate::mutation::mutated;
 use crate::store::Store;
-use claims::{Claims, Rank};
 use ended::Ended;
 use place::{Place, State};
+use reservations::{Rank, Reservations};
 use writer::WriterId;
 
 pub(super) use place::{Attempt, Work};
@@ -45,7 +45,7 @@ const LOCK_AGE_PERIOD: Duration = Duration::from_millis(100);
 pub(super) struct Turns {
     places: BTreeMap<Rank, Place>,
     ranks: BTreeMap<WriterId, Rank>,
-    claims: Claims,
+    reservations: Reservations,
     ended: Ended,
     next_serial: u64,
     /// The number of keys of all places.
@@ -110,8 +110,11 @@ impl Turns {
             .and_then(|turn| self.ranks.get(&WriterId::Turn(turn)))
             .or_else(|| self.ranks.get(&writer.id));
         let rank = known.copied().unwrap_or((received, self.next_serial));
-        !writer.ignores_claims()
-            && writer.keys.iter().any(|key| self.claims.blocks(key, rank) && !writer.has_locked(store, key))
+        !writer.ignores_reservations()
+            && writer
+                .keys
+                .iter()
+                .any(|key| self.reservations.blocks(key, rank) && !writer.has_locked(store, key))
     }
 
     /// Adds a place unless the queue is full. A blocked request may fill only half of the queue, so that the waiters
@@ -141,8 +144,8 @@ impl Turns {
         else {
             return;
         };
-        self.claims.remove_added(rank);
-        place.drop_claim(&mut self.claims);
+        self.reservations.remove_added(rank);
+        place.drop_reservation(&mut self.reservations);
         self.keys -= place.writer.keys.len();
         self.bytes -= place.bytes;
         self.checked = None;
@@ -185,7 +188,7 @@ impl Turns {
         };
         place.find_old_lock(cx.now, store, self.old_below);
         place.attach(cx, attempt);
-        place.update_claim(cx.now, &mut self.claims);
+        place.update_reservation(cx.now, &mut self.reservations);
         self.checked = None;
     }
 
@@ -203,7 +206,7 @@ impl Turns {
         if let Some(place) = self.insert(writer, cx.now, 0, false).and_then(|rank| self.places.get_mut(&rank))
         {
             place.state = State::Locking { end: index + 1 };
-            place.update_claim(cx.now, &mut self.claims);
+            place.update_reservation(cx.now, &mut self.reservations);
         }
     }
 
@@ -245,12 +248,12 @@ impl Turns {
     }
 
     /// Extends a granted renewable turn, and adds keys to it. They are added without waiting, since a request that waits
-    /// for the turn may already have a claim on one of them.
+    /// for the turn may already have reserved one of them.
     pub(super) fn renew(&mut self, now: Instant, turn: u64, keys: &[Wanted]) {
         if let Some(&rank) = self.ranks.get(&WriterId::Turn(turn))
             && self.places.get_mut(&rank).is_some_and(|place| place.renew(now))
         {
-            self.claims.add(rank, keys.iter().map(|wanted| &wanted.key));
+            self.reservations.add(rank, keys.iter().map(|wanted| &wanted.key));
             self.checked = None;
         }
     }
@@ -282,7 +285,7 @@ impl Turns {
             return;
         }
         self.expire(cx, applied);
-        self.review_claims(cx, applied);
+        self.review_reservations(cx, applied);
         self.resume_commands(cx);
         self.grant_turns(cx, blocked, applied);
         for place in self.places.values_mut() {
@@ -290,7 +293,7 @@ impl Turns {
                 && let Some(attempt) = place.detach(cx.now)
             {
                 attempt.refuse(cx);
-                place.update_claim(cx.now, &mut self.claims);
+                place.update_reservation(cx.now, &mut self.reservations);
             }
         }
         self.checked = Some(applied);
@@ -310,8 +313,8 @@ impl Turns {
         }
     }
 
-    /// Withdraws the claims of absent and stuck requests, and restores those of requests that are no longer stuck.
-    fn review_claims(&mut self, cx: &Context<'_>, applied: LogIndex) {
+    /// Withdraws the reservations of absent and stuck requests, and restores them once a request is no longer stuck.
+    fn review_reservations(&mut self, cx: &Context<'_>, applied: LogIndex) {
         let Some(store) = cx.replica.store() else { return };
         let is_new_period = self.period.0 <= cx.now;
         if is_new_period {
@@ -322,7 +325,7 @@ impl Turns {
             if is_new_period {
                 place.find_old_lock(cx.now, store, self.old_below);
             }
-            place.update_claim(cx.now, &mut self.claims);
+            place.update_reservation(cx.now, &mut self.reservations);
         }
     }
 
@@ -330,29 +333,29 @@ impl Turns {
         for place in self.places.values_mut() {
             if place.state == State::Waiting
                 && !matches!(place.writer.id, WriterId::Turn(_))
-                && cx.replica.store().is_some_and(|store| !place.is_blocked(store, &self.claims))
+                && cx.replica.store().is_some_and(|store| !place.is_blocked(store, &self.reservations))
                 && let Some(Attempt { reply_to, id, work: Work::Command(command) }) = place.detach(cx.now)
             {
                 resubmit(cx, reply_to, id, command);
                 // A write leaves no lock, so the commands behind it can follow in the same batch.
                 if matches!(place.writer.id, WriterId::Write(..)) {
-                    place.drop_claim(&mut self.claims);
+                    place.drop_reservation(&mut self.reservations);
                 }
             }
         }
         // Turns and new arrivals must still wait until the resubmitted writes are in the log.
-        self.places.values_mut().for_each(|place| place.update_claim(cx.now, &mut self.claims));
+        self.places.values_mut().for_each(|place| place.update_reservation(cx.now, &mut self.reservations));
     }
 
     fn grant_turns(&mut self, cx: &mut Context<'_>, blocked: &mut Blocked, applied: LogIndex) {
         for place in self.places.values_mut().filter(|place| matches!(place.writer.id, WriterId::Turn(_))) {
             let Machine::Data(store) = &mut cx.replica.machine else { return };
-            if place.state == State::Waiting && !place.is_blocked(store, &self.claims) {
+            if place.state == State::Waiting && !place.is_blocked(store, &self.reservations) {
                 place.state = State::Draining { end: cx.replica.broadcast.len() };
             }
             if place.is_confirmed && matches!(place.state, State::Draining { end } if end <= applied) {
                 // The drained entries may include a `Prepare` that had no place, such as one from an earlier leader.
-                if place.is_blocked(store, &self.claims) {
+                if place.is_blocked(store, &self.reservations) {
                     place.state = State::Waiting;
                 } else if let Some(Attempt { reply_to, id, work: Work::Take { keys, selections, hold_ms } }) =
                     place.attempt.take()
@@ -367,7 +370,7 @@ impl Turns {
                     );
                 }
             }
-            place.update_claim(cx.now, &mut self.claims);
+            place.update_reservation(cx.now, &mut self.reservations);
         }
     }
 }

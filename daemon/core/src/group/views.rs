@@ -186,7 +186,7 @@ impl Group {
         self.children.pop_front()
     }
 
-    /// Records the leader that the previous view designated. If it is this replica, it claims leadership at once.
+    /// Records the leader that the previous view designated. If it is this replica, it takes over at once.
     pub fn succeed(&mut self, now: Instant, successor: Option<NodeId>, sink: &mut Sink) {
         self.replica.succeed(now, successor, sink);
         if successor == Some(self.replica.me) {

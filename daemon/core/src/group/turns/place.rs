@@ -11,7 +11,7 @@ use haystack_wire::message::data::Wanted;
 use haystack_wire::message::rows::Selection;
 use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE};
 
-use super::claims::{Claim, Claims, Rank};
+use super::reservations::{Rank, Reservation, Reservations};
 use super::writer::Writer;
 use crate::group::ReplyTo;
 use crate::group::blocked::WAIT_MAX;
@@ -95,15 +95,15 @@ pub(super) struct Place {
     /// The bytes charged to the queue's limit.
     pub(super) bytes: usize,
     rank: Rank,
-    /// The registered claim, and the indexes of the keys that it covers.
-    claim: Option<(Claim, Range<usize>)>,
-    /// How long the claim lasts while the request is absent.
+    /// The registered reservation, and the indexes of the keys that it covers.
+    reservation: Option<(Reservation, Range<usize>)>,
+    /// How long the reservation lasts while the request is absent.
     grace: Duration,
     /// The index of the key that last blocked the request. Checking it first makes most checks one lookup.
     blocked_at: usize,
-    /// The index of a key with an old lock. The request claims only this key, so that its other keys stay usable.
+    /// The index of a key with an old lock. The request reserves only this key, so that its other keys stay usable.
     stuck_at: Option<usize>,
-    /// Until this time the request claims all its keys even if one has an old lock.
+    /// Until this time the request reserves all its keys even if one has an old lock.
     insists_until: Instant,
 }
 
@@ -117,7 +117,7 @@ impl Place {
             renewable_until: None,
             bytes,
             rank,
-            claim: None,
+            reservation: None,
             grace: RETRY_GRACE,
             blocked_at: 0,
             stuck_at: None,
@@ -129,7 +129,7 @@ impl Place {
     pub(super) fn attach(&mut self, cx: &mut Context<'_>, attempt: Attempt) {
         if let State::Absent { since } = self.state {
             self.state = State::Waiting;
-            // A distant client that lost its claim during every retry might never find all its keys free at once.
+            // A distant client that lost its reservation during every retry might never find all its keys free at once.
             if self.writer.keys.len() > 1 {
                 self.grace =
                     (RETRY_GRACE + cx.now.saturating_since(since)).clamp(self.grace, RETRY_GRACE_MAX);
@@ -162,38 +162,38 @@ impl Place {
         self.attempt.take()
     }
 
-    /// Registers the claim that the current state calls for.
-    pub(super) fn update_claim(&mut self, now: Instant, claims: &mut Claims) {
+    /// Registers the reservation that the current state calls for.
+    pub(super) fn update_reservation(&mut self, now: Instant, reservations: &mut Reservations) {
         let all = 0..self.writer.keys.len();
-        let claim = match self.state {
+        let reservation = match self.state {
             State::Absent { since } if since + self.grace <= now => None,
             State::Waiting | State::Absent { .. } => {
-                Some((Claim::Waits(self.rank), self.stuck_at.map_or(all, |at| at..at + 1)))
+                Some((Reservation::Waits(self.rank), self.stuck_at.map_or(all, |at| at..at + 1)))
             }
             State::Draining { .. } | State::Granted { .. } | State::Locking { .. } => {
-                Some((Claim::Holds(self.rank), all))
+                Some((Reservation::Holds(self.rank), all))
             }
         };
-        if claim != self.claim {
-            self.drop_claim(claims);
-            if let Some((claim, range)) = claim.clone() {
-                claims.insert(&self.writer.keys[range], claim);
+        if reservation != self.reservation {
+            self.drop_reservation(reservations);
+            if let Some((reservation, range)) = reservation.clone() {
+                reservations.insert(&self.writer.keys[range], reservation);
             }
-            self.claim = claim;
+            self.reservation = reservation;
         }
     }
 
-    pub(super) fn drop_claim(&mut self, claims: &mut Claims) {
-        if let Some((claim, range)) = self.claim.take() {
-            claims.remove(&self.writer.keys[range], claim);
+    pub(super) fn drop_reservation(&mut self, reservations: &mut Reservations) {
+        if let Some((reservation, range)) = self.reservation.take() {
+            reservations.remove(&self.writer.keys[range], reservation);
         }
     }
 
-    /// Whether another request has locked one of the keys, or has a better claim on one.
-    pub(super) fn is_blocked(&mut self, store: &Store, claims: &Claims) -> bool {
+    /// Whether another request has locked one of the keys, or has a better reservation of one.
+    pub(super) fn is_blocked(&mut self, store: &Store, reservations: &Reservations) -> bool {
         let found = (self.blocked_at..self.writer.keys.len()).chain(0..self.blocked_at).find(|at| {
             let key = &self.writer.keys[*at];
-            (claims.blocks(key, self.rank) || store.locks().is_locked(key))
+            (reservations.blocks(key, self.rank) || store.locks().is_locked(key))
                 && !self.writer.has_locked(store, key)
         });
         self.blocked_at = found.unwrap_or(0);
@@ -239,7 +239,7 @@ impl Place {
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
         match self.state {
             State::Absent { since } => {
-                Some(since + if self.claim.is_some() { self.grace } else { ABSENCE_MAX })
+                Some(since + if self.reservation.is_some() { self.grace } else { ABSENCE_MAX })
             }
             State::Granted { until } => Some(until),
             State::Waiting | State::Draining { .. } | State::Locking { .. } => self.attempt_deadline(),

@@ -72,9 +72,9 @@ impl Writer {
         })
     }
 
-    /// Whether the request takes unlocked keys whoever has claimed them. A `Stage` must, since the claim may be its own
-    /// client's turn.
-    pub(super) const fn ignores_claims(&self) -> bool {
+    /// Whether the request takes unlocked keys whoever has reserved them. A `Stage` must, since the reservation may be
+    /// its own client's turn.
+    pub(super) const fn ignores_reservations(&self) -> bool {
         matches!(self.id, WriterId::Stage(..))
     }
 

@@ -361,12 +361,12 @@ fn group_status(
     let mut all: Vec<ReplicaStatus> = replicas.iter().map(status).collect();
     // The leader is the node that reports itself as leader, even in a view that the map does not have yet. If several
     // do, the latest view and ballot win.
-    let claim = |node: &NodeId| -> Option<(HistoryId, ViewId, Ballot)> {
+    let leadership = |node: &NodeId| -> Option<(HistoryId, ViewId, Ballot)> {
         let report = report(node)?;
         let ballot = report.leader.filter(|ballot| ballot.node == *node && !report.stuck)?;
         Some((report.history, report.view, ballot))
     };
-    let leader = reports.keys().filter_map(claim).max().map(|(_, _, ballot)| ballot);
+    let leader = reports.keys().filter_map(leadership).max().map(|(_, _, ballot)| ballot);
     if leader.is_none() {
         // Also list the voters of views newer than the map's. A leaderless view is never reported to the coordinator,
         // yet its voters may hold the only surviving data. Skip voters with an empty log, which hold no data at all.

@@ -1,4 +1,4 @@
-//! The order in which requests get each key.
+//! Key reservations: the order in which requests get each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,29 +12,29 @@ const ADDED_KEYS_MAX: usize = 2_000_000;
 /// A position in the queue: the arrival of a request's first attempt, and a serial number that breaks ties.
 pub(super) type Rank = (Instant, u64);
 
-/// A request's claim on a key. The lowest claim has priority, so a holder precedes all waiters.
+/// A request's reservation of a key. The lowest has priority, so a holder precedes all waiters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Claim {
+pub(super) enum Reservation {
     Holds(Rank),
     Waits(Rank),
 }
 
-/// The claims by key hash. Keys with equal hashes share a queue, which only causes needless waiting.
+/// The reservations by key hash. Keys with equal hashes share a queue, which only causes needless waiting.
 #[derive(Debug, Default)]
-pub(super) struct Claims {
-    queued: BTreeSet<(u64, Claim)>,
+pub(super) struct Reservations {
+    queued: BTreeSet<(u64, Reservation)>,
     /// The keys that renewals have added to each granted turn.
     added: BTreeMap<Rank, BTreeSet<u64>>,
 }
 
-impl Claims {
-    pub(super) fn insert(&mut self, keys: &[Bytes], claim: Claim) {
-        self.queued.extend(keys.iter().map(|key| (xxh3_64(key), claim)));
+impl Reservations {
+    pub(super) fn insert(&mut self, keys: &[Bytes], reservation: Reservation) {
+        self.queued.extend(keys.iter().map(|key| (xxh3_64(key), reservation)));
     }
 
-    pub(super) fn remove(&mut self, keys: &[Bytes], claim: Claim) {
+    pub(super) fn remove(&mut self, keys: &[Bytes], reservation: Reservation) {
         for key in keys {
-            self.queued.remove(&(xxh3_64(key), claim));
+            self.queued.remove(&(xxh3_64(key), reservation));
         }
     }
 
@@ -51,9 +51,10 @@ impl Claims {
     /// Whether the request at `rank` must leave `key` to a holder or an earlier waiter.
     pub(super) fn blocks(&self, key: &[u8], rank: Rank) -> bool {
         let hash = xxh3_64(key);
-        let mut ahead =
-            self.queued.range((hash, Claim::Holds((Instant::ZERO, 0)))..(hash, Claim::Waits(rank)));
-        ahead.next().is_some_and(|(_, claim)| *claim != Claim::Holds(rank))
+        let mut ahead = self
+            .queued
+            .range((hash, Reservation::Holds((Instant::ZERO, 0)))..(hash, Reservation::Waits(rank)));
+        ahead.next().is_some_and(|(_, reservation)| *reservation != Reservation::Holds(rank))
             || self.added.iter().any(|(holder, keys)| *holder != rank && keys.contains(&hash))
     }
 }
