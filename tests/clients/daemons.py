@@ -15,11 +15,15 @@ import urllib.request
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-BINARIES = Path(os.environ.get("HAYSTACK_BINARIES") or Path(os.environ["HAYSTACK_TARGET"], "debug"))
+import redis
+
+BINARIES = Path(os.environ.get("HAYSTACK_BINARIES") or Path(os.environ["HAYSTACK_TARGET"], "release"))
 HAYSTACKD, HAYSTACKCTL = BINARIES / "haystackd", BINARIES / "haystackctl"
 HOST = "127.0.0.1"
 PATIENCE = 60
 BLOCK = 16
+# The interval for polling a condition that starts a process.
+SLOW_POLL = 0.1
 
 
 def run(*command, status=0, **options):
@@ -79,7 +83,10 @@ def reserve_ports():
 
 def await_primaries(ports):
     """Waits until the daemons with these cluster ports announce each other and no others."""
-    until(lambda: all(f"known_nodes:{len(ports)}" in run("redis-cli", "-p", p, "cluster", "info") for p in ports))
+    clients = [redis.Redis(HOST, port, retry=None) for port in ports]
+    until(lambda: all(int(client.cluster("info")["cluster_known_nodes"]) == len(ports) for client in clients))
+    for client in clients:
+        client.close()
 
 
 def write_config(path, **settings):
@@ -95,30 +102,29 @@ def certificate(directory, name="redis", algorithm="ed25519", days=30):
 
 
 class Cluster:
-    """A context manager for daemons with these settings, in which paths are relative to `directory`.
+    """A context manager for daemons with the config and keys that `haystackctl init` writes, on ports of their own.
 
-    A setting may be a function of the node's number, or None for the default. The last `spares` nodes join instead of
-    bootstrapping.
+    `settings` change that config. A setting may be a function of the node's number, or None to remove it, and paths are
+    relative to `directory`. The last `spares` nodes join instead of bootstrapping, and the first `cluster_ports` nodes
+    serve Redis Cluster clients.
     """
 
-    def __init__(self, directory, nodes=3, spares=0, **settings):
-        self.directory, self.settings, self.processes = directory, settings, []
-        self.addresses = [f"{HOST}:{port}" for port in reserve_ports()[:nodes]]
-        self.founders = self.addresses[: nodes - spares]
-        key = ["--key-file", directory / settings["key_file"]] if "key_file" in settings else []
-        self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
-        self.ports, self.cluster_ports, self.metrics_ports, self.sentinel_ports = (
-            reserve_ports()[:nodes] for _ in range(4)
-        )
-        self.logs = [directory / f"n{node}.log" for node in range(nodes)]
-
-    @classmethod
-    def installed(cls, directory, **settings):
-        """Daemons with the config and keys that `haystackctl init` writes, but with addresses of their own."""
+    def __init__(self, directory, nodes=3, spares=0, cluster_ports=0, **settings):
         run(HAYSTACKCTL, "init", "--dir", directory, "n0", "n1", "n2")
         written = tomllib.loads((directory / "haystackd.toml").read_text())
         kept = {key: value for key, value in written.items() if key not in ("founders", "listen", "metrics")}
-        return cls(directory, **{"partitions": None, "resp_cluster": None, "resp_timeout": None, **kept, **settings})
+        self.settings = kept | settings
+        self.directory = directory
+        self.daemon = HAYSTACKD
+        self.processes = []
+        self.addresses = [f"{HOST}:{port}" for port in reserve_ports()[:nodes]]
+        self.founders = self.addresses[: nodes - spares]
+        self.key_file = self.settings["key_file"] and directory / self.settings["key_file"]
+        key = ["--key-file", self.key_file] if self.key_file else []
+        self.ctl = [HAYSTACKCTL, "--connect", ",".join(self.addresses), *key]
+        self.ports, self.metrics_ports, self.sentinel_ports = (reserve_ports()[:nodes] for _ in range(3))
+        self.cluster_ports = reserve_ports()[:cluster_ports]
+        self.logs = [directory / f"n{node}.log" for node in range(nodes)]
 
     def __enter__(self):
         try:
@@ -143,18 +149,15 @@ class Cluster:
             "state_dir": f"n{node}",
             "listen": self.addresses[node],
             "founders" if node < len(self.founders) else "seeds": self.founders,
-            "partitions": 8,
             "resp": f"{HOST}:{self.ports[node]}",
-            "resp_cluster": f"{HOST}:{self.cluster_ports[node]}",
+            "resp_cluster": f"{HOST}:{self.cluster_ports[node]}" if node < len(self.cluster_ports) else None,
             "resp_sentinel": f"{HOST}:{self.sentinel_ports[node]}",
             "metrics": f"{HOST}:{self.metrics_ports[node]}",
-            # Debug builds on a busy host may need more than the default.
-            "resp_timeout": "4s",
             **{key: value(node) if callable(value) else value for key, value in self.settings.items()},
         }
         config = write_config(self.directory / f"n{node}.toml", **settings)
         with self.logs[node].open("w") as log:
-            self.processes[node : node + 1] = [subprocess.Popen([HAYSTACKD, "run", "--config", config], stderr=log)]
+            self.processes[node : node + 1] = [subprocess.Popen([self.daemon, "run", "--config", config], stderr=log)]
 
     def kill(self, node):
         self.processes[node].kill()
@@ -200,7 +203,7 @@ class Cluster:
         """Makes a daemon the leader of a key's partition."""
         group = json.loads(run(*self.ctl, "--json", "where", key))["group"]
         command = [*self.ctl, "transfer-leader", str(group), f"n{node}"]
-        until(lambda: subprocess.run(command, capture_output=True).returncode == 0)
+        until(lambda: subprocess.run(command, capture_output=True).returncode == 0, SLOW_POLL)
 
     def get(self, path, node=0):
         """A response of a daemon's HTTP port."""

@@ -25,7 +25,7 @@ APPS = Path(__file__).parent / "apps"
 @pytest.fixture(scope="module", params=[{}, {"partitions": 64}], ids=["auto", "64"])
 def urls(request, tmp_path_factory):
     """The URL of each of three daemons."""
-    with Cluster.installed(tmp_path_factory.mktemp("applications"), **request.param) as cluster:
+    with Cluster(tmp_path_factory.mktemp("applications"), **request.param) as cluster:
         yield [f"redis://{HOST}:{port}" for port in cluster.ports]
 
 

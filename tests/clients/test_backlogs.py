@@ -17,7 +17,7 @@ APPS = Path(__file__).parent / "apps"
 
 @pytest.fixture(scope="module", params=[1, 64])
 def port(request, tmp_path_factory):
-    """One daemon, since replicas would triple the time that a debug build needs for these sizes."""
+    """One daemon, since replicas would triple the processor time for these sizes."""
     with Cluster(tmp_path_factory.mktemp("backlogs"), nodes=1, replicas=1, partitions=request.param) as cluster:
         yield cluster.ports[0]
 

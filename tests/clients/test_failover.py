@@ -7,7 +7,18 @@ from contextlib import suppress
 import pytest
 import redis
 
-from daemons import HAYSTACKD, HOST, PATIENCE, Cluster, await_primaries, certificate, run, until, write_config
+from daemons import (
+    HAYSTACKD,
+    HOST,
+    PATIENCE,
+    SLOW_POLL,
+    Cluster,
+    await_primaries,
+    certificate,
+    run,
+    until,
+    write_config,
+)
 from go_redis import Connection, code, encode
 
 # They cover all eight partitions, so every daemon leads one of them.
@@ -25,7 +36,7 @@ def primary(cluster, asking, name="mymaster"):
 
 
 def test_an_isolated_daemon_withdraws_and_returns(tmp_path):
-    with Cluster.installed(tmp_path, resp_threads=2) as cluster:
+    with Cluster(tmp_path, resp_threads=2) as cluster:
         idle, worker, subscriber = (Connection(cluster.ports[0], "test") for _ in range(3))
         subscriber.ask(["subscribe news"])
         worker.socket.sendall(encode(["brpop jobs 0"]))
@@ -41,7 +52,7 @@ def test_an_isolated_daemon_withdraws_and_returns(tmp_path):
 
 def test_a_job_returns_if_its_worker_leaves_because_of_a_failure(tmp_path):
     """Celery records a task over a second connection, and closes both if that fails."""
-    with Cluster(tmp_path, replicas=1, resp_redeliver="unread", resp_timeout=None) as cluster:
+    with Cluster(tmp_path, partitions=8, replicas=1) as cluster:
         keys = {cluster.leader(key): key for key in KEYS}
         worker, other = (Connection(cluster.ports[0], "test") for _ in range(2))
         worker.ask([f"lpush {keys[0]} job"])
@@ -68,7 +79,7 @@ def test_a_new_daemon_answers_ping_only_once_it_serves(tmp_path):
 
 
 def test_a_lost_partition_fails_only_its_own_commands(tmp_path):
-    with Cluster(tmp_path, replicas=1, resp_timeout=None) as cluster:
+    with Cluster(tmp_path, partitions=8, replicas=1) as cluster:
         keys = KEYS
         lost = [key for key in keys if cluster.leader(key) == 2]
         cluster.kill(2)
@@ -86,7 +97,7 @@ def test_a_lost_partition_fails_only_its_own_commands(tmp_path):
 
 
 def test_a_cluster_client_outlives_the_only_primary(tmp_path):
-    with Cluster(tmp_path, partitions="auto") as cluster:
+    with Cluster(tmp_path, cluster_ports=3) as cluster:
         await_primaries(cluster.cluster_ports)
         client = redis.RedisCluster(HOST, cluster.cluster_ports[0])
         client.set("key", 1)
@@ -101,8 +112,8 @@ def test_a_cluster_client_outlives_the_only_primary(tmp_path):
 
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM])
 def test_sentinels_agree_on_a_primary_and_announce_its_successor(tmp_path, stop):
-    with Cluster.installed(tmp_path) as cluster:
-        until(lambda: "the primary is" in run(*cluster.ctl, "status"))
+    with Cluster(tmp_path) as cluster:
+        until(lambda: "the primary is" in run(*cluster.ctl, "status"), SLOW_POLL)
         until(lambda: len({primary(cluster, node, "any-name") for node in range(3)}) == 1)
         old = primary(cluster, 0)
         others = [node for node in range(3) if node != old]

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from daemons import HOST, Cluster, until
+from daemons import Cluster, until
 from go_redis import NAME, RETRIED, Connection, GoRedis, ReplyError, code, encode
 from workers import LIBRARIES, worker
 
@@ -19,13 +19,8 @@ CLIENTS = list(itertools.product(LIBRARIES, ["standalone", "cluster"]))
 
 @pytest.fixture(scope="module")
 def daemons(tmp_path_factory):
-    """Daemons with the default timeout. Only the first has a cluster port, so all clients stay connected to it."""
-
-    def first_only(node):
-        return None if node else f"{HOST}:{cluster.cluster_ports[0]}"
-
-    cluster = Cluster(tmp_path_factory.mktemp("failures"), resp_timeout=None, resp_cluster=first_only)
-    with cluster:
+    """Only the first daemon has a cluster port, so all clients stay connected to it."""
+    with Cluster(tmp_path_factory.mktemp("failures"), cluster_ports=1, partitions=8) as cluster:
         yield cluster
 
 
@@ -125,7 +120,7 @@ def test_a_lost_majority_is_neither_a_watch_conflict_nor_a_missing_key(daemons):
 
 @pytest.fixture
 def unreplicated(tmp_path):
-    with Cluster(tmp_path, resp_timeout=None, replicas=1) as cluster:
+    with Cluster(tmp_path, partitions=8, replicas=1) as cluster:
         yield cluster
 
 

@@ -19,14 +19,8 @@ TAG = "{outcomes}"
 
 @pytest.fixture(scope="module")
 def daemons(tmp_path_factory):
-    """Daemons with the default timeout. Only the first has a cluster port, so all clients stay connected to it."""
-
-    def first_only(node):
-        return None if node else f"{HOST}:{cluster.cluster_ports[0]}"
-
-    directory = tmp_path_factory.mktemp("outcomes")
-    cluster = Cluster(directory, resp_timeout=None, resp_cluster=first_only, memory_limit="16MiB")
-    with cluster:
+    """Only the first daemon has a cluster port, so all clients stay connected to it."""
+    with Cluster(tmp_path_factory.mktemp("outcomes"), cluster_ports=1, memory_limit="16MiB") as cluster:
         yield cluster
 
 

@@ -29,7 +29,7 @@ def alerting_refusals(cluster):
 
 def test_a_refused_request_raises_an_alert_unless_it_is_a_probe(tmp_path):
     token = run(HAYSTACKD, "user", "add", "app", "--prefix", "app/", "--file", tmp_path / "users")
-    with Cluster(tmp_path, nodes=1, resp_users="users") as cluster:
+    with Cluster(tmp_path, nodes=1, cluster_ports=1, resp_users="users") as cluster:
         for port in cluster.sentinel_ports[0], cluster.cluster_ports[0], cluster.ports[0]:
             connection, probes = Connection(port), PROBES.split(";")
             connection.ask([*probes, f"auth app {token}", *probes])

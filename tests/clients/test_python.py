@@ -93,7 +93,7 @@ def test_lock_under_contention(clients):
 
 
 def test_cluster_client_survives_a_killed_daemon(tmp_path):
-    with Cluster(tmp_path) as cluster:
+    with Cluster(tmp_path, cluster_ports=3, partitions=8) as cluster:
         await_primaries(cluster.cluster_ports)
         client = redis.RedisCluster(HOST, cluster.cluster_ports[0])
         assert {node.port for node in client.get_primaries()} == set(cluster.cluster_ports)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 import redis
 
-from daemons import HOST, PATIENCE, Cluster, certificate, in_own_network, run, until
+from daemons import HOST, PATIENCE, SLOW_POLL, Cluster, certificate, in_own_network, run, until
 
 VANISHING = "127.0.0.9"
 # This job fills the receive window of a worker that does not read.
@@ -15,11 +15,11 @@ LARGE = b"x" * 500_000
 
 @pytest.mark.parametrize("tls", [False, True])
 def test_redis_cli_consumes_its_job(tmp_path, tls):
-    with Cluster.installed(tmp_path, **(certificate(tmp_path) if tls else {})) as cluster:
+    with Cluster(tmp_path, **(certificate(tmp_path) if tls else {})) as cluster:
         cli = ["redis-cli", "-p", cluster.ports[0], *(["--tls", "--cacert", tmp_path / "redis.crt"] if tls else [])]
         assert run(*cli, "rpush", "q", "job") == "1"
         assert run(*cli, "blpop", "q", 0).split() == ["q", "job"]
-        until(lambda: not run(*cluster.ctl, "list", "{haystack.claims."))
+        until(lambda: not run(*cluster.ctl, "list", "{haystack.claims."), SLOW_POLL)
         assert run(*cli, "llen", "q") == "0"
 
 
@@ -35,7 +35,7 @@ def start_worker(port, host, queue):
 
 def vanish(directory):
     run("ip", "link", "set", "lo", "up")
-    with Cluster.installed(Path(directory)) as cluster:
+    with Cluster(Path(directory)) as cluster:
         port = cluster.ports[0]
         client, workers = redis.Redis(HOST, port), {}
         slow = {"slow": b"job", "slow-large": LARGE}
@@ -48,7 +48,7 @@ def vanish(directory):
         waiting = [start_worker(port, VANISHING, queue) for queue in [*after] * 4]
         idle = start_worker(port, HOST, "idle")
         until(lambda: client.info("clients")["blocked_clients"] == len(waiting) + 1)
-        until(lambda: "unacked" not in run("ss", "--tcp", "--info", "dst", VANISHING))
+        until(lambda: "unacked" not in run("ss", "--tcp", "--info", "dst", VANISHING), SLOW_POLL)
 
         rules = f"ip saddr {VANISHING} drop; ip daddr {VANISHING} drop"
         run("nft", f"table inet cut {{ chain input {{ type filter hook input priority 0; {rules}; }}; }}")

@@ -11,7 +11,7 @@ from workers import worker
 
 @pytest.fixture(scope="module")
 def daemons(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("resends"), resp_timeout=None) as cluster:
+    with Cluster(tmp_path_factory.mktemp("resends")) as cluster:
         yield cluster
 
 
@@ -52,7 +52,7 @@ def test_a_write_that_its_client_gave_up_on_is_not_applied_again(daemons):
 
 @pytest.fixture(scope="module")
 def full(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("full"), nodes=1, resp_timeout=None, memory_limit="16MiB") as cluster:
+    with Cluster(tmp_path_factory.mktemp("full"), nodes=1, memory_limit="16MiB") as cluster:
         connection = Connection(cluster.ports[0])
         for size in 100_000, 1000, 1:
             keys = (f"fill/{size}/{at}" for at in range(100_000))

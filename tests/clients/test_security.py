@@ -48,7 +48,7 @@ def test_users_file_from_another_system(tmp_path, user, encoding, newline):
 def test_rights_and_prefixes(tmp_path, user):
     grants = {"default": "", "web": "--rights read,write,admin --prefix web/", "reader": "--rights read"}
     tokens = {name: user(f"add {name} {flags}") for name, flags in grants.items()}
-    with Cluster(tmp_path, resp_users="users") as cluster:
+    with Cluster(tmp_path, cluster_ports=3, partitions=8, resp_users="users") as cluster:
         for name, token in [("", ""), ("web", "wrong"), ("web", tokens["reader"])]:
             with pytest.raises(redis.AuthenticationError):
                 login(cluster, name, token).get("web/a")
@@ -86,7 +86,7 @@ def test_rights_and_prefixes(tmp_path, user):
 
 def test_reload_changes_the_rights_of_open_connections(tmp_path, user):
     users, token = tmp_path / "users", user("add web")
-    with Cluster(tmp_path, nodes=1, resp_users="users") as cluster:
+    with Cluster(tmp_path, nodes=1, key_file=None, resp_users="users") as cluster:
         web = login(cluster, "web", token)
         connection = web.client_id()
         valid = users.read_text()
@@ -116,7 +116,7 @@ def test_reload_changes_the_rights_of_open_connections(tmp_path, user):
 @pytest.mark.parametrize("algorithm", ["rsa:2048", "ec -pkeyopt ec_paramgen_curve:P-256", "ed25519"])
 def test_tls(tmp_path, algorithm):
     trusted = tmp_path / "redis.crt"
-    with Cluster(tmp_path, nodes=1, **certificate(tmp_path, algorithm=algorithm)) as cluster:
+    with Cluster(tmp_path, nodes=1, cluster_ports=1, **certificate(tmp_path, algorithm=algorithm)) as cluster:
         port = cluster.ports[0]
         client = redis.Redis(HOST, port, ssl=True, ssl_ca_certs=trusted)
         for size in [1, 16383, 16384, 16385, 1 << 20]:
@@ -155,10 +155,6 @@ def test_certificate_reload(tmp_path):
 
 
 def test_cluster_key_rotation_is_invisible(tmp_path):
-    old, new = (run(HAYSTACKCTL, "key", "new") for _ in range(2))
-    key_file = tmp_path / "cluster.key"
-    key_file.touch(0o600)
-    key_file.write_text(old)
     counts, done = {}, threading.Event()
 
     def count(port):
@@ -167,7 +163,9 @@ def test_cluster_key_rotation_is_invisible(tmp_path):
             assert client.incr(f"{port}:{counts[port] % 10}") == counts[port] // 10 + 1
             counts[port] += 1
 
-    with Cluster(tmp_path, key_file=key_file.name) as cluster, ThreadPoolExecutor(3) as pool:
+    with Cluster(tmp_path, partitions=8) as cluster, ThreadPoolExecutor(3) as pool:
+        old = cluster.key_file.read_text()
+        new = run(HAYSTACKCTL, "key", "new")
         counts.update(dict.fromkeys(cluster.ports, 0))
         workers = [pool.submit(count, port) for port in cluster.ports]
 
@@ -178,7 +176,7 @@ def test_cluster_key_rotation_is_invisible(tmp_path):
         try:
             progress()
             for keys in [(old, new), (new, old), (new,)]:
-                key_file.write_text("\n".join(keys))
+                cluster.key_file.write_text("\n".join(keys))
                 cluster.reload()
                 progress()
         finally:

@@ -28,7 +28,7 @@ def slot_ports(connection):
 
 def test_node_redis_5_leaves_a_dead_primary(tmp_path):
     """It asks once, as soon as its connection breaks, and never gives up on an address that had no warning flag."""
-    with Cluster.installed(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         old = agreed_primary(cluster)
         other = (old + 1) % 3
         program = f"""
@@ -50,7 +50,7 @@ def test_node_redis_5_leaves_a_dead_primary(tmp_path):
 
 
 def test_sentinels_list_the_other_daemons_and_announce_their_departure_and_return(tmp_path):
-    with Cluster.installed(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         first = agreed_primary(cluster)
         asked, victim = (node for node in range(3) if node != first)
         sentinel, events = (Connection(cluster.sentinel_ports[asked]) for _ in range(2))
@@ -76,7 +76,7 @@ def test_sentinels_list_the_other_daemons_and_announce_their_departure_and_retur
 
 
 def test_a_switch_prompts_stackexchange_redis_to_leave_a_silent_primary(tmp_path):
-    with Cluster.installed(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         old = agreed_primary(cluster)
         subscriber = Connection(cluster.ports[(old + 1) % 3])
         subscriber.ask(["psubscribe *", "subscribe __Booksleeve_MasterChanged"])
@@ -87,7 +87,7 @@ def test_a_switch_prompts_stackexchange_redis_to_leave_a_silent_primary(tmp_path
 
 def test_a_connection_that_outlasts_the_withdrawal_gets_no_pong(tmp_path):
     """StackExchange.Redis would choose the daemon again, and have a second subscription there after its return."""
-    with Cluster.installed(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         connection = Connection(cluster.ports[0])
         assert connection.ask(["watch key"]) == ["OK"]
         with cluster.paused(1, 2):
@@ -100,7 +100,7 @@ def test_a_cut_off_primary_keeps_naming_its_peers_and_they_stop_naming_it(tmp_pa
 
 def cut_in_each_direction(directory):
     run("ip", "link", "set", "lo", "up")
-    with Cluster(Path(directory), partitions="auto", resp_timeout=None) as cluster:
+    with Cluster(Path(directory), cluster_ports=3) as cluster:
         for direction in slice(1, 2), slice(0, 1), slice(0, 2):
             until(lambda: all(cluster.probe("/servingz", node) == 200 for node in range(3)))
             await_primaries(cluster.cluster_ports)

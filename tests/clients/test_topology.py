@@ -25,7 +25,7 @@ def await_owners(ports):
 
 @pytest.mark.parametrize(("durable", "stop"), [(True, signal.SIGTERM), (False, signal.SIGKILL)])
 def test_cluster_clients_list_and_flush_all_keys_after_a_restart(tmp_path, durable, stop):
-    with Cluster(tmp_path, durable=durable) as cluster, ExitStack() as stack:
+    with Cluster(tmp_path, cluster_ports=3, partitions=8, durable=durable) as cluster, ExitStack() as stack:
         await_owners(cluster.cluster_ports)
         python, node = (stack.enter_context(worker(cluster, name, "cluster")) for name in ("redis-py", "ioredis"))
         plain = redis.Redis(HOST, cluster.ports[0])
@@ -64,7 +64,7 @@ def test_cluster_clients_list_and_flush_all_keys_after_a_restart(tmp_path, durab
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_a_replica_has_the_keys_of_its_primary_and_says_what_it_is(tmp_path, partitions):
     """Redisson lists and counts keys on replicas. StackExchange.Redis picks the primaries by the role in INFO."""
-    with Cluster(tmp_path, partitions=partitions) as cluster:
+    with Cluster(tmp_path, cluster_ports=3, partitions=partitions) as cluster:
         await_primaries(cluster.cluster_ports)
         until(lambda: len({str(Connection(port).ask(["cluster slots"])) for port in cluster.cluster_ports}) == 1)
         plain = redis.Redis(HOST, cluster.ports[0])

@@ -2,7 +2,7 @@ import os
 
 import pytest
 
-from daemons import HAYSTACKCTL, run
+from daemons import run
 
 
 @pytest.fixture
@@ -17,11 +17,3 @@ def cut():
 
     yield drop
     run("nft", "delete table inet test")
-
-
-@pytest.fixture
-def key_file(tmp_path):
-    path = tmp_path / "cluster.key"
-    path.touch(0o600)
-    path.write_text(run(HAYSTACKCTL, "key", "new"))
-    return path.name

@@ -39,7 +39,7 @@ def test_the_alerts_are_the_same_if_target_labels_collide_with_ours(tmp_path, ta
 
 
 def test_the_alerts_use_only_metrics_that_a_daemon_exports(tmp_path):
-    with Cluster(tmp_path, durable=True, **certificate(tmp_path)) as cluster:
+    with Cluster(tmp_path, **certificate(tmp_path)) as cluster:
         exported = set(re.findall(r"^haystack_\w+", cluster.get("/metrics"), re.MULTILINE))
     assert set(re.findall(r"haystack_\w+", RULES)) - exported == set()
 

@@ -49,9 +49,9 @@ def expect_health(page, health):
     expect(page.locator("#health .badge")).to_have_text(health)
 
 
-def test_health_through_failures_and_a_zone_with_markup(browser, tmp_path, key_file):
+def test_health_through_failures_and_a_zone_with_markup(browser, tmp_path):
     zones = ["east", "west", MARKUP]
-    cluster = Cluster(tmp_path, durable=True, partitions=64, key_file=key_file, zone=zones.__getitem__)
+    cluster = Cluster(tmp_path, partitions=64, zone=zones.__getitem__)
     with cluster, open_page(browser, cluster) as page:
         run(*cluster.ctl, "put", "secret-key", "secret-value")
         expect_health(page, "ok")
@@ -144,14 +144,14 @@ def test_1024_partitions(browser, tmp_path):
         capture(page, "1024-partitions")
 
 
-def test_the_page_follows_a_key_rotation(tmp_path, key_file):
-    with Cluster(tmp_path, key_file=key_file) as cluster:
+def test_the_page_follows_a_key_rotation(tmp_path):
+    with Cluster(tmp_path) as cluster:
         old, new = tmp_path / "old.key", tmp_path / "new.key"
-        old.write_text((tmp_path / key_file).read_text())
+        old.write_text(cluster.key_file.read_text())
         new.write_text(run(HAYSTACKCTL, "key", "new"))
         before = cluster.get("/page.json")
         for step, key in (("add", new), ("use", new), ("remove", old)):
-            run(HAYSTACKCTL, "key", step, key, "--ring", tmp_path / key_file)
+            run(HAYSTACKCTL, "key", step, key, "--ring", cluster.key_file)
             cluster.reload()
         run(*cluster.ctl, "put", "key", "value")
         assert ", 0 keys" in before

@@ -1,6 +1,7 @@
 """`haystackctl verify` against real daemons."""
 
 import json
+import os
 import signal
 import subprocess
 from collections import Counter
@@ -62,7 +63,7 @@ def depose(cluster, cut, await_writes):
 
 
 def test_it_passes_through_kills_and_a_cut_and_leaves_only_the_users_keys(tmp_path, cut):
-    with Cluster(tmp_path, durable=True) as cluster:
+    with Cluster(tmp_path, partitions=8) as cluster:
         run(*cluster.ctl, "put", "haystack-verify/mine", "kept")
         with verify(cluster, rate=600) as (await_writes, report):
             for victims in ([0], [1], [0, 1, 2]):
@@ -88,7 +89,9 @@ def test_it_fails_on_a_leader_that_serves_stale_reads(tmp_path, cut, monkeypatch
     # The leader steps down about 200 ms after it resumes, so a busy host may let no read through.
     for attempt in range(5):
         (directory := tmp_path / str(attempt)).mkdir()
-        with Cluster(directory) as cluster, verify(cluster, rate=2400, stop=signal.SIGHUP) as (await_writes, report):
+        cluster = Cluster(directory, partitions=8)
+        cluster.daemon = os.environ["HAYSTACK_DEBUG_DAEMON"]
+        with cluster, verify(cluster, rate=2400, stop=signal.SIGHUP) as (await_writes, report):
             depose(cluster, cut, await_writes)
         print(f"attempt {attempt}: {report['violations']}")
         if not report["linearizable"]:
@@ -97,15 +100,15 @@ def test_it_fails_on_a_leader_that_serves_stale_reads(tmp_path, cut, monkeypatch
     assert report["violations"][0]["message"].startswith("a read at")
 
 
-def test_a_short_run_covers_every_partition_and_bad_input_changes_nothing(tmp_path, key_file):
-    with Cluster(tmp_path, nodes=1, replicas=1, partitions=64, key_file=key_file) as cluster:
+def test_a_short_run_covers_every_partition_and_bad_input_changes_nothing(tmp_path):
+    with Cluster(tmp_path, nodes=1, replicas=1, partitions=64) as cluster:
         said = run(*cluster.ctl, "verify", "--duration=1ms").splitlines()
         assert said[-1].startswith("linearizable: 768 operations on 64 partitions"), said
-        assert "is not a history" in run(*cluster.ctl, "verify", "--history", tmp_path / key_file, status=2)
+        assert "is not a history" in run(*cluster.ctl, "verify", "--history", cluster.key_file, status=2)
         assert "cannot write the history" in run(*cluster.ctl, "verify", "--history=/dev/full", status=2)
         assert "hash tag" in run(*cluster.ctl, "verify", "--prefix={a}", status=2)
         assert "use at most 115" in run(*cluster.ctl, "verify", "--duration=1d", "--rate=1000", status=2)
         reader = tmp_path / "reader.key"
-        reader.write_text(run(HAYSTACKCTL, "key", "client", "--from", tmp_path / key_file, "--rights", "r"))
+        reader.write_text(run(HAYSTACKCTL, "key", "client", "--from", cluster.key_file, "--rights", "r"))
         assert "needs the rights r and w" in run(*cluster.ctl, "verify", "--key-file", reader, status=3)
         assert run(*cluster.ctl, "list") == ""

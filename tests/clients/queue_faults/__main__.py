@@ -15,7 +15,7 @@ import time
 from contextlib import redirect_stdout
 from pathlib import Path
 
-from daemons import until
+from daemons import SLOW_POLL, until
 from queue_faults import failover
 from queue_faults.load import LIBRARIES, Load, drain
 from queue_faults.systems import NODES, SYSTEMS, Haystack, client, dropping
@@ -26,7 +26,7 @@ FAULT_SECONDS = 4
 
 def await_failover(system, leader):
     time.sleep(FAULT_SECONDS)
-    until(lambda: system.leader(asking=(leader + 1) % len(NODES)) not in (None, leader))
+    until(lambda: system.leader(asking=(leader + 1) % len(NODES)) not in (None, leader), SLOW_POLL)
 
 
 def kill_the_leader(system, leader):
@@ -48,7 +48,7 @@ def kill_all_servers(system, _leader):
 
 def current_leader(system):
     answers = []
-    until(lambda: answers.append(system.leader()) or answers[-1] is not None)
+    until(lambda: answers.append(system.leader()) or answers[-1] is not None, SLOW_POLL)
     return answers[-1]
 
 

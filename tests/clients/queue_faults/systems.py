@@ -12,7 +12,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from daemons import HAYSTACKCTL, PATIENCE, Cluster, run, until
+from daemons import HAYSTACKCTL, PATIENCE, SLOW_POLL, Cluster, run, until
 
 NODES = range(3)
 HOSTS = [f"127.0.1.{node + 1}" for node in NODES]
@@ -59,7 +59,7 @@ class Haystack:
         self.keys, changes = library.keys, {"partitions": options.partitions} if options.partitions else {}
         for key, port in ("resp", SERVER), ("resp_sentinel", SENTINEL), ("metrics", METRICS):
             changes[key] = [f"{host}:{port}" for host in HOSTS].__getitem__
-        self.cluster = Cluster.installed(directory, **changes)
+        self.cluster = Cluster(directory, **changes)
         self.title = f"stormy-haystack, durable, partitions = {self.cluster.settings['partitions']}"
         self.addresses = [{"host": host, "port": SERVER} for host in HOSTS]
 
@@ -94,7 +94,8 @@ class Haystack:
             lambda: all(
                 subprocess.run(["redis-cli", "-h", host, "ping"], capture_output=True).stdout == b"PONG\n"
                 for host in HOSTS
-            )
+            ),
+            SLOW_POLL,
         )
 
 
