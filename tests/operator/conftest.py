@@ -9,11 +9,13 @@ from daemons import run
 def cut():
     """A function that drops the packets from one daemon's address to another's, until the test ends."""
     assert os.environ.get("HAYSTACK_OWN_NETWORK"), "this changes the firewall: use tests/operator/run"
-    run("nft", "add table inet test; add chain inet test input { type filter hook input priority 0; }")
+    # Tests in other processes share the network namespace.
+    table = f"inet test{os.getpid()}"
+    run("nft", f"add table {table}; add chain {table} input {{ type filter hook input priority 0; }}")
 
     def drop(sender, receiver):
         source, destination = (address.split(":")[1] for address in (sender, receiver))
-        run("nft", f"add rule inet test input udp sport {source} udp dport {destination} drop")
+        run("nft", f"add rule {table} input udp sport {source} udp dport {destination} drop")
 
     yield drop
-    run("nft", "delete table inet test")
+    run("nft", f"delete table {table}")
