@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use haystack_base::ids::{Boot, LinkEnd, NetworkId, NodeId};
 use haystack_base::rng::Rng;
 use haystack_base::time::{Duration, Instant};
@@ -77,13 +77,10 @@ pub(super) struct Checker {
 
 /// A message whose content is derived from its number.
 pub(super) fn message(number: u64, len: usize) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(len.max(8));
-    bytes.put_u64(number);
-    while bytes.len() < len {
-        let at = bytes.len() as u64;
-        bytes.put_u8((number.wrapping_mul(31) ^ at.wrapping_mul(7) ^ (at >> 8)) as u8);
-    }
-    bytes.freeze()
+    let byte = |at: u64| (number.wrapping_mul(31) ^ at.wrapping_mul(7) ^ (at >> 8)) as u8;
+    let mut bytes: Vec<u8> = (0..len.max(8)).map(|at| byte(at as u64)).collect();
+    bytes[..8].copy_from_slice(&number.to_be_bytes());
+    bytes.into()
 }
 
 impl Checker {
