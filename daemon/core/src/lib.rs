@@ -1,6 +1,21 @@
-//! The core of haystackd: a whole node as a deterministic state machine. No I/O, no clock.
+//! A whole node as a deterministic state machine (docs/internals/architecture.md).
 //!
-//! [`node::Node`] is the entry point, and wires the other modules together.
+//! # Contract
+//!
+//! [`node::Node`] consumes datagrams, disk completions and the time, and produces datagrams, disk jobs and deadlines.
+//! The daemon and the simulator drive it in the same way. It connects the links, [`membership`] and the [`directory`]
+//! with one [`group`] per local replica. A group connects [`election`], [`broadcast`] and a state machine such as the
+//! [`store`]. Those parts are crates of their own, which this one re-exports.
+//!
+//! # Invariants
+//!
+//! - Nothing here does I/O, reads a clock or draws global randomness. The same seed and inputs give the same outputs.
+//! - A write is acknowledged only after a majority of its group holds it: on disk, if the replicas are durable.
+//! - Only tests and the simulator enable the features `fault-injection` and `mutations`.
+//!
+//! # Where to start
+//!
+//! `node.rs` has the driver's contract and the components. Then read `group.rs`.
 
 pub mod config;
 pub mod directory;

@@ -1,7 +1,19 @@
 //! `haystackd`: the daemon of stormy-haystack.
 //!
-//! The protocol logic is in `haystack-core`, which does no I/O. This crate provides the clock, sockets, disk, signals
-//! and logs.
+//! # Contract
+//!
+//! [`main`] runs the command line. The protocol logic is in `haystack-core` and `haystack-resp`, which do no I/O. This
+//! crate provides their clock, sockets, disk, signals and logs.
+//!
+//! # Invariants
+//!
+//! - The event loop calls the node in the order that the node's contract gives, as the simulator does.
+//! - Nothing blocks the event loop. Other threads write to the disk and the logs, and serve the Redis port
+//!   (docs/internals/architecture.md#backpressure).
+//!
+//! # Where to start
+//!
+//! `run.rs` is the startup sequence, and `event_loop.rs` the loop.
 
 mod advice;
 mod background;

@@ -1,4 +1,20 @@
-//! Cluster membership: SWIM gossip among all nodes, and a fast failure detector among nodes that share a group.
+//! Cluster membership and failure detection (docs/internals/membership.md).
+//!
+//! # Contract
+//!
+//! [`swim::Swim`] spreads the list of members among all nodes by gossip. [`detector::Detector`] notices failures
+//! faster, among the nodes that share a group. [`vetting`] keeps a copied state directory away from the original's
+//! cluster, and [`primary`] chooses the daemon that Sentinel ports name. All are sans-IO state machines.
+//!
+//! # Invariants
+//!
+//! - A suspicion is a hint. Nothing here changes a group's voters, so a false one cannot break consistency.
+//! - The detector eventually suspects every crashed peer. If delays stay bounded, it eventually suspects no other.
+//! - The tables and queues of gossip have fixed bounds (`swim/config.rs`), whatever peers send.
+//!
+//! # Where to start
+//!
+//! `swim.rs`, then `detector.rs`.
 
 pub mod detector;
 pub mod primary;

@@ -1,9 +1,19 @@
 //! The Redis port without I/O (docs/internals/redis.md).
 //!
-//! A [`Gateway`] turns the bytes of Redis connections into requests of the native client, and their outcomes into replies.
-//! The daemon and the simulator drive it. Scripts run elsewhere: see [`script`].
+//! # Contract
 //!
-//! The layers are `protocol`, `commands`, `execution` and `connections`. Each imports only the earlier ones.
+//! A [`Gateway`] turns the bytes of Redis connections into requests of the native client, and their outcomes into
+//! replies. The daemon and the simulator drive it. Scripts run elsewhere: see [`script`].
+//!
+//! # Invariants
+//!
+//! - Commands are evaluated here, on a private copy of their keys. Replicas know only native transactions.
+//! - A write that was computed from a read commits only if the data that it read is unchanged.
+//! - The layers are `protocol`, `commands`, `execution` and `connections`. Each imports only the earlier ones.
+//!
+//! # Where to start
+//!
+//! `connections/gateway.rs` is the interface to the driver. `commands/families/hash.rs` shows how commands are defined.
 
 mod cache;
 mod commands;

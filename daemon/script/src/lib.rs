@@ -1,8 +1,19 @@
 //! Runs the Lua scripts of the Redis port (docs/internals/redis.md#scripts).
 //!
-//! Lua cannot be interrupted within a pattern match, and some patterns overflow its stack. The daemon therefore runs
-//! the [`Interpreter`] in child processes, sandboxed by [`serve`]. Killing such a process aborts its script without
-//! changing any data.
+//! # Contract
+//!
+//! An [`Interpreter`] evaluates a script on a private copy of its keys. Lua cannot be interrupted within a pattern
+//! match, and some patterns overflow its stack. The daemon therefore runs the interpreter in child processes, sandboxed
+//! by [`serve`].
+//!
+//! # Invariants
+//!
+//! - A script only proposes writes, which the gateway commits. Killing its process aborts it without changing any data.
+//! - All scripts of a process share a Lua state, so the libraries are read-only and bytecode is refused.
+//!
+//! # Where to start
+//!
+//! `interpreter.rs`, then `worker.rs` for the process and its sandbox.
 
 mod bit;
 mod interpreter;

@@ -1,4 +1,17 @@
-//! Interprets the statuses that daemons report, so that `haystackctl` and the status page agree. It does no I/O.
+//! Interprets the statuses that daemons report.
+//!
+//! # Contract
+//!
+//! A [`View`] merges the statuses of one or more daemons, and [`judge`] derives the health of the cluster from it.
+//! `haystackctl` and the status page both use this crate, so that they agree.
+//!
+//! # Invariants
+//!
+//! It does no I/O and reads no clock. The caller collects the statuses.
+//!
+//! # Where to start
+//!
+//! `view.rs`, then `health.rs`.
 
 #[cfg(test)]
 extern crate self as haystack_status;

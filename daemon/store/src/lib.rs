@@ -1,12 +1,22 @@
-//! The state machine of a data group: an ordered map of byte keys to versioned values, and client sessions.
+//! A partition's state machine: an ordered map of byte keys to versioned values, and client sessions.
 //!
-//! This file only lists the modules. Their layers are described in docs/internals/architecture.md#the-store.
-//!
-//! # Admission and application
+//! # Contract
 //!
 //! [`Store::admit`] checks a command against the leader's applied state and local limits. A refused command is never
-//! appended. [`Store::apply`] is authoritative and depends only on the log (not on limits, clocks or hash order), so
-//! all replicas give the same reply and have the same [`Store::digest`] at the same position.
+//! appended. [`Store::apply`] executes a decided entry and returns its reply. The store knows nothing of replication,
+//! and does no I/O.
+//!
+//! # Invariants
+//!
+//! - [`Store::apply`] is authoritative and depends only on the log (not on limits, clocks or hash order), so all
+//!   replicas give the same reply and have the same [`Store::digest`] at the same position.
+//! - A session's command takes effect at most once, however often it is appended.
+//! - A frozen snapshot keeps its contents while later entries are applied.
+//!
+//! # Where to start
+//!
+//! `machine.rs` defines [`Store`], and `machine/apply.rs` applies an entry. The layers below them are described in
+//! docs/internals/architecture.md#the-store.
 //!
 //! # Outcomes
 //!

@@ -1,6 +1,17 @@
 //! The elements of collections as users see them, and their JSON records (docs/reference/load-dump.md#collections).
 //!
+//! # Contract
+//!
+//! [`elements_of`] and [`part_of`] convert between a collection's rows and its [`Element`]s. [`Typed`] holds the fields
+//! of a JSON record.
+//!
+//! # Invariants
+//!
 //! `haystackctl` and `haystackd salvage` share this crate, so that both write what `haystackctl load` reads.
+//!
+//! # Where to start
+//!
+//! `element.rs`, then `json.rs`.
 
 mod element;
 mod groups;

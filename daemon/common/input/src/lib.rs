@@ -1,4 +1,17 @@
-//! Parsing of operator input, shared by `haystackd` and `haystackctl` so that both accept the same spellings.
+//! Parsing of operator input.
+//!
+//! # Contract
+//!
+//! Reads command lines ([`args`]), durations and sizes ([`units`]) and text files ([`text`]), and suggests a correction
+//! for a misspelled word ([`near`]).
+//!
+//! # Invariants
+//!
+//! `haystackd` and `haystackctl` share this crate, so that both accept the same spellings.
+//!
+//! # Where to start
+//!
+//! `units.rs`. The modules are small, and can be read in any order.
 
 pub mod args;
 pub mod certificate;

@@ -1,6 +1,17 @@
-//! The secrets of the Redis port's users (docs/security.md#passwords): random tokens, chosen passwords, and their hashes.
+//! The secrets of the Redis port's users (docs/security.md#passwords).
 //!
-//! The caller supplies all randomness, and only [`read_file`] does I/O. No error repeats a secret.
+//! # Contract
+//!
+//! [`token`] makes a random token, and [`check`] validates a chosen password. A [`Credential`] is the hash of either.
+//!
+//! # Invariants
+//!
+//! - The caller supplies all randomness, and only [`read_file`] does I/O.
+//! - No error repeats a secret.
+//!
+//! # Where to start
+//!
+//! `credential.rs`.
 
 mod credential;
 mod input;

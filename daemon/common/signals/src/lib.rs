@@ -1,7 +1,17 @@
 //! Signal rules that `haystackd` and `haystackctl` share.
 //!
-//! The kernel discards a signal for PID 1 of a PID namespace unless the process has a handler (pid_namespaces(7)). Both
-//! programs therefore start with [`emulate_defaults`], and a command that handles a signal itself calls [`take_over`].
+//! # Contract
+//!
+//! Both programs start with [`emulate_defaults`], and a command that handles a signal itself calls [`take_over`].
+//!
+//! # Invariants
+//!
+//! A signal has the same effect whether or not the process is PID 1 of a PID namespace, where the kernel would discard
+//! a signal that has no handler (pid_namespaces(7)).
+//!
+//! # Where to start
+//!
+//! [`emulate_defaults`]. The crate is this one file.
 
 use std::process::{self, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
