@@ -53,6 +53,7 @@ mod retry;
 mod snapshot;
 mod staged;
 mod stored;
+mod stream;
 mod sync;
 mod tail;
 #[cfg(test)]

@@ -6,6 +6,7 @@
 //! coordinator can do without its predecessor's.
 
 mod balance;
+mod balancing;
 mod goal;
 mod layout;
 mod status;
@@ -20,7 +21,7 @@ use crate::health::Health;
 use crate::hosts::{excess, labelled};
 use crate::machine::{DirectoryMachine, Proposal};
 use crate::placement::{directory_degree, separated_directory_degree};
-pub use goal::{Balancing, Goal, Search};
+pub use balancing::{Balancing, Goal, Search};
 use status::Blocked;
 pub(super) use status::groups;
 use survey::{Next, Survey};

@@ -29,7 +29,10 @@ use haystack_wire::message::membership::{
 };
 use haystack_wire::rng::Rng;
 
-pub use config::*;
+pub use config::{
+    Config, DEAD_MAX, DOUBLES_MAX, INCARNATION_MAX, LEAP_MAX, MEMBERS_MAX, PAGES_MAX, PAGES_PER_PERIOD,
+    QUEUE_MAX, REFUTED_MAX, RELAYS_MAX, REPORTED_MAX, SEEDS_MAX, SUCCESSIONS_MAX, TOMBSTONES_MAX, Timing,
+};
 use core::net::SocketAddr;
 use core::time::Duration;
 use output::Counters;

@@ -9,8 +9,7 @@ use haystack_wire::message::SnapshotId;
 use haystack_wire::message::broadcast::{BroadcastMessage, Entries};
 
 use super::follower::Follower;
-use super::leader::flight;
-use super::retry::Retry;
+use super::retry::{Retry, flight};
 use super::staged::{Fit, Staged};
 use super::types::Observed;
 use super::{Broadcast, Part};

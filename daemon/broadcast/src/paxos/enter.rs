@@ -8,7 +8,7 @@ use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 
 use super::follower::Follower;
 use super::leader::Peer;
-use super::sync::Flow;
+use super::stream::Flow;
 use super::{Broadcast, Part};
 
 /// Returns whether `me` is a voter, and the other voters, sorted.

@@ -9,22 +9,13 @@ use haystack_wire::message::broadcast::BroadcastMessage;
 use haystack_wire::time::earliest;
 
 use super::adopt::Promised;
-use super::retry::Retry;
-use super::sync::{Flow, Stream};
+use super::retry::{Retry, flight};
+use super::stream::{Flow, Stream};
 use super::types::{Limits, Observed, Output, Recipients};
 use super::{Broadcast, Part};
 
-/// The lowest bandwidth, in bytes per second, at which a leader can send maximum-size entries without being deposed: 4
-/// Mbit/s.
-const SLOW_LINE: u64 = 500_000;
-
 /// A group counts as busy if one announcement advances the decided index by at least this many entries.
 const BUSY_ENTRIES: u64 = 3;
-
-/// Transmission time of `bytes` at [`SLOW_LINE`].
-pub(super) fn flight(bytes: u64) -> Duration {
-    Duration::from_micros(bytes * 1_000_000 / SLOW_LINE)
-}
 
 /// The contents of an Accepted message.
 #[derive(Clone, Copy, Debug)]

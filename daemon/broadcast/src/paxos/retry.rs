@@ -1,10 +1,19 @@
-//! The retransmission timer.
+//! The retransmission timer, and how long a message may take to arrive.
 
 use std::time::Duration;
 
 use haystack_wire::Instant;
 
 use super::types::Limits;
+
+/// The lowest bandwidth, in bytes per second, at which a leader can send maximum-size entries without being deposed: 4
+/// Mbit/s.
+const SLOW_LINE: u64 = 500_000;
+
+/// Transmission time of `bytes` at [`SLOW_LINE`].
+pub(super) fn flight(bytes: u64) -> Duration {
+    Duration::from_micros(bytes * 1_000_000 / SLOW_LINE)
+}
 
 /// Exponential backoff. The interval stays raised while replies arrive after the timeout, so a long round trip does not
 /// cause constant retransmissions.

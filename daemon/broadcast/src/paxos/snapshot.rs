@@ -6,7 +6,7 @@ use haystack_wire::ids::{Ballot, LogIndex, NodeId};
 use haystack_wire::message::SnapshotId;
 
 use super::log::Log;
-use super::sync::Flow;
+use super::stream::Flow;
 use super::types::{Limits, Output};
 use super::{Broadcast, Part};
 

@@ -3,7 +3,7 @@
 use haystack_wire::Instant;
 use haystack_wire::ids::{LogIndex, NodeId};
 
-use super::sync::Flow;
+use super::stream::Flow;
 use super::{Broadcast, Limits, Part};
 
 /// The weights of applied entries that one replica keeps. They exceed the [`Limits`] in a large partition.

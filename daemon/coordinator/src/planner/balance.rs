@@ -3,7 +3,8 @@
 use haystack_wire::ids::GroupId;
 use haystack_wire::message::plan::Purpose;
 
-use super::goal::{self, Goal, Search};
+use super::balancing::{Goal, Search};
+use super::goal;
 use super::survey::Survey;
 use super::{Planner, Present};
 use crate::placement::{Load, nearness};

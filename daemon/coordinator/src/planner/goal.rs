@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use haystack_instrument::mutation::{Mutations, mutated};
 use haystack_wire::ids::{GroupId, NodeId};
 
 use super::Present;
+use super::balancing::{Balancing, Goal};
 use super::layout::{Layout, Tolerance};
 use super::survey::Survey;
 use crate::placement::{Load, nearness};
@@ -17,54 +17,6 @@ use crate::weights::Weights;
 const REPLICA_TOLERANCE: Tolerance = Tolerance { gap: 0.16, gain: 0.04, pair_gap: 0.04, step: 0.15 };
 /// Traffic varies more than size does, so leaders get a wider tolerance.
 const LEADER_TOLERANCE: Tolerance = Tolerance { gap: 0.3, gain: 0.15, pair_gap: 0.08, step: 0.3 };
-
-/// The intended replicas of the groups that are to change, with the preferred leader first.
-pub type Goal = BTreeMap<GroupId, Vec<NodeId>>;
-
-/// The coordinator's instructions for rebalancing.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Balancing {
-    /// What to even out.
-    pub weights: Weights,
-    /// The goal of the rebalance in progress, or empty.
-    pub goal: Goal,
-    /// Whether to look for a new goal.
-    pub search: Search,
-    /// Whether rebalancing must wait. Repairs and drains go on.
-    pub is_paused: bool,
-    /// The leaders that an administrator chose.
-    pub pinned: BTreeMap<GroupId, NodeId>,
-    /// The rules that a test has broken.
-    pub mutations: Mutations,
-}
-
-/// How readily the planner sets a new goal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Search {
-    /// The planner sets no goal.
-    Skip,
-    /// The planner acts only on a clear imbalance.
-    #[default]
-    Routine,
-    /// Placement is changing anyway, so the tolerance is halved. The cluster thus settles far enough from the routine
-    /// threshold that noise does not start another rebalance.
-    Thorough,
-}
-
-impl Balancing {
-    fn tolerance(&self, routine: Tolerance) -> Tolerance {
-        match self.search {
-            _ if mutated!(self, NoHysteresis) => Tolerance::default(),
-            Search::Thorough => Tolerance {
-                gap: routine.gap / 2.0,
-                gain: routine.gain / 2.0,
-                step: routine.step / 2.0,
-                ..routine
-            },
-            Search::Routine | Search::Skip => routine,
-        }
-    }
-}
 
 /// A goal that evens out the nodes' fills by moving replicas of the partitions `free`. Empty if too little is gained.
 pub(super) fn for_replicas(survey: &Survey<'_>, free: &[&Present]) -> Goal {

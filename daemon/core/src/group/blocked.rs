@@ -14,6 +14,7 @@ use super::context::Context;
 use super::fetches::Fetches;
 use super::reads::{Read, Target};
 use super::serve::{Unserved, evaluate};
+use super::types::WAIT_MAX;
 use crate::store::Obstacle;
 
 /// How long after its arrival a read may wait for a tick. The limit is generous because each retry of a refused read
@@ -21,8 +22,6 @@ use crate::store::Obstacle;
 const TICK_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How long after its arrival a count may wait for locks. Each retry would have to wait for newer locks too.
 const COUNT_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long after its arrival a request may wait for a key. Shorter than the 100 ms after which clients resend.
-pub(super) const WAIT_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of waiting requests per group. This bounds the cost of checking them all after every batch of
 /// entries.
 const WAITERS_MAX: usize = 1024;

@@ -9,8 +9,8 @@ use haystack_wire::ids::LogIndex;
 use haystack_wire::message::data::{Observed, Response, TRANSACTION_BYTES_MAX, Wanted};
 use haystack_wire::message::rows::{ROW_BYTES_MAX, Select, Selection};
 
-use super::blocked::WAIT_MAX;
 use super::reads::Read;
+use super::types::WAIT_MAX;
 use crate::store::{FETCH_BYTES_MAX, FetchBudget, Store};
 
 /// The budget is renewed at the end of a loop iteration, but at most this often.

@@ -1,6 +1,7 @@
 //! Inputs and outputs of a group.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
 use bytes::Bytes;
 use haystack_wire::Instant;
@@ -14,6 +15,9 @@ use haystack_wire::message::view::{GroupReport, ViewMessage, ViewStart};
 
 use crate::broadcast::Recipients;
 use crate::directory::machine::Effect;
+
+/// How long after its arrival a request may wait for a key. Shorter than the 100 ms after which clients resend.
+pub(super) const WAIT_MAX: Duration = Duration::from_millis(50);
 
 /// Where the reply to a request goes. The group returns it with the reply, and knows nothing about transports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,10 +1,13 @@
 //! The names of the files and subdirectories in a state directory.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use haystack_wire::ids::{ClusterId, HistoryId};
 use haystack_wire::message::directory::PartitionMap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
+
+use super::disk::{Disk, Error};
 
 /// The identity file.
 pub const IDENTITY: &str = "life";
@@ -22,6 +25,18 @@ pub(super) const FORKED: &str = "forked";
 pub(super) const DISCARD: &str = "discard-";
 /// What the names of quarantined files and directories begin with.
 pub(super) const QUARANTINE: &str = "quarantine-";
+
+/// Whether the state directory holds a durable node's files.
+///
+/// # Errors
+/// If that cannot be determined.
+pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
+    match disk.list(DATA) {
+        Ok(names) => Ok(names.iter().any(|name| is_data(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(Error::io("list", DATA)(error)),
+    }
+}
 
 pub(super) fn manifest(dir: &str) -> String {
     format!("{dir}/manifest")

@@ -9,8 +9,9 @@ use haystack_wire::message::directory::{NodeState, PartitionMap};
 use haystack_wire::storage::Manifest;
 
 use super::disk::{Disk, Error};
+use super::layout::has_data;
 use super::layout::{self, DATA, FORKED};
-use super::open::{exists, has_data, read_identity};
+use super::open::{exists, read_identity};
 use super::operator::{self, Claim, create_marker, pending_fork};
 use super::replay::inspect_slots;
 use super::{manifest, stamp, token};

@@ -1,7 +1,6 @@
 //! Starts a durable node: decides whether it keeps its ID, and syncs the recovered state before it sends any message.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 
 use haystack_wire::history::covering;
 use haystack_wire::ids::{Boot, ClusterId, GroupId, NodeId};
@@ -15,7 +14,7 @@ use haystack_wire::storage::{Extent, Manifest, Revocation};
 use super::catalog::{Catalog, Metadata};
 use super::disk::{Disk, Error, replace, sync_dir};
 use super::job::{Job, Work};
-use super::layout::{self, DATA, DATA_NEXT, DISCARD, FORKED, IDENTITY, QUARANTINE};
+use super::layout::{self, DATA, DATA_NEXT, DISCARD, FORKED, IDENTITY, QUARANTINE, has_data};
 use super::operator::{create_marker, pending_fork};
 use super::quarantine::{self, Quarantined};
 use super::replay::{Contents, Replayed, replay};
@@ -87,18 +86,6 @@ pub enum Notice {
     ReplicaLost(ViewStart, Error),
     /// Files were moved to this path.
     Quarantined(String),
-}
-
-/// Whether the state directory holds a durable node's files.
-///
-/// # Errors
-/// If that cannot be determined.
-pub fn has_data(disk: &mut dyn Disk) -> Result<bool, Error> {
-    match disk.list(DATA) {
-        Ok(names) => Ok(names.iter().any(|name| layout::is_data(name))),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-        Err(error) => Err(Error::io("list", DATA)(error)),
-    }
 }
 
 /// Opens a state directory, or initializes it. It is safe to interrupt at any point.

@@ -5,8 +5,7 @@ use haystack_wire::ids::{ClusterId, GroupId};
 use haystack_wire::storage::{Manifest, Revocation};
 
 use super::disk::{Disk, Error, sync_dir};
-use super::layout::{self, DATA, DISCARD, FORK};
-use super::open::has_data;
+use super::layout::{self, DATA, DISCARD, FORK, has_data};
 use super::{manifest, stamp};
 
 /// An operator's statement about a data directory that a start has refused as [`Error::Relocated`].

@@ -14,9 +14,9 @@ use haystack_wire::message::turn::{HOLD_MAX_MS, HOLD_RENEWABLE};
 use super::reservations::{Rank, Reservation, Reservations};
 use super::writer::Writer;
 use crate::group::ReplyTo;
-use crate::group::blocked::WAIT_MAX;
 use crate::group::context::Context;
 use crate::group::reads::selection_bytes;
+use crate::group::types::WAIT_MAX;
 use crate::store::Store;
 
 /// How long keys stay free for the retry of a refused request. Clients retry a `Take` or a `Prepare` within 10 ms.

@@ -10,7 +10,7 @@ use haystack_wire::layout::sorted_set::Scored;
 use haystack_wire::message::rows::{End, Excerpt, Found, Index, Row, RowState, Select, Type};
 use serde::{Deserialize, Serialize};
 
-use super::cuts::Removal;
+use super::removal::Removal;
 
 /// The bytes that a row or rank counts for, in addition to its subkey and value.
 pub(super) const FACT_OVERHEAD: usize = 32;
