@@ -1,2 +1,8 @@
-//! Architecture tests: allowed dependencies, and what protocol code must not use.
-//! See `docs/internals/architecture.md`.
+//! Architecture tests (docs/internals/architecture.md#rules). Each violation is reported with its location and remedy.
+
+#![cfg(test)]
+
+mod docs;
+mod imports;
+mod rules;
+mod workspace;

@@ -1,17 +1,32 @@
-//! Workspace rules. Each violation is reported with its location and remedy.
-
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
+//! Rules on dependencies, features and sources.
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::process::Command;
+
+use crate::workspace::{code, dependencies, is_under, manifest, members, report, root, sources};
 
 /// The allowed workspace dependencies of each crate. Other test crates are unrestricted.
 const DIRECTIONS: &[(&str, &[&str])] = &[
     ("wire/base", &[]),
     ("wire/link", &["haystack-base"]),
     ("wire", &["haystack-base", "haystack-link"]),
-    ("daemon/core", &["haystack-wire"]),
+    ("daemon/broadcast", &["haystack-wire", "haystack-instrument"]),
+    ("daemon/membership", &["haystack-wire", "haystack-instrument"]),
+    ("daemon/store", &["haystack-wire", "haystack-instrument"]),
+    ("daemon/coordinator", &["haystack-wire", "haystack-instrument"]),
+    (
+        "daemon/core",
+        &[
+            "haystack-wire",
+            "haystack-instrument",
+            "haystack-broadcast",
+            "haystack-membership",
+            "haystack-store",
+            "haystack-coordinator",
+        ],
+    ),
     ("wire/socket", &["haystack-wire"]),
     ("daemon/resp", &["haystack-wire", "haystack-client-core", "haystack-password"]),
     ("daemon/script", &["haystack-resp"]),
@@ -47,6 +62,7 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
         ],
     ),
     ("daemon/common/elements", &["haystack-wire"]),
+    ("daemon/common/instrument", &["haystack-wire"]),
     ("tools/linear", &[]),
     ("daemon/common/password", &[]),
     ("daemon/common/signals", &[]),
@@ -60,8 +76,19 @@ const DIRECTIONS: &[(&str, &[&str])] = &[
     ("tests/kit", &[]),
 ];
 
-/// Core modules that must not import each other. They communicate only through `node` and `group`.
-const SIBLINGS: &[&str] = &["membership", "election", "broadcast", "store", "directory"];
+/// The crates under `wire` and `daemon` that do I/O or handle wall-clock times. All others there are sans-IO.
+const NOT_SANS_IO: &[&str] = &[
+    "wire/socket",
+    "daemon/haystackd",
+    "daemon/script",
+    "daemon/status",
+    "daemon/common/input",
+    "daemon/common/password",
+    "daemon/common/signals",
+];
+
+/// The sections of a manifest that a build without tests uses.
+const SHIPPED: &[&str] = &["dependencies", "build-dependencies"];
 
 /// APIs that protocol code must not use, each with its replacement.
 const BANNED: &[(&str, &str)] = &[
@@ -78,34 +105,10 @@ const BANNED: &[(&str, &str)] = &[
     ("async fn", "the core is sans-IO: handle_*, poll_*"),
 ];
 
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
-}
-
-/// The Rust files in a directory, and the module file beside it.
-fn sources(dir: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::from_iter(Some(dir.with_extension("rs")).filter(|file| file.exists()));
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() && path.file_name().is_none_or(|name| name != "target") {
-            found.extend(sources(&path));
-        } else if path.extension().is_some_and(|extension| extension == "rs") {
-            found.push(path);
-        }
-    }
-    found.sort();
-    found.dedup();
-    found
-}
-
-/// Lines of code with their numbers, comments left out.
-fn code(path: &Path) -> Vec<(usize, String)> {
-    let text = fs::read_to_string(path).unwrap();
-    let lines = text.lines().enumerate();
-    lines
-        .map(|(at, line)| (at + 1, line.split("//").next().unwrap_or_default().to_owned()))
-        .filter(|(_, line)| !line.trim().is_empty())
-        .collect()
+fn sans_io_crates() -> impl Iterator<Item = String> {
+    members()
+        .into_iter()
+        .filter(|dir| is_under(dir, &["wire", "daemon", "tests/kit"]) && !is_under(dir, NOT_SANS_IO))
 }
 
 /// The lines of a file, and of the modules that it includes by path.
@@ -117,26 +120,44 @@ fn code_with_includes(path: &Path) -> Vec<String> {
     code(path).into_iter().flat_map(with_include).collect()
 }
 
-fn report(breaches: &[String]) {
-    assert!(breaches.is_empty(), "\n{}\n", breaches.join("\n"));
+/// The dependencies of crates under `users` on crates under `forbidden`.
+fn dependencies_between(users: &[&str], forbidden: &str, sections: &[&str]) -> Vec<String> {
+    let mut breaches = Vec::new();
+    for used in members().iter().filter(|dir| is_under(dir, &[forbidden])) {
+        let name = manifest(used)["package"]["name"].as_str().unwrap().to_owned();
+        for user in members().iter().filter(|dir| is_under(dir, users)) {
+            if dependencies(user, sections).contains(&name) {
+                breaches.push(format!(
+                    "{user}/Cargo.toml: depends on {used}; move what it needs out of {forbidden}"
+                ));
+            }
+        }
+    }
+    breaches
+}
+
+#[test]
+fn wire_and_daemon_do_not_depend_on_tools() {
+    report(&dependencies_between(&["wire", "daemon"], "tools", &[SHIPPED, &["dev-dependencies"]].concat()));
+}
+
+#[test]
+fn product_code_does_not_depend_on_tests() {
+    report(&dependencies_between(&["wire", "daemon", "tools"], "tests", SHIPPED));
 }
 
 #[test]
 fn crates_depend_only_on_their_allowed_workspace_crates() {
     let mut breaches = Vec::new();
-    for (dir, allowed) in DIRECTIONS {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-        let manifest: toml::Table = manifest.parse().unwrap();
-        let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flatten();
-        let conditional = targets.map(|(_, target)| target.get("dependencies"));
-        let sections = ["dependencies", "build-dependencies"].map(|section| manifest.get(section));
-        for dependencies in
-            sections.into_iter().chain(conditional).flatten().filter_map(toml::Value::as_table)
-        {
-            for name in dependencies.keys().filter(|name| name.starts_with("haystack")) {
-                if !allowed.contains(&name.as_str()) {
-                    breaches.push(format!("{dir}/Cargo.toml: may not depend on {name}"));
-                }
+    for dir in members() {
+        let allowed = match DIRECTIONS.iter().find(|(listed, _)| *listed == dir) {
+            Some((_, allowed)) => *allowed,
+            None if is_under(&dir, &["tests"]) => continue,
+            None => &[],
+        };
+        for name in dependencies(&dir, SHIPPED) {
+            if name.starts_with("haystack") && !allowed.contains(&name.as_str()) {
+                breaches.push(format!("{dir}/Cargo.toml: may not depend on {name}"));
             }
         }
     }
@@ -145,21 +166,13 @@ fn crates_depend_only_on_their_allowed_workspace_crates() {
 
 #[test]
 fn every_dependency_is_used() {
-    let read = |path: PathBuf| fs::read_to_string(path).unwrap().parse::<toml::Table>().unwrap();
-    let workspace = read(root().join("Cargo.toml"));
     let mut breaches = Vec::new();
-    for dir in workspace["workspace"]["members"].as_array().unwrap().iter().map(|dir| dir.as_str().unwrap()) {
-        let manifest = read(root().join(dir).join("Cargo.toml"));
+    for dir in members() {
         let lines: Vec<String> =
-            sources(&root().join(dir)).iter().flat_map(|path| code_with_includes(path)).collect();
-        let targets = manifest.get("target").and_then(toml::Value::as_table).into_iter().flatten();
-        let conditional = targets.map(|(_, target)| target.get("dependencies"));
-        let sections = ["dependencies", "dev-dependencies"].map(|section| manifest.get(section));
-        for name in
-            sections.into_iter().chain(conditional).flatten().flat_map(|it| it.as_table().unwrap().keys())
-        {
-            let uses =
-                [format!("{}::", name.replace('-', "_")), format!("use {} as ", name.replace('-', "_"))];
+            sources(&root().join(&dir)).iter().flat_map(|path| code_with_includes(path)).collect();
+        for name in dependencies(&dir, &["dependencies", "dev-dependencies"]) {
+            let ident = name.replace('-', "_");
+            let uses = [format!("{ident}::"), format!("use {ident} as ")];
             if !lines.iter().any(|line| uses.iter().any(|usage| line.contains(usage))) {
                 breaches.push(format!("{dir}/Cargo.toml: {name} is not used; remove it"));
             }
@@ -169,42 +182,25 @@ fn every_dependency_is_used() {
 }
 
 #[test]
-fn protocol_crates_have_no_io_dependency() {
-    let mut breaches = Vec::new();
-    for dir in ["wire", "wire/base", "wire/link", "wire/client", "daemon/core", "daemon/resp"] {
-        let manifest = fs::read_to_string(root().join(dir).join("Cargo.toml")).unwrap();
-        let manifest: toml::Table = manifest.parse().unwrap();
-        let dependencies = manifest["dependencies"].as_table().unwrap();
-        for banned in ["mio", "socket2", "getrandom", "rustix", "libc", "tokio", "signal-hook", "rand"] {
-            if dependencies.contains_key(banned) {
-                breaches.push(format!(
-                    "{dir}/Cargo.toml: {banned} does I/O or is global; it belongs to a driver"
-                ));
-            }
-        }
-    }
-    report(&breaches);
+fn the_default_build_has_no_fault_injection_or_mutations() {
+    let args = ["tree", "--offline", "--edges", "normal", "--prefix", "none", "--format", "{p} [{f}]"];
+    let output = Command::new(env!("CARGO")).args(args).current_dir(root()).output().unwrap();
+    let tree = String::from_utf8(output.stdout).unwrap();
+    assert!(tree.contains("haystack-core "), "{}", String::from_utf8_lossy(&output.stderr));
+    let is_faulty = |line: &&str| {
+        let features = line.rsplit('[').next().unwrap();
+        features.contains("fault-injection") || features.contains("mutations")
+    };
+    report(&tree.lines().filter(is_faulty).map(str::to_owned).collect::<Vec<_>>());
 }
 
 #[test]
-fn core_components_do_not_import_each_other() {
+fn protocol_crates_have_no_io_dependency() {
+    let banned = ["mio", "socket2", "getrandom", "rustix", "libc", "tokio", "signal-hook", "rand"];
     let mut breaches = Vec::new();
-    for part in SIBLINGS {
-        let dir = root().join("daemon/core/src").join(part);
-        if !dir.is_dir() {
-            continue;
-        }
-        for path in sources(&dir) {
-            for (number, line) in code(&path) {
-                for sibling in SIBLINGS.iter().filter(|sibling| *sibling != part) {
-                    if line.contains(&format!("crate::{sibling}")) {
-                        breaches.push(format!(
-                            "{}:{number}: {part} names {sibling}; let group or node route between them",
-                            path.display()
-                        ));
-                    }
-                }
-            }
+    for dir in sans_io_crates() {
+        for name in dependencies(&dir, SHIPPED).iter().filter(|name| banned.contains(&name.as_str())) {
+            breaches.push(format!("{dir}/Cargo.toml: {name} does I/O or is global; it belongs to a driver"));
         }
     }
     report(&breaches);
@@ -213,21 +209,28 @@ fn core_components_do_not_import_each_other() {
 #[test]
 fn protocol_code_uses_no_system_clock_os_randomness_or_io() {
     let mut breaches = Vec::new();
-    for dir in [
-        "wire/src",
-        "wire/base/src",
-        "wire/link/src",
-        "daemon/core/src",
-        "daemon/resp/src",
-        "wire/client/src",
-        "tests/kit/src",
-    ] {
-        for path in sources(&root().join(dir)) {
+    for dir in sans_io_crates() {
+        for path in sources(&root().join(dir).join("src")) {
             for (number, line) in code(&path) {
                 for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {
                     breaches.push(format!("{}:{number}: {banned}: {instead}", path.display()));
                 }
             }
+        }
+    }
+    report(&breaches);
+}
+
+#[test]
+fn libraries_open_with_their_contract_invariants_and_first_file() {
+    let mut breaches = Vec::new();
+    for dir in members().iter().filter(|dir| is_under(dir, &["wire", "daemon"])) {
+        let text = fs::read_to_string(root().join(dir).join("src/lib.rs")).unwrap();
+        let headings: Vec<_> = text.lines().filter_map(|line| line.strip_prefix("//! # ")).collect();
+        if !headings.starts_with(&["Contract", "Invariants", "Where to start"]) {
+            breaches.push(format!(
+                "{dir}/src/lib.rs: open with the headings Contract, Invariants and Where to start"
+            ));
         }
     }
     report(&breaches);
@@ -251,8 +254,7 @@ fn property_tests_are_seeded() {
 
 #[test]
 fn structopt_color_feature_is_disabled() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
-    let manifest: toml::Table = manifest.parse().unwrap();
+    let manifest = manifest(".");
     let structopt = &manifest["workspace"]["dependencies"]["structopt"];
     assert_eq!(structopt["default-features"].as_bool(), Some(false));
     assert!(structopt.get("features").is_none(), "its color feature drags in unmaintained crates");

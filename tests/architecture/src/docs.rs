@@ -1,16 +1,12 @@
 //! Links and citations must name files and headings that exist.
 
-#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails")]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use crate::workspace::root;
+
 /// The manual's location in the repository and in the Debian package.
 const MANUAL_PREFIXES: [&str; 2] = ["docs/", "usr/share/doc/stormy-haystack/"];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
-}
 
 /// The text files below `dir` with their contents, without build output and fuzzing inputs.
 fn text_files(dir: &Path) -> Vec<(PathBuf, String)> {
@@ -60,6 +56,8 @@ fn citations(line: &str) -> impl Iterator<Item = &str> {
         .filter(|word| !word.contains("://"))
         .filter_map(|word| MANUAL_PREFIXES.iter().find_map(|prefix| word.split_once(prefix)))
         .map(|(_, path)| path.trim_end_matches(['.', ':']))
+        // The package keeps its license beside the manual.
+        .filter(|path| *path != "copyright")
 }
 
 #[test]
