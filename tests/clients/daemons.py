@@ -105,8 +105,8 @@ class Cluster:
     """A context manager for daemons with the config and keys that `haystackctl init` writes, on ports of their own.
 
     `settings` change that config. A setting may be a function of the node's number, or None to remove it, and paths are
-    relative to `directory`. The last `spares` nodes join instead of bootstrapping, and the first `cluster_ports` nodes
-    serve Redis Cluster clients.
+    relative to `directory`. The last `spares` nodes join when the test starts them, and the first `cluster_ports`
+    nodes serve Redis Cluster clients.
     """
 
     def __init__(self, directory, nodes=3, spares=0, cluster_ports=0, **settings):
@@ -128,7 +128,7 @@ class Cluster:
 
     def __enter__(self):
         try:
-            for node in range(len(self.addresses)):
+            for node in range(len(self.founders)):
                 self.start(node)
             run(*self.ctl, "--timeout", PATIENCE, "wait", "--ready")
         except BaseException:

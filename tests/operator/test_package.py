@@ -77,4 +77,6 @@ def test_a_peer_that_never_had_a_link_is_reported_as_down(tmp_path, cut):
     cut(cluster.addresses[0], cluster.addresses[3])
     cut(cluster.addresses[3], cluster.addresses[0])
     with cluster:
+        cluster.start(3)
+        until(lambda: "peer is alive" in cluster.logs[3].read_text())
         until(lambda: re.search(r'haystack_peer_up\{peer="n0".* 0', cluster.get("/metrics", node=3)))

@@ -131,6 +131,8 @@ def test_a_rebalance_shows_its_moves(browser, tmp_path):
         # A move shows the size that its partition has last reported.
         until(lambda: reported_bytes(cluster) >= 3000 * 10_000, 0.2)
         run(*cluster.ctl, "config", "set", "snapshot_rate", "1MiB")
+        # Had it joined earlier, the cluster could have rebalanced by itself, while the partitions were small.
+        cluster.start(3)
         expect(page.locator(".node.ok")).to_have_count(4)
         run(*cluster.ctl, "rebalance")
         expect(page.locator("#moves")).to_contain_text(re.compile(r"partition \d+ balance.*→ n3.* of .*MiB"))
