@@ -1,4 +1,6 @@
 //! Compatibility with the earlier releases. `tests/upgrade` builds them and runs these tests.
+//!
+//! Without `--all`, it selects the tests of the last release by their names, which must contain `fourth_release` or the like.
 
 mod collections;
 mod durable;
@@ -43,7 +45,7 @@ impl Release {
             .expect("HAYSTACK_OLD_BINARIES is not set: run tests/upgrade");
         let commit = &include_str!("../../../releases").lines().nth(self.line - 1).unwrap()[..7];
         let path = Path::new(&dir).join(commit).join(name);
-        assert!(path.exists(), "{} is missing: check HAYSTACK_OLD_BINARIES", path.display());
+        assert!(path.exists(), "{} is missing: run tests/upgrade --all", path.display());
         path
     }
 }
@@ -146,13 +148,13 @@ fn check_commands(haystackd: PathBuf, haystackctl: PathBuf, flags: &[&str]) -> (
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn the_old_haystackctl_works_with_new_daemons() {
     check_commands(binary("haystackd"), FIRST.binary("haystackctl"), FLAGS);
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn old_programs_refuse_collections_instead_of_omitting_them() {
     const LIST: &str = r#"{"key":"list","type":"list","elements":["a"]}"#;
     let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
@@ -184,7 +186,7 @@ fn old_programs_refuse_collections_instead_of_omitting_them() {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn old_programs_refuse_long_values_instead_of_truncating_them() {
     let (cluster, dir) = (Cluster::found(1, FLAGS), tempfile::tempdir().unwrap());
     let (file, long) = (dir.path().join("backup").display().to_string(), "v".repeat(5 << 20));
@@ -228,7 +230,7 @@ fn old_programs_refuse_long_values_instead_of_truncating_them() {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade() {
     use haystack_client::{BlockingClient, CasOutcome, ClientError, Expect, LockOptions, Op, Resolution};
     use std::time::Duration;
@@ -258,7 +260,7 @@ fn the_client_works_with_old_daemons_and_reports_features_that_need_an_upgrade()
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn the_new_haystackctl_works_with_old_daemons() {
     check_commands(FIRST.binary("haystackd"), binary("haystackctl"), FLAGS);
 }
@@ -307,7 +309,7 @@ fn upgrade_under_load(from: &Release, upgrade: impl FnOnce(&mut Cluster, &Ctl, &
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn a_rolling_upgrade_under_load_keeps_every_key() {
     upgrade_under_load(&FIRST, |cluster, old, new| {
         old.ok("rolling-check --wait");
@@ -360,7 +362,7 @@ fn check_level_is_too_low(ctl: &Ctl) {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn new_commands_are_refused_until_the_level_is_raised() {
     let mut cluster = Cluster::bootstrap_keyed(FIRST.binary("haystackd"), 3, FLAGS);
     let ctl = &Ctl::new(binary("haystackctl"), &cluster);
@@ -394,7 +396,7 @@ fn new_commands_are_refused_until_the_level_is_raised() {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn cluster_converted_to_durable_mode_under_load_survives_killing_all_nodes() {
     let mut cluster = upgrade_under_load(&FIRST, |cluster, old, new| {
         new.ok("rolling-check --wait");
@@ -421,7 +423,7 @@ fn cluster_converted_to_durable_mode_under_load_survives_killing_all_nodes() {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn status_and_logs_name_nodes_refused_because_their_release_is_too_old() {
     let mut cluster = Cluster::found(3, FLAGS);
     cluster.stop("n1");

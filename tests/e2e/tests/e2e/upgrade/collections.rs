@@ -124,13 +124,13 @@ fn check_each_haystackctl(from: &Release) {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn each_haystackctl_works_with_the_daemons_of_the_other_release() {
     check_each_haystackctl(&THIRD);
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs the last release: run tests/upgrade"]
 fn each_haystackctl_works_across_this_and_the_fourth_release() {
     check_each_haystackctl(&FOURTH);
 }
@@ -175,13 +175,13 @@ fn check_rolling_upgrade_and_rollback(from: &Release) {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_collections_and_claims() {
     check_rolling_upgrade_and_rollback(&THIRD);
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs the last release: run tests/upgrade"]
 fn a_rolling_upgrade_and_rollback_under_load_keep_all_data_of_the_fourth_release() {
     check_rolling_upgrade_and_rollback(&FOURTH);
 }
@@ -251,7 +251,7 @@ fn check_stored_data(from: &Release, writer: fn(&str) -> PathBuf, reader: fn(&st
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn raising_the_level_keeps_the_data_and_ends_rollbacks() {
     let (mut cluster, port) = single_node(THIRD.binary("haystackd"));
     extend(&THIRD, &mut connect(port), 1);
@@ -295,31 +295,31 @@ fn checkpoint(from: &Release, cluster: &Cluster, ctl: &Ctl) -> PathBuf {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn old_state_directories_backups_and_dumps_open_whole() {
     check_stored_data(&THIRD, |name| THIRD.binary(name), binary);
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn new_state_directories_backups_and_dumps_open_whole_after_a_rollback() {
     check_stored_data(&THIRD, binary, |name| THIRD.binary(name));
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs the last release: run tests/upgrade"]
 fn state_directories_backups_and_dumps_of_the_fourth_release_open_whole() {
     check_stored_data(&FOURTH, |name| FOURTH.binary(name), binary);
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs the last release: run tests/upgrade"]
 fn state_directories_backups_and_dumps_open_whole_after_a_rollback_to_the_fourth_release() {
     check_stored_data(&FOURTH, binary, |name| FOURTH.binary(name));
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release() {
     let mut cluster = Cluster::bootstrap_keyed(THIRD.binary("haystackd"), 1, THIRD.flags);
     NODES[1..].iter().for_each(|name| cluster.join(name));
@@ -340,7 +340,7 @@ fn a_wiped_initial_member_gives_up_its_second_cluster_for_one_of_the_old_release
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs earlier releases: run tests/upgrade --all"]
 fn the_third_haystackctl_fails_at_consumer_groups_instead_of_omitting_them() {
     let ((cluster, port), dir) = (single_node(binary("haystackd")), tempfile::tempdir().unwrap());
     let (mut redis, file) = (connect(port), dir.path().join("backup"));

@@ -85,7 +85,7 @@ fn labels(cluster: &Cluster, name: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs the earlier releases: run tests/upgrade"]
+#[ignore = "needs the last release: run tests/upgrade"]
 fn keys_users_certificates_and_labels_of_the_fourth_release_survive_an_upgrade_and_a_rollback() {
     let temporary = tempfile::tempdir().unwrap();
     let dir = temporary.path();
