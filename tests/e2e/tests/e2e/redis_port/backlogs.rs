@@ -5,9 +5,9 @@ use super::raw::Raw;
 use super::types::load;
 
 /// Runs a test with one partition and with 64.
-fn with_each_layout(flag: &str, test: impl Fn(&mut Raw)) {
+fn with_each_layout(flags: &[&str], test: impl Fn(&mut Raw)) {
     for partitions in [1, 64] {
-        let (_cluster, connect) = start(partitions, flag);
+        let (_cluster, connect) = start(partitions, flags);
         test(&mut connect());
     }
 }
@@ -20,7 +20,7 @@ fn check_script(redis: &mut Raw, script: &str, expected: &str) {
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn large_collections_are_trimmed_merged_and_renamed() {
-    with_each_layout("--durable=false", |redis| {
+    with_each_layout(&[], |redis| {
         check(redis, &format!("ZADD new {}", each(80_000, "# #")), ":80000");
         check(redis, "ZREMRANGEBYSCORE new -inf (40000", ":40000");
         check(redis, "ZMSCORE new 39999 40000", "*2 $-1 $5 40000");
@@ -49,7 +49,7 @@ fn large_collections_are_trimmed_merged_and_renamed() {
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
-    let (_cluster, connect) = start(1, "--durable=false");
+    let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     check_script(redis, "for n = 1, 30000 do redis.call('xadd', 'jobs', n, 'n', n) end", "$-1");
     check(redis, "XGROUP CREATE jobs g 0; XGROUP CREATE jobs h 0", "+OK");
@@ -71,7 +71,7 @@ fn a_group_takes_a_backlog_in_one_read_and_loses_it_in_one_command() {
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn large_collections_and_values_are_read_whole() {
-    with_each_layout("--durable=false", |redis| {
+    with_each_layout(&[], |redis| {
         check(redis, &format!("SADD ids {}", each(250_000, "#")), ":250000");
         let reply = run(redis, "SMEMBERS ids");
         let mut ids: Vec<usize> = reply.items.iter().map(|item| item.body.parse().unwrap()).collect();
@@ -97,7 +97,7 @@ fn large_collections_and_values_are_read_whole() {
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn scripts_loop_over_many_keys_and_elements() {
-    with_each_layout("--durable=false", |redis| {
+    with_each_layout(&[], |redis| {
         let create =
             "for n = 1, 5000 do redis.call('hset', 'job:' .. n, 'n', n) redis.call('rpush', 'ids', n) end";
         check_script(redis, create, "$-1");
@@ -123,7 +123,7 @@ fn scripts_loop_over_many_keys_and_elements() {
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers() {
-    let (_cluster, connect) = start(1, "--memory-limit=16MiB");
+    let (_cluster, connect) = start(1, &["--memory-limit=16MiB"]);
     let redis = &mut connect();
     check_script(redis, "for n = 1, 20000 do redis.call('xadd', 'jobs', n, 'n', n) end", "$-1");
     check(redis, "XGROUP CREATE jobs g 0", "+OK");
@@ -137,7 +137,7 @@ fn a_full_store_delivers_a_backlog_in_parts_that_leave_room_for_other_consumers(
 #[test]
 #[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn a_full_store_can_be_trimmed_and_drained_in_bulk() {
-    with_each_layout("--memory-limit=16MiB", |redis| {
+    with_each_layout(&["--memory-limit=16MiB"], |redis| {
         load(redis, "ZADD {q}delayed", "# #", 30_000);
         load(redis, "RPUSH log", "#", 30_000);
         let migrate = "local due = redis.call('zrange', '{q}delayed', 0, 9999) \

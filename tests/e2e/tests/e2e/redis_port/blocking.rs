@@ -133,7 +133,7 @@ fn wait_ends_with_client_unblock_a_revoked_token_or_a_stop() {
 
 #[test]
 fn elements_return_in_order_if_their_reply_was_never_written() {
-    let store = Store::start(&[]);
+    let store = Store::start(&["--resp-redeliver=false"]);
     let (mut client, mut observer, large) = (store.raw(0), store.raw(1), "x".repeat(1 << 20));
     // The reply is too large for the sockets' buffers.
     assert_eq!(ask(&mut observer, "RPUSH q first second"), ":2");

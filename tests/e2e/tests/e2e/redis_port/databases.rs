@@ -115,7 +115,8 @@ fn transaction_that_fails_keeps_the_selected_database() {
 
 #[test]
 fn daemon_that_has_not_joined_yet_neither_refuses_databases_nor_misreads_collections() {
-    let mut store = Store::start(&[]);
+    // In memory mode, a restarted daemon knows nothing of its cluster.
+    let mut store = Store::start(&["--durable=false"]);
     assert_eq!(store.raw(0).pipeline("RPUSH list a; SELECT 1; RPUSH list a b"), ":1; +OK; :2");
     store.cluster.kill("n1");
     ["n2", "n3"].iter().for_each(|name| store.cluster.signal(name, "STOP"));

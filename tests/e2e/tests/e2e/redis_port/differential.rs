@@ -332,7 +332,7 @@ fn every_command_is_compared_or_exempt() {
     };
     let mut covered: BTreeSet<&str> = random.chain(chosen).filter_map(name).collect();
     covered.extend(EXEMPT.iter().flat_map(|(_, names)| names.split(' ')));
-    let (_cluster, connect) = super::ordinary::start(1, "--durable=false");
+    let (_cluster, connect) = super::ordinary::start(1, &[]);
     let mut names: Vec<String> =
         connect().call(&["command", "list"]).items.into_iter().map(|it| it.body).collect();
     assert!(names.iter().any(|name| name == "get"));

@@ -63,7 +63,7 @@ fn messages_and_counts_cover_all_daemons_threads_and_databases() {
 
 #[test]
 fn a_subscription_covers_exactly_the_messages_that_its_daemon_acknowledges_meanwhile() {
-    let (_cluster, connect) = start(4, "--resp-threads=2");
+    let (_cluster, connect) = start(4, &["--resp-threads=2"]);
     let (redis, subscriber) = (&mut connect(), &mut connect());
     for _ in 0..100 {
         check(redis, "PUBLISH c early", ":0");
@@ -101,7 +101,7 @@ fn subscribers_miss_nothing_when_a_leader_dies_and_a_new_node_takes_over() {
 
 #[test]
 fn publishing_leaves_no_key_and_works_in_a_full_store() {
-    let (cluster, connect) = start(1, "--memory-limit=16MiB");
+    let (cluster, connect) = start(1, &["--memory-limit=16MiB"]);
     let (redis, subscriber) = (&mut connect(), &mut subscribed(connect(), "SUBSCRIBE c"));
     check(redis, "PUBLISH c first; DBSIZE", ":0");
     assert_eq!(next_payload(subscriber), "first");
@@ -117,7 +117,7 @@ fn publishing_leaves_no_key_and_works_in_a_full_store() {
 
 #[test]
 fn subscribers_that_exceed_a_limit_do_not_affect_others() {
-    let (_cluster, connect) = start(1, "--memory-limit=16MiB");
+    let (_cluster, connect) = start(1, &["--memory-limit=16MiB"]);
     let (redis, reader) = (&mut connect(), &mut subscribed(connect(), "SUBSCRIBE small"));
     let _never_reads = subscribed(connect(), "SUBSCRIBE large");
     let round = format!("PUBLISH small text; PUBLISH large {}", "x".repeat(1 << 20));
@@ -147,7 +147,7 @@ fn rights_and_prefixes_apply_to_channels_also_after_a_reload() {
         fs::write(&file, format!("app {hash} read,write {prefixes}\nreader {hash} read\n")).unwrap()
     };
     grant("a/ b/");
-    let (cluster, connect) = start(1, &format!("--resp-users={file}"));
+    let (cluster, connect) = start(1, &[&format!("--resp-users={file}")]);
     let login = |user| {
         let mut redis = connect();
         check(&mut redis, &format!("AUTH {user} {token}"), "+OK");
@@ -199,7 +199,7 @@ fn keyspace_notifications_are_a_setting_of_the_whole_cluster() {
 #[test]
 fn recent_messages_appear_in_the_memory_metrics() {
     let address = ports::address();
-    let (_cluster, connect) = start(1, &format!("--metrics={address}"));
+    let (_cluster, connect) = start(1, &[&format!("--metrics={address}")]);
     let _subscriber = subscribed(connect(), "SUBSCRIBE news");
     check(&mut connect(), &format!("PUBLISH news {}", "x".repeat(50_000)), ":1");
     let bytes = || metrics::value(&metrics::get(&address, "/metrics").1, "haystack_memory_feeds_bytes", "");

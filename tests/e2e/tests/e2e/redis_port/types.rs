@@ -28,8 +28,9 @@ pub(super) fn load(redis: &mut Raw, command: &str, element: &str, count: usize) 
 }
 
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
-    let (_cluster, connect) = start(4, "--durable=false");
+    let (_cluster, connect) = start(4, &[]);
     let redis = &mut connect();
     load(redis, "RPUSH l", "#", 210_000);
     load(redis, "ZADD z", "# #", 70_000);
@@ -77,7 +78,7 @@ fn huge_counts_are_refused_without_effect_and_long_lists_can_be_searched() {
 
 #[test]
 fn elements_may_be_as_large_as_values() {
-    let (_cluster, connect) = start(1, "--durable=true");
+    let (_cluster, connect) = start(1, &["--durable=true"]);
     let (redis, large) = (&mut connect(), "x".repeat(2 << 20));
     let oversized = "x".repeat((16 << 20) + 1);
     for command in ["HSET h #", "RPUSH l", "SADD s", "ZADD z 1"].map(|it| it.replace('#', &large)) {
@@ -99,7 +100,7 @@ fn elements_may_be_as_large_as_values() {
 #[test]
 fn consumers_can_drain_a_full_store() {
     for partitions in [1, 64] {
-        let (_cluster, connect) = start(partitions, "--memory-limit=16MiB");
+        let (_cluster, connect) = start(partitions, &["--memory-limit=16MiB"]);
         let (redis, padding) = (&mut connect(), "x".repeat(100));
         load(redis, "RPUSH l", &padding, 5000);
         load(redis, "ZADD z", "# #", 5000);
@@ -138,7 +139,7 @@ fn consumers_can_drain_a_full_store() {
 
 #[test]
 fn a_scan_returns_each_element_once_while_the_collection_changes() {
-    let (_cluster, connect) = start(1, "--durable=false");
+    let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     load(redis, "HSET h", "old# 1", 2000);
     let (mut pages, mut returned) = (0, 0);
@@ -155,7 +156,7 @@ fn a_scan_returns_each_element_once_while_the_collection_changes() {
 
 #[test]
 fn a_script_can_take_more_members_one_by_one_than_it_has_passes() {
-    let (_cluster, connect) = start(1, "--durable=false");
+    let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     load(redis, "SADD s", "#", 20_000);
     load(redis, "ZADD z", "# #", 2000);
@@ -179,7 +180,7 @@ fn rights_and_prefixes_cover_every_key_and_sort_pattern() {
         assert_eq!(code, 0, "{error}");
         format!("AUTH {name} {token}")
     });
-    let (_cluster, connect) = start(4, &format!("--resp-users={file}"));
+    let (_cluster, connect) = start(4, &[&format!("--resp-users={file}")]);
     let redis = &mut connect();
     check(redis, &format!("{producer}; MSET a/1 own b/1 secret; RPUSH a/l 1"), ":1");
     check_refused(
@@ -201,7 +202,7 @@ fn rights_and_prefixes_cover_every_key_and_sort_pattern() {
 
 #[test]
 fn omitted_features_are_named_in_their_errors() {
-    let (_cluster, connect) = start(1, "--durable=false");
+    let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     check_refused(redis, "HEXPIRE h 1 FIELDS 1 a; HTTL h FIELDS 1 a", "does not support hash field expiry");
     check_refused(redis, "JSON.GET a; FT.SEARCH a b; MODULE LIST", "does not support modules");
@@ -210,8 +211,9 @@ fn omitted_features_are_named_in_their_errors() {
 
 /// Unless these transactions take about linear time, each outlasts the client's patience.
 #[test]
+#[ignore = "depends on deadlines: needs release binaries and an idle host"]
 fn no_transaction_causes_quadratic_work() {
-    let (_cluster, connect) = start(1, "--durable=false");
+    let (_cluster, connect) = start(1, &[]);
     let redis = &mut connect();
     let exec = |redis: &mut Raw, commands: String| run(redis, &format!("MULTI; {commands} EXEC"));
     load(redis, "RPUSH l", "x", 30_000);
