@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use haystack_launcher::{binary, json, text};
+use haystack_launcher::{binary, json, netns, text};
 
 use crate::network::Network;
 
@@ -20,9 +20,8 @@ const RECEIVER: &str = "n2";
 
 /// Builds a command that runs on `host` and is killed when this process exits.
 fn on(host: &str, program: &str) -> Command {
-    let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "nsenter", &format!("--net=/run/netns/{host}"), program]);
-    command.stdin(Stdio::null()).stdout(Stdio::piped());
+    let mut command = netns::command(host, program);
+    command.stdout(Stdio::piped());
     command
 }
 

@@ -1,5 +1,17 @@
 //! Tests real daemons on a faulty network. Hosts are network namespaces, `tc netem` shapes their traffic, and clients
 //! record their histories. Start it with `tests/netem/run`.
+//!
+//! # Contract
+//!
+//! Each fault of a scenario gives one row of the report, and a problem in any row fails the run.
+//!
+//! # Invariants
+//!
+//! Each scenario runs in namespaces of its own, which end with it.
+//!
+//! # Where to start
+//!
+//! `scenarios.rs`, then `stage.rs`.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod goodput;

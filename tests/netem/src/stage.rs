@@ -11,7 +11,7 @@ use std::{fmt, fs};
 use haystack_client::Connection;
 use haystack_e2e::linear::{self, Operation};
 use haystack_e2e::load::{Load, Seen};
-use haystack_launcher::{Cluster, Place, metrics, text};
+use haystack_launcher::{Cluster, Place, metrics, netns, text};
 use haystack_wire::slot::slot_of;
 use serde_json::Value;
 
@@ -182,7 +182,7 @@ impl Stage {
         let network = Network::new(hosts);
         let place = |number| {
             let host = format!("n{number}");
-            let enter = ["nsenter".to_owned(), format!("--net=/run/netns/{host}")];
+            let enter = netns::within(&host);
             Place {
                 addr: format!("{}:7400", network.address(&host)),
                 listen: "0.0.0.0".to_owned(),

@@ -5,9 +5,10 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
+use haystack_launcher::netns;
+
 use crate::goodput;
 use crate::kernel::{namespaces, output};
-use crate::network::CLIENTS;
 use crate::report::{Row, table};
 use crate::scenarios::{ALL, Scenario};
 
@@ -81,9 +82,7 @@ fn keep(files: &Path, to: &Path) {
 
 /// Runs a scenario or the goodput measurement in the current namespaces. A scenario prints one JSON line per fault.
 pub(crate) fn run_here(what: &str, seed: u64) {
-    // `ip netns` stores namespace names under /run.
-    let mounted = Command::new("mount").args(["-t", "tmpfs", CLIENTS, "/run"]).status().unwrap();
-    assert!(mounted.success(), "mount: {mounted}");
+    netns::make_names_private().unwrap();
     if what == GOODPUT {
         return goodput::measure();
     }

@@ -8,7 +8,7 @@ mod dead_hosts;
 
 use std::process::Command;
 
-use haystack_launcher::{Cluster, Place, binary, root, text};
+use haystack_launcher::{Cluster, Place, binary, netns, root, text};
 
 use crate::kernel::namespaces;
 use crate::network::run;
@@ -22,8 +22,7 @@ const TIMEOUT: &str = "180";
 /// buffers.
 fn isolated(test: impl FnOnce()) {
     if std::env::var_os(INSIDE).is_some() {
-        // `ip netns` stores namespace names under /run.
-        run("mount", &["-t", "tmpfs", "tmpfs", "/run"], "");
+        netns::make_names_private().unwrap();
         return test();
     }
     let dir = tempfile::tempdir().unwrap();
@@ -43,8 +42,8 @@ fn isolated(test: impl FnOnce()) {
 /// Bootstraps a cluster on hosts `n1`, `n2`, ..., which listen on `[::]` and advertise `ips`.
 fn bootstrap(ips: &[&str], env: &[&str]) -> Cluster {
     let place = |(ip, number)| {
-        let enter = ["nsenter", &format!("--net=/run/netns/n{number}"), "env"];
-        let within = enter.iter().chain(env).map(|word| (*word).to_owned()).collect();
+        let mut within = netns::within(&format!("n{number}"));
+        within.extend(["env"].iter().chain(env).map(|word| (*word).to_owned()));
         Place { addr: format!("{ip}:7400"), listen: "[::]".to_owned(), within }
     };
     let flags = ["--partitions=4", "--metrics=[::]:9742", &format!("--replicas={}", ips.len())];

@@ -1,8 +1,18 @@
 //! Real power cuts. Three durable daemons run in a User Mode Linux guest, each on its own ext4 disk image. The guest reports
 //! every acknowledgement over its serial line; the host kills it, boots it again and checks what the daemons serve.
 //!
+//! # Contract
+//!
+//! The run fails if an acknowledged write is lost, or if a control run without syncs loses none.
+//!
+//! # Invariants
+//!
 //! A cut loses the guest's page cache and whatever its kernel had not yet handed to the disk. The disk itself has no volatile
 //! cache and tears no sectors: the simulator covers those.
+//!
+//! # Where to start
+//!
+//! `trial.rs`, then `checker.rs`.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 mod checker;

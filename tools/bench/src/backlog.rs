@@ -1,7 +1,6 @@
 //! Measures large requests, and what they cost the clients of other keys.
 
 mod clients;
-mod memory_cap;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -13,6 +12,7 @@ use std::time::Duration;
 
 use structopt::StructOpt;
 
+use crate::cgroup::Cgroup;
 use crate::daemons::Daemons;
 use crate::hosts::{HOSTS, Hosts};
 use crate::others::{Other, Running};
@@ -22,7 +22,6 @@ use crate::samples::{Samples, Unit};
 use crate::turns;
 use crate::variants::{Partitions, Variant, seconds, select};
 use clients::{Client, Request, Tally};
-use memory_cap::MemoryCap;
 
 const VARIANT: Variant = Variant { partitions: Partitions::Auto, durable: true };
 const VALUE_BYTES: usize = 16 << 20;
@@ -249,10 +248,10 @@ fn values(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(
 
 /// Ten clients send each of five requests at the limits, and of five beyond them.
 fn limits(options: &Options, over: &AtomicBool, table: &mut Samples) -> Result<(), String> {
-    let caps = (0..HOSTS).map(|number| MemoryCap::create(options.cgroup.as_deref(), number, DAEMON_BYTES));
+    let caps = (0..HOSTS).map(|number| Cgroup::with_memory(options.cgroup.as_deref(), number, DAEMON_BYTES));
     let caps = caps.collect::<Result<Vec<_>, _>>()?;
     let mut daemons = Daemons::with_redis_ports(&options.dir, &VARIANT.settings(), options.port, over)?;
-    daemons.restart_wrapped(caps.iter().map(MemoryCap::wrapper), over)?;
+    daemons.restart_wrapped(caps.iter().map(Cgroup::wrapper), over)?;
     let mut client = Client::new(options.port);
     let list = Request::new("RPUSH list").with(1_000_000, 8);
     for request in

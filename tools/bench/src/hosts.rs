@@ -2,16 +2,14 @@
 
 mod delay;
 
-use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::thread::move_into_link_name_space;
+use haystack_launcher::{Place, netns, process};
 use tun_tap::{Iface, Mode};
 
 use crate::process::Process;
@@ -21,8 +19,10 @@ pub(crate) const HOSTS: u16 = 3;
 /// The environment variable that tells this program that it has already been re-executed in its own namespaces.
 const INSIDE: &str = "HAYSTACK_BENCH_UNSHARED";
 /// A private file system in memory, once the hosts exist. `ip netns` stores named namespaces there.
-pub(crate) const SCRATCH: &str = "/run";
+pub(crate) const SCRATCH: &str = netns::RUN;
 const SLOW_SYNC: &str = "/run/slow_sync.so";
+/// The variable that delays the syncs of a server in a zone.
+pub(crate) const PRELOAD: (&str, &str) = ("LD_PRELOAD", SLOW_SYNC);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Hosts {
@@ -45,7 +45,7 @@ impl Hosts {
                 .exec();
             return Err(format!("unshare: {error}; install util-linux"));
         }
-        execute("mount", &["-t", "tmpfs", "hosts", SCRATCH], "")
+        netns::make_names_private().map_err(|error| format!("cannot create the hosts: mount: {error}"))
     }
 
     /// Re-executes this program, creates [`Self::Zones`], and leaves the calling thread in one of them.
@@ -59,7 +59,7 @@ impl Hosts {
         )?;
         let mut devices = Vec::new();
         for zone in 0..HOSTS {
-            execute("ip", &["netns", "add", &format!("n{zone}")], "")?;
+            execute("ip", &["netns", "add", &host(zone)], "")?;
             enter(zone)?;
             let device = Iface::without_packet_info("zone", Mode::Tun)
                 .and_then(|device| device.set_non_blocking().map(|()| device));
@@ -86,21 +86,30 @@ impl Hosts {
         SocketAddr::from((ip, port))
     }
 
-    /// [`Process::start`] on the host of a server.
+    /// Starts `program` on the host of a server. `shape` adds arguments and redirections.
     pub(crate) fn start(
         self,
         server: u16,
         program: &Path,
         shape: impl FnOnce(&mut Command),
     ) -> io::Result<Process> {
-        match self {
-            Self::Loopback => Process::start(program, shape),
-            Self::Zones => Process::start(Path::new("nsenter"), |command| {
-                command.env("LD_PRELOAD", SLOW_SYNC);
-                shape(command.arg(format!("--net=/run/netns/n{}", server % HOSTS)).arg(program));
-            }),
-        }
+        let mut command = match self {
+            Self::Loopback => process::command(program),
+            Self::Zones => netns::command(&host(server), program),
+        };
+        shape(command.envs((self == Self::Zones).then_some(PRELOAD)));
+        command.spawn().map(Process)
     }
+}
+
+/// The place of a daemon that listens at `addr` in a zone. Its command needs [`PRELOAD`].
+pub(crate) fn place(zone: u16, addr: SocketAddr) -> Place {
+    Place { within: netns::within(&host(zone)), ..Place::at(addr.to_string()) }
+}
+
+/// The name of the namespace that runs server number `server`.
+fn host(server: u16) -> String {
+    format!("n{}", server % HOSTS)
 }
 
 /// Whether this program has been re-executed in its own namespaces.
@@ -110,9 +119,7 @@ pub(crate) fn is_unshared() -> bool {
 
 /// Moves the calling thread to zone `zone % HOSTS`. Its existing sockets stay where they are.
 pub(crate) fn enter(zone: u16) -> Result<(), String> {
-    let path = format!("/run/netns/n{}", zone % HOSTS);
-    let entered = File::open(&path).and_then(|file| Ok(move_into_link_name_space(file.as_fd(), None)?));
-    entered.map_err(|error| format!("{path}: {error}"))
+    netns::enter(&host(zone)).map_err(|error| format!("cannot enter zone {zone}: {error}"))
 }
 
 fn execute(program: &str, args: &[&str], input: &str) -> Result<(), String> {
@@ -123,6 +130,6 @@ fn execute(program: &str, args: &[&str], input: &str) -> Result<(), String> {
     match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("cannot create the hosts: {program}: {status}")),
-        Err(error) => Err(format!("{program}: {error}; install gcc, iproute2 and mount")),
+        Err(error) => Err(format!("{program}: {error}; install gcc and iproute2")),
     }
 }

@@ -1,6 +1,19 @@
 //! `haystack-bench`: closed-loop benchmarks of a cluster, with baselines from the same run.
+//!
+//! # Contract
+//!
+//! Each subcommand starts or connects to the servers that it measures, and prints its results.
+//!
+//! # Invariants
+//!
+//! Servers start through `haystack_launcher`, so none outlives the benchmark.
+//!
+//! # Where to start
+//!
+//! `load.rs`, the closed loop; then `daemons.rs`.
 
 mod backlog;
+mod cgroup;
 mod chart;
 mod collection;
 mod daemons;

@@ -1,8 +1,7 @@
 //! Child processes that are stopped when a measurement ends.
 
-use std::io;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Child;
 use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -12,34 +11,20 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The path of an executable in `dir`, or else beside this program.
+/// The path of an executable in `dir`, or else where the launcher looks for it.
 pub(crate) fn program_in(dir: Option<&Path>, name: &str) -> Result<PathBuf, String> {
-    let beside = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name(name);
-    let path = dir.map_or(beside, |dir| dir.join(name));
+    let path = dir.map_or_else(|| haystack_launcher::locate(name), |dir| dir.join(name));
     if !path.is_file() {
         return Err(format!("{} does not exist; build it first", path.display()));
     }
     Ok(path)
 }
 
-/// A child process that is terminated when this handle is dropped or the benchmark is killed.
+/// A child process that is terminated when this handle is dropped.
 #[derive(Debug)]
 pub(crate) struct Process(pub(crate) Child);
 
 impl Process {
-    /// Starts `program`. `shape` adds arguments and redirections.
-    ///
-    /// # Errors
-    /// If `setpriv` cannot be spawned. A missing `program` is not an error here: the child then exits at once.
-    pub(crate) fn start(program: &Path, shape: impl FnOnce(&mut Command)) -> io::Result<Self> {
-        // Run the program through `setpriv`, because the parent-death signal can only be requested from within the
-        // child.
-        let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "TERM"]).arg(program).stdin(Stdio::null());
-        shape(&mut command);
-        command.spawn().map(Self)
-    }
-
     /// Whether the process has exited.
     pub(crate) fn has_ended(&mut self) -> bool {
         !matches!(self.0.try_wait(), Ok(None))

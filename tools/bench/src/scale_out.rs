@@ -3,8 +3,6 @@
 //! The clients pipeline their writes. A throttled daemon answers only once per period, so saturating it takes hundreds
 //! of writes in flight, and one datagram per write would make the load generator the bottleneck.
 
-mod quota;
-
 use std::collections::BTreeMap;
 use std::num::{NonZeroU8, NonZeroU16};
 use std::path::PathBuf;
@@ -14,6 +12,7 @@ use std::time::{Duration, Instant};
 use haystack_client::{GroupStatus, Status};
 use structopt::StructOpt;
 
+use crate::cgroup::Cgroup;
 use crate::chart::{self, Bar, Panel};
 use crate::daemons::{Daemons, counter, partitions};
 use crate::load::{self, Load, Mix};
@@ -22,7 +21,6 @@ use crate::report::{Measured, machine};
 use crate::samples::{Samples, Unit};
 use crate::turns::{self, Run};
 use crate::variants::{Partitions, Variant, seconds, select};
-use quota::Cgroup;
 
 /// With random keys, a client's pipeline is divided among all leaders, so its batches shrink as the cluster grows. With a
 /// hash tag per client, they keep their size.
@@ -180,8 +178,8 @@ fn record(
 
 impl Cluster {
     fn start(nodes: u16, options: &Options, over: &AtomicBool) -> Result<Self, String> {
-        let parent = options.cgroup.as_deref().unwrap_or(quota::root());
-        let cgroups = (0..nodes).map(|node| Cgroup::create(parent, node)).collect::<Result<Vec<_>, _>>()?;
+        let parent = options.cgroup.as_deref();
+        let cgroups = (0..nodes).map(|node| Cgroup::for_cpu(parent, node)).collect::<Result<Vec<_>, _>>()?;
         let count = options.partitions_per_node.map(|each| u32::from(each.get()) * u32::from(nodes));
         let variant =
             Variant { partitions: count.map_or(Partitions::Auto, Partitions::Count), durable: false };
@@ -191,7 +189,7 @@ impl Cluster {
     }
 
     fn limit(&self, share: Option<f64>) -> Result<(), String> {
-        self.cgroups.iter().try_for_each(|cgroup| cgroup.limit(share))
+        self.cgroups.iter().try_for_each(|cgroup| cgroup.limit_cpu(share))
     }
 
     /// Keeps the only leader busy until the cluster has split by itself, and waits for the partitions to move.

@@ -10,7 +10,6 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use structopt::StructOpt;
 
 use crate::hosts::{self, Hosts};
@@ -83,8 +82,7 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
         bullmq::install()?;
     }
     Hosts::create_zones(round_trip, sync)?;
-    let files = getrlimit(Resource::Nofile);
-    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
+    haystack_launcher::process::raise_open_file_limit();
     let over = &*turns::catch_signals()?;
     let mut bench = Bench { options, bullmq: BullMq::default(), backlogs: BTreeMap::new(), errors: 0 };
     let (mut rates, mut costs) =

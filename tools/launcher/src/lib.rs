@@ -21,6 +21,7 @@ mod binaries;
 mod cluster;
 mod dev;
 pub mod metrics;
+pub mod netns;
 pub mod ports;
 pub mod process;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use haystack_launcher::{Cluster, Place};
+use haystack_launcher::{Cluster, Place, netns};
 
 use super::{bootstrap, isolated};
 use crate::network::{Network, batch, run};
@@ -21,7 +21,7 @@ fn use_hosts(hosts: &str) {
 }
 
 fn join(cluster: &mut Cluster, host: &str, addr: &str) {
-    let within = vec!["nsenter".to_owned(), format!("--net=/run/netns/{host}")];
+    let within = netns::within(host);
     cluster.join_at(host, Place { addr: addr.to_owned(), listen: "[::]".to_owned(), within });
 }
 
@@ -76,7 +76,7 @@ fn wiped_initial_member_at_a_new_address_rejoins_once_dns_updates() {
     isolated(|| {
         let mut network = Network::new(3);
         use_hosts(HOSTS);
-        let within = vec!["nsenter".to_owned(), "--net=/run/netns/n1".to_owned()];
+        let within = netns::within("n1");
         let place = Place { addr: "n1.test:7400".to_owned(), listen: "[::]".to_owned(), within };
         let mut cluster = Cluster::found_at(vec![place], &["--partitions=2", "--durable=true"]);
         join(&mut cluster, "n2", "10.77.0.2:7400");

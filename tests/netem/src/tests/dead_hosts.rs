@@ -1,15 +1,11 @@
 //! Datagrams for dead hosts occupy the sender's socket buffer while they wait for ARP resolution. That must not block
 //! traffic to live hosts.
 
-use std::fs::File;
-use std::os::fd::AsFd as _;
-use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
 use haystack_client::{Connection, Operation};
-use haystack_launcher::{Cluster, metrics};
-use rustix::thread::move_into_link_name_space;
+use haystack_launcher::{Cluster, metrics, netns};
 
 use super::{bootstrap, isolated, stdout_of};
 use crate::network::{CLIENTS, Network, batch};
@@ -28,7 +24,7 @@ fn await_arp(network: &Network, host: &str, dead: &[&str]) {
 /// Stops `host` from answering ARP. It can still send.
 fn ignore_arp(host: &str) {
     let set = "echo 8 > /proc/sys/net/ipv4/conf/eth0/arp_ignore";
-    stdout_of(Command::new("nsenter").arg(format!("--net=/run/netns/{host}")).args(["sh", "-c", set]));
+    stdout_of(netns::command(host, "sh").args(["-c", set]));
 }
 
 fn connect(cluster: &Cluster) -> Connection {
@@ -63,8 +59,7 @@ fn unplugged_clients_stall_neither_peers_nor_other_clients() {
         let mut live = connect(&cluster);
         live.put("large", vec![0; 20_000]).unwrap();
         let readers_on = |host: &str| {
-            move_into_link_name_space(File::open(format!("/run/netns/{host}")).unwrap().as_fd(), None)
-                .unwrap();
+            netns::enter(host).unwrap();
             let mut readers: Vec<_> = (0..32).map(|_| connect(&cluster)).collect();
             readers.iter_mut().for_each(|reader| assert!(reader.get("large").unwrap().is_some()));
             readers

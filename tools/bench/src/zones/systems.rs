@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -105,13 +105,18 @@ impl<'a> System<'a> {
             let (listen, zone) = (self.listen(number), number % HOSTS);
             let (resp, metrics) = (listen.port(), listen.port() + METRICS);
             let mut flags = format!(
-                "run --config {dir}/haystackd.toml --state-dir {dir}/{number} --name n{number} --host h{number} --zone z{zone} \
-                 --listen {listen} --advertise {listen} --resp 127.0.0.1:{resp} --metrics 127.0.0.1:{metrics} --log-level error"
+                "--config {dir}/haystackd.toml --host h{number} --zone z{zone} \
+                 --resp 127.0.0.1:{resp} --metrics 127.0.0.1:{metrics} --log-level error"
             );
             flags.extend(self.layout.partitions.map(|partitions| format!(" --partitions {partitions}")));
-            self.daemons.push(Hosts::Zones.start(zone, &program("haystackd", options)?, |command| {
-                command.args(flags.split(' '));
-            })?);
+            let state_dir = Path::new(&dir).join(number.to_string());
+            let mut command = hosts::place(zone, listen).command(
+                &program("haystackd", options)?,
+                &format!("n{number}"),
+                &state_dir,
+            );
+            command.args(flags.split(' ')).envs([hosts::PRELOAD]).stderr(Stdio::inherit());
+            self.daemons.push(Process(command.spawn()?));
         }
         Ok(())
     }
