@@ -7,7 +7,8 @@ use super::databases::start_with_users;
 use super::raw::Raw;
 
 fn start() -> (Store, [Raw; 2]) {
-    let store = Store::start(&["--resp-threads", "2"]);
+    // Only memory mode counts changes since the last save.
+    let store = Store::start(&["--resp-threads", "2", "--durable=false"]);
     let clients = [(); 2].map(|()| store.raw(0));
     (store, clients)
 }
