@@ -10,9 +10,8 @@ use crate::workspace::{members, report, root};
 const CYCLES_ALLOWED: &[(&str, &str)] = &[
     // Messages of different families contain each other.
     ("wire", "message"),
-    // These modules each add methods to one type, `Endpoint` or `Client`, and define a part of its state.
+    // These modules each add methods to `Endpoint`, and define a part of its state.
     ("wire/link", ""),
-    ("wire/client", ""),
     // The Redis workloads share a ledger, which holds the state of each.
     ("tests/sim", "redis"),
     ("tests/sim", "views"),
@@ -211,6 +210,16 @@ fn only_the_machine_extends_the_store() {
         assert!(
             !code.contains("impl Store {") || module[0] == "machine",
             "{module:?} extends Store; give the state's owner the method"
+        );
+    }
+}
+
+#[test]
+fn only_the_wiring_extends_the_client() {
+    for (module, code) in crate_modules("wire/client") {
+        assert!(
+            !code.contains("impl Client {") || module[0] == "client",
+            "{module:?} extends Client; give the state's owner the method"
         );
     }
 }

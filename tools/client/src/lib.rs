@@ -5,7 +5,7 @@
 //! - [`Connection`] runs single-key operations and pipelines on the calling thread.
 //! - [`core::Client`] is the underlying sans-IO state machine, for custom drivers and simulations.
 //!
-//! # Guarantees
+//! # Contract
 //!
 //! An acknowledged write is applied exactly once, regardless of retries and leader changes. If the outcome is unknown,
 //! the error has a [`Ticket`], with which [`Client::resolve`] or [`Connection::resolve`] can determine it. A failure is
@@ -24,6 +24,17 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # Invariants
+//!
+//! - The drivers add sockets, a clock, name resolution and threads. Routing, retries and sessions are decided by the sans-IO
+//!   client, from the crate `haystack-client-core`.
+//! - Every released item keeps its path in this crate, wherever it is defined.
+//!
+//! # Where to start
+//!
+//! To use the crate, read [`Client`]. To change it, read `event_loop.rs`, which both drivers run, and then `handle.rs` or
+//! `blocking.rs`.
 
 mod blocking;
 pub mod core;

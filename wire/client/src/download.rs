@@ -10,7 +10,7 @@ use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::VARINT_MAX;
 use haystack_wire::ids::{GroupId, HistoryId};
-use haystack_wire::link::LinkId;
+use haystack_wire::link::{Endpoint, LinkId};
 use haystack_wire::message::ClientMessage;
 use haystack_wire::message::client::{Outcome, Refusal, Request};
 use haystack_wire::message::data::{Query, Response};
@@ -18,11 +18,13 @@ use haystack_wire::message::download::{
     DOWNLOAD_LIMIT, DownloadReply, DownloadRequest, LONG_VALUE, Layout, Outline, Token,
 };
 
-use super::Client;
-use super::calls::Data;
-use super::operation::{Operation, Work};
-use super::ops::{Key, Op, State};
 use crate::error::Error;
+use crate::key::Key;
+use crate::operation::Operation;
+use crate::ops::{Op, Ops, State, Wrapping};
+use crate::stats::Stats;
+use crate::step::{Backoff, Step};
+use crate::work::{Data, Work};
 
 /// The most pieces in flight for all downloads together. Other replies wait behind them on their link.
 const WINDOW: usize = 8;
@@ -35,14 +37,6 @@ const STALLS_MAX: u32 = 4;
 const EXTENDING_DOWNLOADS_MAX: u8 = 4;
 /// The request ID of pieces, which names no operation. Their replies have the token instead.
 const PIECE_ID: u64 = VARINT_MAX;
-
-/// How an operation's attempts are sent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wrapping {
-    Plain,
-    /// Holds the number of downloads begun so far.
-    Wrapped(u8),
-}
 
 /// Where a download's requests go.
 #[derive(Clone, Copy, Debug)]
@@ -88,12 +82,35 @@ impl Download {
     }
 }
 
+/// What downloads need of the client.
+pub(super) struct Io<'a> {
+    pub(super) ops: &'a mut Ops,
+    pub(super) endpoint: &'a mut Endpoint,
+    pub(super) stats: &'a mut Stats,
+}
+
+impl Io<'_> {
+    fn send(&mut self, Source { link, group, history, .. }: Source, request: &DownloadRequest) {
+        let request = Request { id: PIECE_ID, group, history, body: request.to_body() };
+        // If the link refuses it, the download stalls, or the node drops it as idle.
+        self.stats.blocked +=
+            u64::from(self.endpoint.send_batched(link, &ClientMessage::Request(request)).is_err());
+    }
+}
+
+/// How a download has ended.
+pub(super) enum Ended {
+    /// With the answer to this attempt.
+    Complete(u32, Outcome),
+    Failed(Step),
+}
+
 #[derive(Debug)]
 pub(super) struct Downloads {
     /// In the order of their turns to request a piece.
     running: VecDeque<Download>,
-    /// See [`Client::set_download_limit`].
-    limit: usize,
+    /// See [`Client::set_download_limit`](crate::Client::set_download_limit).
+    pub(super) limit: usize,
 }
 
 impl Downloads {
@@ -115,39 +132,21 @@ impl Downloads {
             _ => 0,
         }
     }
-}
 
-/// The answer with which an operation ends if it cannot download.
-fn too_large(op: &Op) -> Outcome {
-    match op.work.data() {
-        Some(
-            Data::Query(Query::Read { .. } | Query::Observe { .. }) | Data::Turn(_) | Data::Transaction(_),
-        ) => Response::TooLarge.into(),
-        _ => Outcome::Refused(LONG_VALUE),
-    }
-}
-
-impl Client {
-    /// Sets the most bytes of long values that one read of keys may download, up to the default of [`DOWNLOAD_LIMIT`].
-    /// A larger read is answered as too large, like one in a cluster below feature level 5. Watches, listings and
-    /// backups always download.
-    pub const fn set_download_limit(&mut self, bytes: usize) {
-        self.downloads.limit = bytes;
-    }
-
-    /// Sends an operation again, wrapped, after its answer was too large. Returns false if that cannot help.
+    /// Wraps an operation's further attempts, after its answer was too large. Returns false if that cannot help.
     #[cold]
-    pub(super) fn wrap(&mut self, now: Instant, key: Key) -> bool {
-        let Some(op) = self.ops.get_mut(key) else { return false };
-        if op.wrapping != Wrapping::Plain || self.downloads.limit_of(&op.work) == 0 {
+    pub(super) fn wrap(&self, op: &mut Op) -> bool {
+        if op.wrapping != Wrapping::Plain || self.limit_of(&op.work) == 0 {
             return false;
         }
-        (op.wrapping, op.first_wrapped, op.refusal) = (Wrapping::Wrapped(0), op.next_attempt(), None);
-        self.route_again(now, key);
+        op.wrapping = Wrapping::Wrapped(0);
+        op.first_wrapped = op.next_attempt();
+        op.refusal = None;
         true
     }
 
-    /// Handles a reply to a wrapped operation. Returns false if it must be handled like any other reply.
+    /// Handles a reply to a wrapped operation. Returns false if it must be handled like any other reply. The
+    /// operation must not be downloading yet. If it is afterwards, the caller removes it from its queue.
     #[cold]
     pub(super) fn on_wrapped_reply(
         &mut self,
@@ -155,29 +154,25 @@ impl Client {
         link: LinkId,
         (key, attempt): (Key, u32),
         outcome: &mut Outcome,
+        io: &mut Io<'_>,
     ) -> bool {
-        let Some(op) = self.ops.get_mut(key) else { return false };
-        if op.state == State::Downloading {
-            self.on_unexpected_reply(now, link, outcome);
-            self.stats.late += 1;
-            return true;
-        }
+        let Some(op) = io.ops.get_mut(key) else { return false };
         match outcome {
             Outcome::Download(reply) => {
                 let DownloadReply::Detached { token, outline } = &**reply else { return false };
                 let source = Source { link, group: op.group, history: op.history, token: *token };
-                if outline.layout().bytes() <= self.downloads.limit_of(&op.work).min(DOWNLOAD_LIMIT) {
-                    self.begin_download(now, key, attempt, source, outline.clone());
+                if outline.layout().bytes() <= self.limit_of(&op.work).min(DOWNLOAD_LIMIT) {
+                    self.begin_download(now, key, attempt, source, outline.clone(), io);
                     return true;
                 }
                 *outcome = too_large(op);
-                self.send_to(source, &DownloadRequest::End(source.token));
+                io.send(source, &DownloadRequest::End(source.token));
             }
             // The cluster is below feature level 5, so the earlier answer stands.
             Outcome::Refused(Refusal::Malformed) => *outcome = too_large(op),
             // The reply to a plain attempt says nothing about the wrapped ones.
             Outcome::Response(response) if **response == Response::TooLarge && !op.is_wrapped(attempt) => {
-                self.stats.late += 1;
+                io.stats.late += 1;
                 return true;
             }
             _ => {}
@@ -185,19 +180,27 @@ impl Client {
         false
     }
 
-    fn begin_download(&mut self, now: Instant, key: Key, attempt: u32, source: Source, outline: Outline) {
-        let Some(op) = self.ops.get_mut(key) else { return };
+    fn begin_download(
+        &mut self,
+        now: Instant,
+        key: Key,
+        attempt: u32,
+        source: Source,
+        outline: Outline,
+        io: &mut Io<'_>,
+    ) {
+        let Some(mut entry) = io.ops.entry(key) else { return };
+        let op = &mut *entry.op;
         let Wrapping::Wrapped(begun) = &mut op.wrapping else { return };
         *begun = begun.saturating_add(1);
         let timeout = op.deadline.saturating_since(op.first_sent.unwrap_or(now));
         let extension = if *begun <= EXTENDING_DOWNLOADS_MAX { timeout } else { Duration::ZERO };
-        let state = core::mem::replace(&mut op.state, State::Downloading);
+        op.state = State::Downloading;
         let patience = PATIENCE.max(op.retry).min(PATIENCE_MAX);
-        (op.wake, op.refusal) = (now + patience, None);
-        self.wheel.arm(key.place, op.wake.min(op.deadline));
-        self.unlist(key, state, source.group);
+        op.refusal = None;
+        entry.wake_at(now + patience);
         let layout = outline.layout();
-        self.downloads.running.push_back(Download {
+        self.running.push_back(Download {
             op: key,
             attempt,
             source,
@@ -210,58 +213,66 @@ impl Client {
             stalls: 0,
             extension,
         });
-        self.request_pieces();
+        self.request_pieces(io);
     }
 
     /// Handles a reply that no operation waits for: a piece, or the outline for an attempt that another has overtaken.
+    /// Returns the operation whose download it has ended.
     #[cold]
-    pub(super) fn on_unexpected_reply(&mut self, now: Instant, link: LinkId, outcome: &Outcome) {
-        let Outcome::Download(reply) = outcome else { return };
-        match &**reply {
+    pub(super) fn on_reply(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        reply: &DownloadReply,
+        io: &mut Io<'_>,
+    ) -> Option<(Key, Ended)> {
+        match reply {
             DownloadReply::Detached { token, .. } => {
                 let source = Source { link, group: GroupId::DIRECTORY, history: HistoryId(0), token: *token };
-                self.send_to(source, &DownloadRequest::End(*token));
+                io.send(source, &DownloadRequest::End(*token));
+                None
             }
-            DownloadReply::Piece { token, number, bytes } => self.on_piece(now, *token, *number, bytes),
+            DownloadReply::Piece { token, number, bytes } => self.on_piece(now, *token, *number, bytes, io),
             DownloadReply::Gone(token) => {
-                if let Some(download) = self.take_download(|download| download.source.token == *token) {
-                    self.pause(now, download.op);
-                }
+                let download = self.take(|download| download.source.token == *token, io)?;
+                Some((download.op, Ended::Failed(Step::BackOff(Backoff::Reconfiguring))))
             }
         }
-        self.request_pieces();
     }
 
-    fn on_piece(&mut self, now: Instant, token: Token, number: u32, bytes: &[u8]) {
-        let Some(download) = self.downloads.running.iter_mut().find(|it| it.source.token == token) else {
-            return;
-        };
-        let Some(op) = self.ops.get_mut(download.op).filter(|_| download.fill(number, bytes)) else { return };
+    fn on_piece(
+        &mut self,
+        now: Instant,
+        token: Token,
+        number: u32,
+        bytes: &[u8],
+        io: &mut Io<'_>,
+    ) -> Option<(Key, Ended)> {
+        let download = self.running.iter_mut().find(|it| it.source.token == token)?;
+        let op = io.ops.get_mut(download.op).filter(|_| download.fill(number, bytes))?;
         // A deadline that has passed stays, since the caller may have given up.
         if now < op.deadline {
             op.deadline = op.deadline.max(now + download.extension);
         }
-        (op.wake, download.stalls) = (now + download.patience, 0);
+        op.wake = now + download.patience;
+        download.stalls = 0;
         let is_complete = |it: &Download| it.source.token == token && it.missing.is_empty();
-        let Some(Download { op, attempt, outline, values, .. }) = self.take_download(is_complete) else {
-            return;
+        let Download { op, attempt, outline, values, .. } = self.take(is_complete, io)?;
+        let ended = match outline.attach(values.into_iter().map(Bytes::from)) {
+            Some(outcome) => Ended::Complete(attempt, outcome),
+            None => Ended::Failed(Step::Fail(Error::Protocol("the outline of an answer is invalid".into()))),
         };
-        match outline.attach(values.into_iter().map(Bytes::from)) {
-            Some(mut outcome) => self.on_outcome(now, op, attempt, &mut outcome),
-            None => {
-                self.complete(now, op, Err(Error::Protocol("the outline of an answer is invalid".into())))
-            }
-        }
+        Some((op, ended))
     }
 
     /// Handles an operation that has received no piece for a while.
     #[cold]
-    pub(super) fn on_download_stalled(&mut self, now: Instant, key: Key) {
-        let download = self.downloads.running.iter_mut().find(|download| download.op == key);
-        let (Some(download), Some(op)) = (download, self.ops.get_mut(key)) else {
-            return self.route_again(now, key);
+    pub(super) fn on_stalled(&mut self, now: Instant, key: Key, io: &mut Io<'_>) -> Step {
+        let download = self.running.iter_mut().find(|download| download.op == key);
+        let (Some(download), Some(mut entry)) = (download, io.ops.entry(key)) else {
+            return Step::Reroute;
         };
-        let heard = self.endpoint.remote(download.source.link).map(|remote| remote.last_heard);
+        let heard = io.endpoint.remote(download.source.link).map(|remote| remote.last_heard);
         let is_silent = heard.is_none_or(|heard| now.saturating_since(heard) >= download.patience);
         // A download without requests only waits for its turn. A daemon drops replies for which a link has no room.
         if core::mem::take(&mut download.requested) > 0 || is_silent {
@@ -269,51 +280,54 @@ impl Client {
             download.patience = (download.patience * 2).min(PATIENCE_MAX);
         }
         if download.stalls >= if is_silent { STALLS_MAX / 2 } else { STALLS_MAX } {
-            op.turns = op.turns.wrapping_add(1);
-            self.stats.retries += 1;
-            self.take_download(|download| download.op == key);
-            return self.route_again(now, key);
+            entry.op.switch_daemon();
+            io.stats.retries += 1;
+            self.take(|download| download.op == key, io);
+            return Step::Reroute;
         }
-        op.wake = now + download.patience;
-        self.wheel.arm(key.place, op.wake.min(op.deadline));
+        entry.wake_at(now + download.patience);
+        Step::Wait
     }
 
     /// Drops the downloads whose operations have ended or were sent again, and fills the window.
-    pub(super) fn request_pieces(&mut self) {
-        while let Some(at) =
-            self.downloads.running.iter().position(|download| {
-                self.ops.get(download.op).is_none_or(|op| op.state != State::Downloading)
-            })
+    pub(super) fn request_pieces(&mut self, io: &mut Io<'_>) {
+        while let Some(at) = self
+            .running
+            .iter()
+            .position(|download| io.ops.get(download.op).is_none_or(|op| op.state != State::Downloading))
         {
-            self.remove_download(at);
+            self.remove(at, io);
         }
-        let in_flight: usize = self.downloads.running.iter().map(|download| download.requested).sum();
+        let in_flight: usize = self.running.iter().map(|download| download.requested).sum();
         for _ in in_flight..WINDOW {
             // Downloads take turns, so that each is named often enough for its node to keep it.
-            let running = &mut self.downloads.running;
+            let running = &mut self.running;
             let next = running.iter().position(|download| download.requested < download.missing.len());
             let Some(mut download) = next.and_then(|at| running.remove(at)) else { return };
             let (source, number) = (download.source, download.missing[download.requested]);
             download.requested += 1;
             running.push_back(download);
-            self.send_to(source, &DownloadRequest::Piece { token: source.token, number });
+            io.send(source, &DownloadRequest::Piece { token: source.token, number });
         }
     }
 
-    fn take_download(&mut self, matches: impl Fn(&Download) -> bool) -> Option<Download> {
-        self.remove_download(self.downloads.running.iter().position(matches)?)
+    fn take(&mut self, matches: impl Fn(&Download) -> bool, io: &mut Io<'_>) -> Option<Download> {
+        self.remove(self.running.iter().position(matches)?, io)
     }
 
-    fn remove_download(&mut self, at: usize) -> Option<Download> {
-        let download = self.downloads.running.remove(at)?;
-        self.send_to(download.source, &DownloadRequest::End(download.source.token));
+    fn remove(&mut self, at: usize, io: &mut Io<'_>) -> Option<Download> {
+        let download = self.running.remove(at)?;
+        io.send(download.source, &DownloadRequest::End(download.source.token));
         Some(download)
     }
+}
 
-    fn send_to(&mut self, Source { link, group, history, .. }: Source, request: &DownloadRequest) {
-        let request = Request { id: PIECE_ID, group, history, body: request.to_body() };
-        // If the link refuses it, the download stalls, or the node drops it as idle.
-        self.stats.blocked +=
-            u64::from(self.endpoint.send_batched(link, &ClientMessage::Request(request)).is_err());
+/// The answer with which an operation ends if it cannot download.
+fn too_large(op: &Op) -> Outcome {
+    match op.work.data() {
+        Some(
+            Data::Query(Query::Read { .. } | Query::Observe { .. }) | Data::Turn(_) | Data::Transaction(_),
+        ) => Response::TooLarge.into(),
+        _ => Outcome::Refused(LONG_VALUE),
     }
 }

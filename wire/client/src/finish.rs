@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::{ClusterId, GroupId};
+use haystack_wire::ids::{ClusterId, GroupId, SessionId};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Outcome;
 use haystack_wire::message::data::{Call, Response, TransactionId, Update};
@@ -14,13 +14,15 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::message::turn::{CommitOptions, TurnRequest};
 use haystack_wire::slot::slot_of;
 
-use super::Client;
-use super::calls::{Data, decode_decision};
-use super::data::Answer;
-use super::operation::Work;
-use super::ops::{Bound, Key, Op};
-use super::participants::{Part, Participants};
+use crate::calls::decode_decision;
+use crate::coordinator::{Coordinator, Phase};
+use crate::data::Answer;
 use crate::error::{Error, Ticket, Usage};
+use crate::key::Key;
+use crate::ops::{Bound, Op, Ops};
+use crate::participants::{Part, Participants};
+use crate::step::Step;
+use crate::work::{Data, Work};
 
 /// The minimum time for which a `Finish` is retried, even past its transaction's deadline. After that, the servers
 /// finish the transaction.
@@ -37,7 +39,7 @@ const SAVED_BYTES_MAX: usize = 8 << 20;
 /// Copies of the `Finish` calls that may have overtaken an unanswered `Prepare`. If that `Prepare` is granted later, its
 /// `Finish` is repeated. The copy includes the updates, because it may arrive before the original.
 #[derive(Debug, Default)]
-pub(super) struct SavedFinishes {
+struct SavedFinishes {
     calls: VecDeque<Saved>,
     bytes: usize,
 }
@@ -51,10 +53,6 @@ struct Saved {
 }
 
 impl SavedFinishes {
-    pub(super) fn is_empty(&self) -> bool {
-        self.calls.is_empty()
-    }
-
     fn push(&mut self, now: Instant, saved: Saved) {
         self.bytes += saved.finish.encoded_len();
         self.calls.push_back(saved);
@@ -62,7 +60,7 @@ impl SavedFinishes {
     }
 
     /// Drops the calls that have expired or exceed the limits.
-    pub(super) fn trim(&mut self, now: Instant) {
+    fn trim(&mut self, now: Instant) {
         while let Some(oldest) = self.calls.front()
             && (oldest.until <= now || self.calls.len() > SAVED_MAX || self.bytes > SAVED_BYTES_MAX)
         {
@@ -74,12 +72,13 @@ impl SavedFinishes {
 
 /// Builds one `Finish` call per participating partition.
 fn finishes(
-    map: &PartitionMap,
+    map: Option<&PartitionMap>,
     parent: Option<Key>,
     id: TransactionId,
     updates: Vec<Update>,
     unchanged: Vec<Bytes>,
 ) -> Vec<Part> {
+    let Some(map) = map else { return Vec::new() };
     let mut parts: BTreeMap<Option<GroupId>, (SlotRange, Vec<Update>, Vec<Bytes>)> = BTreeMap::new();
     let updates = updates.into_iter().map(|update| (slot_of(&update.key), Some(update), None));
     for (slot, update, key) in
@@ -101,45 +100,47 @@ fn finishes(
     parts.into_values().map(part).collect()
 }
 
-impl Client {
-    /// Unlocks the keys of a try that can never apply, in the background.
-    pub(super) fn release(&mut self, now: Instant, participants: &mut Participants) {
-        self.cancel_prepares(participants);
-        self.finish_in_background(now, participants, Vec::new());
+/// The `Finish` calls of one try, which are ready to be sent.
+pub(super) struct Batch {
+    pub(super) parts: Vec<Part>,
+    pub(super) cluster: ClusterId,
+    pub(super) deadline: Instant,
+}
+
+/// The calls that clean up after transactions. Any of them may be skipped or lost: when a lock times out, its partition
+/// gets the decision from the home, or fences the try.
+#[derive(Default)]
+pub(super) struct Finishes {
+    /// The number of `Finish` calls, background fences, releases and steps of large commits in flight.
+    pub(super) in_flight: usize,
+    saved: SavedFinishes,
+    /// The operations that fence transactions in the background, by session and sequence number.
+    fences: BTreeMap<(SessionId, u64), Key>,
+}
+
+impl Finishes {
+    /// How many more calls may be in flight.
+    pub(super) const fn room(&self) -> usize {
+        FINISHES_MAX.saturating_sub(self.in_flight)
     }
 
-    fn finish_in_background(&mut self, now: Instant, participants: &Participants, updates: Vec<Update>) {
-        let parts = self.plan_finishes(now, None, participants, updates);
-        self.send_finishes(now, parts, participants.cluster, now + FINISH_GRACE);
-    }
-
-    /// Passes the decision on to all participants. The try ends when they have answered.
-    pub(super) fn finish_decided(&mut self, now: Instant, key: Key, updates: Vec<Update>) {
-        let Some(op) = self.ops.get_mut(key) else { return };
-        let deadline = op.deadline;
-        let Some(mut participants) = op.coordinator().and_then(|all| all.participants.take()) else { return };
-        // The servers take over only when the locks time out, so keep trying for at least that long.
-        let deadline = deadline.max(now + participants.patience().max(FINISH_GRACE));
-        // Start the count of pending `Finish` calls at one, so that the try cannot complete before all calls have been
-        // sent.
-        (participants.finishing, participants.unapplied) = (1, updates.len());
-        let (parts, cluster) =
-            (self.plan_finishes(now, Some(key), &participants, updates), participants.cluster);
-        if let Some(coordinator) = self.ops.get_mut(key).and_then(Op::coordinator) {
-            coordinator.participants = Some(participants);
-        }
-        self.send_finishes(now, parts, cluster, deadline);
-        self.on_finish_ended(now, key, 0);
+    /// Drops the saved calls that have expired. Returns whether any is left.
+    pub(super) fn sweep(&mut self, now: Instant) -> bool {
+        self.saved.trim(now);
+        !self.saved.calls.is_empty()
     }
 
     /// Builds a try's `Finish` calls, and saves a copy for each `Prepare` that may still be granted.
-    fn plan_finishes(
+    pub(super) fn plan(
         &mut self,
         now: Instant,
         parent: Option<Key>,
         participants: &Participants,
         updates: Vec<Update>,
-    ) -> Vec<Part> {
+        map: Option<&PartitionMap>,
+        ops: &mut Ops,
+    ) -> Batch {
+        let deadline = now + FINISH_GRACE;
         let Participants { id, cluster, .. } = *participants;
         let updated: BTreeMap<&Bytes, &Update> = updates.iter().map(|update| (&update.key, update)).collect();
         let is_unchanged = |key: &&Bytes| !updated.contains_key(key);
@@ -150,127 +151,153 @@ impl Client {
                 updates: keys().filter_map(|key| updated.get(key).copied()).cloned().collect(),
                 unchanged: keys().filter(is_unchanged).cloned().collect(),
             };
-            self.saved_finishes
-                .push(now, Saved { prepare: requested.op, cluster, finish, until: now + FINISH_GRACE });
-            self.schedule_sweep(now);
+            self.saved.push(now, Saved { prepare: requested.op, cluster, finish, until: deadline });
+            ops.schedule_sweep(now);
         }
+        // A `Finish` unlocks only keys that this ID holds, so naming one that was never locked is harmless.
         let unchanged = participants.possibly_locked().filter(is_unchanged).cloned().collect();
-        self.map.as_ref().map_or_else(Vec::new, |map| finishes(map, parent, id, updates, unchanged))
+        Batch { parts: finishes(map, parent, id, updates, unchanged), cluster, deadline }
     }
 
-    /// Handles a reply to an operation that has ended. If the reply grants locks, unlocks them again.
-    #[cold]
-    pub(super) fn on_late_reply(&mut self, now: Instant, key: Key, outcome: &Outcome) {
-        self.stats.late += 1;
-        if let Outcome::Response(response) = outcome
-            && matches!(**response, Response::Prepared(_))
-            && let Some(saved) = self.saved_finishes.calls.iter().find(|saved| saved.prepare == key)
-            && let (Some(map), Call::Finish { id, updates, unchanged }) = (&self.map, saved.finish.clone())
-        {
-            let parts = finishes(map, None, id, updates, unchanged);
-            self.send_finishes(now, parts, saved.cluster, now + FINISH_GRACE);
+    /// Builds the calls that pass a decision on. The try ends when they have been answered, and [`on_ended`] has been
+    /// called once more.
+    pub(super) fn plan_decided(
+        &mut self,
+        now: Instant,
+        key: Key,
+        updates: Vec<Update>,
+        map: Option<&PartitionMap>,
+        ops: &mut Ops,
+    ) -> Option<Batch> {
+        let op = ops.get_mut(key)?;
+        let mut participants = op.coordinator()?.participants.take()?;
+        // The servers take over only when the locks time out, so keep trying for at least that long.
+        let deadline = op.deadline.max(now + participants.patience().max(FINISH_GRACE));
+        // Start the count at one, so that the try cannot complete before all calls have been sent.
+        participants.finishing = 1;
+        participants.unapplied = updates.len();
+        let batch = self.plan(now, Some(key), &participants, updates, map, ops);
+        ops.get_mut(key)?.coordinator()?.participants = Some(participants);
+        Some(Batch { deadline, ..batch })
+    }
+
+    /// Adds the operation for a `Finish`.
+    pub(super) fn start(&mut self, part: Part, cluster: ClusterId, deadline: Instant, ops: &mut Ops) -> Key {
+        self.in_flight += 1;
+        if let Some(participants) = part.parent.and_then(|parent| ops.get_mut(parent)?.participants()) {
+            participants.finishing += 1;
         }
+        // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced recovery.
+        ops.insert(Op::of_data(Data::Part(part), deadline, Some(Bound::any_history(cluster))))
     }
 
-    /// Finds out the outcome of a try whose `Execute` was unanswered at the deadline, in order to unlock its keys.
-    pub(super) fn fence_in_background(
+    /// Adds the operation that ends a turn. A turn whose `Release` is skipped or lost times out.
+    pub(super) fn start_release(&mut self, now: Instant, release: TurnRequest, ops: &mut Ops) -> Key {
+        self.in_flight += 1;
+        ops.insert(Op::of_data(Data::Release(release), now + FINISH_GRACE, None))
+    }
+
+    /// Handles a `Finish` that has left the table. Returns the calls that replace it after a split, and the try that
+    /// waits for it with the number of updates that it has applied.
+    pub(super) fn end(
+        &mut self,
+        op: Op,
+        outcome: &Result<Answer, Error>,
+        map: Option<&PartitionMap>,
+    ) -> Option<(Batch, Option<Key>, usize)> {
+        let Op { work: Work::Data(data), deadline, bound: Some(Bound { cluster, .. }), .. } = op else {
+            return None;
+        };
+        let Data::Part(Part { parent, call: Call::Finish { id, updates, unchanged }, .. }) = *data else {
+            return None;
+        };
+        self.in_flight -= 1;
+        // Only a confirmation shows that the participant no longer needs the decision.
+        let is_finished = matches!(outcome, Ok(Answer::Response(Response::Finished { .. })));
+        let applied = if is_finished { updates.len() } else { 0 };
+        // Repeating a `Finish` is safe: each update names the entry that took its lock, so it applies once.
+        let has_split = matches!(outcome, Err(Error::Usage(Usage::NoPartition { .. })));
+        let parts = if has_split { finishes(map, parent, id, updates, unchanged) } else { Vec::new() };
+        Some((Batch { parts, cluster, deadline }, parent, applied))
+    }
+
+    /// Handles a reply to an operation that has ended. If the reply grants locks, returns the calls that unlock them.
+    #[cold]
+    pub(super) fn on_late_reply(
+        &self,
+        now: Instant,
+        key: Key,
+        outcome: &Outcome,
+        map: Option<&PartitionMap>,
+    ) -> Option<Batch> {
+        let is_granted =
+            matches!(outcome, Outcome::Response(response) if matches!(**response, Response::Prepared(_)));
+        let saved = self.saved.calls.iter().take_while(|_| is_granted).find(|saved| saved.prepare == key)?;
+        let Call::Finish { id, updates, unchanged } = saved.finish.clone() else { return None };
+        let parts = finishes(map, None, id, updates, unchanged);
+        Some(Batch { parts, cluster: saved.cluster, deadline: now + FINISH_GRACE })
+    }
+
+    /// Adds the operation that finds out the outcome of a try whose `Execute` was unanswered at the deadline.
+    pub(super) fn start_fence(
         &mut self,
         now: Instant,
         ticket: Ticket,
         bound: Option<Bound>,
         mut participants: Box<Participants>,
-    ) {
+        ops: &mut Ops,
+    ) -> Option<Key> {
         if self.fences.len() >= FENCES_MAX {
-            return;
+            return None;
         }
         participants.forget_states();
-        let (id, deadline) = ((ticket.session, ticket.seq), now + participants.patience().max(FINISH_GRACE));
-        let mut op =
-            Op::new(Work::Data(Box::new(Data::Fence(ticket, participants))), deadline, GroupId::DIRECTORY);
-        op.bound = bound;
-        let key = self.ops.insert(op);
-        self.fences.insert(id, key);
-        self.finishing += 1;
-        self.route(now, key);
-    }
-
-    /// Handles the answer to the operation `key`, which is a background fence or a caller's `Resolve`. If the answer
-    /// settles a try that is being fenced, ends the fence and unlocks the try's keys.
-    pub(super) fn finish_resolved(&mut self, now: Instant, key: Key, outcome: &Outcome) {
-        let Some(ticket) = self.ops.get(key).and_then(|op| op.work.resolves()) else { return };
         let id = (ticket.session, ticket.seq);
-        let Some(&fence) = self.fences.get(&id) else { return };
+        let deadline = now + participants.patience().max(FINISH_GRACE);
+        // The caller was told that the outcome is unknown, so either result of the fence is allowed.
+        let key = ops.insert(Op::of_data(Data::Fence(ticket, participants), deadline, bound));
+        self.fences.insert(id, key);
+        self.in_flight += 1;
+        Some(key)
+    }
+
+    pub(super) fn end_fence(&mut self, ticket: &Ticket) {
+        self.fences.remove(&(ticket.session, ticket.seq));
+        self.in_flight -= 1;
+    }
+
+    /// If the answer to the operation `key`, a background fence or a caller's `Resolve`, settles a try that is being
+    /// fenced, returns that fence and the try's updates.
+    #[inline]
+    pub(super) fn settled_by(&self, key: Key, outcome: &Outcome, ops: &Ops) -> Option<(Key, Vec<Update>)> {
+        if self.fences.is_empty() {
+            return None;
+        }
+        let ticket = ops.get(key)?.work.resolves()?;
+        let fence = *self.fences.get(&(ticket.session, ticket.seq))?;
         // A ticket with another key may have reached a partition that does not decide the transaction.
-        if self.ops.get(fence).and_then(|op| op.work.resolves()) != Some(ticket) {
-            return;
+        if ops.get(fence)?.work.resolves() != Some(ticket) {
+            return None;
         }
-        let updates = match outcome {
-            Outcome::NeverApplies => Some(Vec::new()),
-            Outcome::Executed { decision, .. } => decode_decision(decision).map(|decision| decision.updates),
+        match outcome {
+            Outcome::NeverApplies => Some((fence, Vec::new())),
+            Outcome::Executed { decision, .. } => Some((fence, decode_decision(decision)?.updates)),
+            // An expired session shows nothing about the decision, so the keys stay locked.
             _ => None,
-        };
-        if let Some(updates) = updates
-            && let Some(op) = self.take(fence)
-            && let Some(Data::Fence(_, participants)) = op.work.data()
-        {
-            self.fences.remove(&id);
-            self.finishing -= 1;
-            self.finish_in_background(now, participants, updates);
         }
     }
+}
 
-    /// Passes the outcome of a `Finish` to its transaction. `op` has already been removed from the table.
-    pub(super) fn end_finish(&mut self, now: Instant, op: Op, outcome: &Result<Answer, Error>) {
-        let Op { work: Work::Data(data), deadline, bound: Some(bound), .. } = op else { return };
-        let Data::Part(Part { parent, call: Call::Finish { id, updates, unchanged }, .. }) = *data else {
-            return;
-        };
-        self.finishing -= 1;
-        let is_finished = matches!(outcome, Ok(Answer::Response(Response::Finished { .. })));
-        let applied = if is_finished { updates.len() } else { 0 };
-        if matches!(outcome, Err(Error::Usage(Usage::NoPartition { .. })))
-            && let Some(map) = &self.map
-        {
-            let parts = finishes(map, parent, id, updates, unchanged);
-            self.send_finishes(now, parts, bound.cluster, deadline);
-        }
-        if let Some(parent) = parent {
-            self.on_finish_ended(now, parent, applied);
-        }
-    }
-
-    fn send_finishes(&mut self, now: Instant, parts: Vec<Part>, cluster: ClusterId, deadline: Instant) {
-        for part in parts {
-            if self.finishing >= FINISHES_MAX {
-                return;
-            }
-            self.finishing += 1;
-            if let Some(participants) = part.parent.and_then(|parent| self.participants(parent)) {
-                participants.finishing += 1;
-            }
-            // Let the `Finish` apply in any history, since a partition may still hold the locks after a forced
-            // recovery.
-            let key = self.ops.insert(part.into_op(deadline, Some(Bound::any_history(cluster))));
-            self.route(now, key);
-        }
-    }
-
-    /// Ends turns in the background. A turn whose `Release` is skipped or lost times out.
-    pub(super) fn send_releases(&mut self, now: Instant, releases: Vec<TurnRequest>) {
-        for release in releases.into_iter().take(FINISHES_MAX.saturating_sub(self.finishing)) {
-            self.finishing += 1;
-            let work = Work::Data(Box::new(Data::Release(release)));
-            let key = self.ops.insert(Op::new(work, now + FINISH_GRACE, GroupId::DIRECTORY));
-            self.route(now, key);
-        }
-    }
-
-    fn on_finish_ended(&mut self, now: Instant, key: Key, applied: usize) {
-        let Some(participants) = self.participants(key) else { return };
-        participants.unapplied -= applied;
-        participants.finishing -= 1;
-        if participants.finishing == 0 {
-            self.complete_decided(now, key);
-        }
+/// Counts an ended `Finish` of the try `key`, which completes after the last one.
+pub(super) fn on_ended(key: Key, applied: usize, ops: &mut Ops) -> Step {
+    let Some(Coordinator { phase, participants: Some(participants), .. }) =
+        ops.get_mut(key).and_then(Op::coordinator)
+    else {
+        return Step::Wait;
+    };
+    participants.unapplied -= applied;
+    participants.finishing -= 1;
+    match phase {
+        Phase::Finishing(answer) if participants.finishing == 0 => Step::DataAnswer(Answer::clone(answer)),
+        _ => Step::Wait,
     }
 }

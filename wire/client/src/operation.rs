@@ -1,19 +1,18 @@
 //! Operations and their results.
 
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use bytes::Bytes;
-use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Slot, Version, ViewId};
-use haystack_wire::message::admin::{AdminReply, AdminRequest, SlotRange};
-use haystack_wire::message::client::{Effect, Expect, Pair, Versioned, Write};
-use haystack_wire::message::inspection::Question;
-use haystack_wire::message::maintenance::Maintenance;
-use haystack_wire::message::splitting::SplitSetting;
-use haystack_wire::slot::slot_of;
+use haystack_wire::ids::{GroupId, LogIndex, NodeId, SessionId, Version, ViewId};
+use haystack_wire::message::admin::{AdminReply, SlotRange};
+use haystack_wire::message::client::{Effect, Expect, Pair, VALUE_LIMIT, Versioned, Write};
+use haystack_wire::message::inspection::Findings;
 
-use super::calls::Data;
-use crate::error::{Error, Ticket};
+use crate::config::Limits;
+use crate::error::{Error, Ticket, Usage};
+
+/// Bytes of a message that are reserved for everything but keys and values.
+const MESSAGE_ROOM: usize = 256;
 
 /// Identifies an operation within its client. IDs are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -94,6 +93,35 @@ impl Operation {
         };
         self.key().map_or(0, Bytes::len) + more
     }
+
+    /// Checks the operation against the limits, and against the size of one message.
+    pub(super) fn check(&self, limits: &Limits, message_bytes: usize) -> Result<(), Usage> {
+        let limits = &Limits { value: limits.value.min(VALUE_LIMIT), ..*limits };
+        let key = match self {
+            Self::Scan { after, .. } => after.as_ref(),
+            other => other.key(),
+        };
+        let key_bytes = key.map_or(0, Bytes::len);
+        if key_bytes > limits.key {
+            return Err(Usage::KeyTooLong { bytes: key_bytes, limit: limits.key });
+        }
+        // An operation must fit into one message.
+        let room = message_bytes.saturating_sub(MESSAGE_ROOM + key_bytes);
+        let value = |bytes: usize, limit: usize| match bytes {
+            bytes if bytes > limit => Err(Usage::ValueTooLong { bytes, limit }),
+            _ => Ok(()),
+        };
+        let Self::Write(write) = self else { return Ok(()) };
+        match write {
+            Write::Put { value: new, .. } => value(new.len(), limits.value.min(room)),
+            Write::Delete { .. } => Ok(()),
+            Write::Cas { expect, value: new, .. } => {
+                let old = expected(expect).map_or(0, Bytes::len);
+                value(new.len().max(old), limits.value)?;
+                value(new.len() + old, room)
+            }
+        }
+    }
 }
 
 /// The daemon to which an admin request is sent.
@@ -167,118 +195,11 @@ pub struct Completion {
     pub session: Option<(SessionId, u64)>,
 }
 
-/// A request to a daemon, and not to a group.
-#[derive(Debug)]
-pub(super) enum Control {
-    Admin(AdminRequest),
-    Maintain(Maintenance),
-    ReadQuarantine,
-    SetSplitting(SplitSetting),
-    Inspect(NodeId, Box<Question>),
-}
-
-/// The request of a pending operation.
-#[derive(Debug)]
-pub(super) enum Work {
-    User(Operation),
-    Admin {
-        target: AdminTarget,
-        request: Control,
-    },
-    /// Opens a session in the operation's group.
-    Open,
-    /// Closes a session in the operation's group.
-    Close,
-    /// A transaction, query or other request that needs feature level 3 or higher.
-    Data(Box<Data>),
-}
-
-impl Work {
-    /// The slot that decides which group serves the request.
-    pub(super) fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::User(operation) => operation.key().map(|key| slot_of(key)),
-            Self::Data(data) => Some(data.slots().last),
-            Self::Admin { .. } | Self::Open | Self::Close => None,
-        }
-    }
-
-    /// Whether [`Self::slot`] returns a slot.
-    pub(super) fn has_slot(&self) -> bool {
-        match self {
-            Self::User(operation) => operation.key().is_some(),
-            Self::Data(_) => true,
-            Self::Admin { .. } | Self::Open | Self::Close => false,
-        }
-    }
-
-    pub(super) const fn data(&self) -> Option<&Data> {
-        match self {
-            Self::Data(data) => Some(data),
-            _ => None,
-        }
-    }
-
-    pub(super) const fn data_mut(&mut self) -> Option<&mut Data> {
-        match self {
-            Self::Data(data) => Some(data),
-            _ => None,
-        }
-    }
-
-    pub(super) const fn is_inspection(&self) -> bool {
-        matches!(self, Self::Admin { request: Control::Inspect(..), .. })
-    }
-
-    /// The ticket, if this is a `Resolve`.
-    pub(super) const fn resolves(&self) -> Option<&Ticket> {
-        match (self, self.data()) {
-            (Self::User(Operation::Resolve(ticket)), _)
-            | (_, Some(Data::Resolve(ticket) | Data::Fence(ticket, _))) => Some(ticket),
-            _ => None,
-        }
-    }
-
-    /// How long the leader may hold the request, if it is a long poll.
-    pub(super) fn wait(&self) -> Option<Duration> {
-        self.data()?.wait()
-    }
-
-    /// Whether the request needs a session and a sequence number before it is sent.
-    pub(super) const fn needs_session(&self) -> bool {
-        matches!(self, Self::User(Operation::Write(_)))
-            || matches!(self.data(), Some(Data::Forward(_)))
-            || matches!(self.data(), Some(Data::Large(run)) if run.is_deciding())
-            || matches!(self.data(), Some(Data::Transaction(coordinator)) if coordinator.is_new())
-    }
-
-    /// Whether the request may be resent. Admin requests that change the cluster are sent only once, because a delayed
-    /// duplicate could undo a later change.
-    pub(super) const fn may_repeat(&self) -> bool {
-        !matches!(
-            self,
-            Self::Admin {
-                request: Control::Maintain(_)
-                    | Control::SetSplitting(_)
-                    | Control::Inspect(..)
-                    | Control::Admin(AdminRequest::AbandonOldData | AdminRequest::Order { dry: false, .. }),
-                ..
-            }
-        )
-    }
-
-    /// The total size of the request's keys and values.
-    pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::User(operation) => operation.bytes(),
-            Self::Data(data) => data.bytes(),
-            Self::Admin { .. } | Self::Open | Self::Close => 0,
-        }
-    }
-}
+/// A question's ID and its result. These have a queue of their own, since [`Answer`] cannot grow.
+pub type Inspected = (OpId, Result<Findings, Error>);
 
 /// The value that a CAS expects, if it compares by value.
-pub(super) const fn expected(expect: &Expect) -> Option<&Bytes> {
+const fn expected(expect: &Expect) -> Option<&Bytes> {
     match expect {
         Expect::Value(value) => Some(value),
         Expect::Absent | Expect::Version(_) => None,

@@ -1,5 +1,6 @@
-//! The table of pending operations, a slab whose entries (places) are reused.
+//! The table of pending operations and their timers. It is a slab whose entries (places) are reused.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use haystack_wire::Instant;
@@ -8,53 +9,20 @@ use haystack_wire::link::LinkId;
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::client::Refusal;
 use haystack_wire::message::data::Query;
+use haystack_wire::time::earliest;
 
-use super::calls::Data;
-use super::download::Wrapping;
-use super::operation::{OpId, Operation, Work};
-use crate::error::{Ticket, Wait};
+use crate::coordinator::Coordinator;
+use crate::error::{Error, Ticket, Wait};
+use crate::key::{ATTEMPTS, GENERATION_MASK, Key, PLACE_BITS};
+use crate::large::Run;
+use crate::operation::Operation;
+use crate::participants::Participants;
+use crate::step::Step;
+use crate::wheel::Wheel;
+use crate::work::{Data, Work};
 
-/// Bits of a request ID that hold the table index.
-const PLACE_BITS: u32 = 20;
-/// Bits of a request ID that hold the attempt number.
-const ATTEMPT_BITS: u32 = 6;
-/// The number of attempts that request IDs can distinguish. An attempt that is still unanswered when its number is
-/// reused counts as lost.
-const ATTEMPTS: u32 = 1 << ATTEMPT_BITS;
-/// The generation gets the remaining bits of a request ID, which is a 62-bit varint.
-const GENERATION_MASK: u64 = (1 << (62 - PLACE_BITS - ATTEMPT_BITS)) - 1;
-
-/// Identifies an operation by its table index, and by a generation that changes when the index is reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Key {
-    pub(super) place: u32,
-    generation: u64,
-}
-
-impl Key {
-    /// The operation's public ID.
-    pub(super) const fn id(self) -> OpId {
-        OpId(self.generation << PLACE_BITS | self.place as u64)
-    }
-
-    /// The inverse of [`Self::id`].
-    pub(super) const fn of_id(OpId(id): OpId) -> Self {
-        Self { place: (id & ((1 << PLACE_BITS) - 1)) as u32, generation: id >> PLACE_BITS }
-    }
-
-    /// The request ID of one attempt, below 2^62.
-    pub(super) const fn request_id(self, attempt: u32) -> u64 {
-        let attempt = (attempt % ATTEMPTS) as u64;
-        (self.generation << ATTEMPT_BITS | attempt) << PLACE_BITS | self.place as u64
-    }
-
-    /// Splits a request ID into the operation and the attempt number.
-    pub(super) const fn of_request_id(request_id: u64) -> (Self, u32) {
-        let place = (request_id & ((1 << PLACE_BITS) - 1)) as u32;
-        let attempt = (request_id >> PLACE_BITS) as u32 % ATTEMPTS;
-        (Self { place, generation: request_id >> (PLACE_BITS + ATTEMPT_BITS) & GENERATION_MASK }, attempt)
-    }
-}
+/// How often the client checks its spare sessions and saved `Finish` calls for expiry, while it has any.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The state of a pending operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +59,14 @@ impl Bound {
     pub(super) const fn any_history(cluster: ClusterId) -> Self {
         Self { cluster, history: HistoryId(u64::MAX) }
     }
+}
+
+/// How an operation's attempts are sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wrapping {
+    Plain,
+    /// Holds the number of downloads begun so far.
+    Wrapped(u8),
 }
 
 /// A pending operation.
@@ -176,6 +152,61 @@ impl Op {
             refusal: None,
             bytes,
         }
+    }
+
+    /// A call or query that has not been routed yet.
+    pub(super) fn of_data(data: Data, deadline: Instant, bound: Option<Bound>) -> Self {
+        let mut op = Self::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
+        op.bound = bound;
+        op
+    }
+
+    pub(super) fn coordinator(&mut self) -> Option<&mut Coordinator> {
+        match self.work.data_mut()? {
+            Data::Transaction(coordinator) => Some(coordinator),
+            _ => None,
+        }
+    }
+
+    pub(super) fn participants(&mut self) -> Option<&mut Participants> {
+        self.coordinator()?.participants.as_deref_mut()
+    }
+
+    pub(super) fn run(&mut self) -> Option<&mut Run> {
+        if let Some(Data::Large(run)) = self.work.data_mut() { Some(run) } else { None }
+    }
+
+    /// Extends a large commit's deadline, unless its caller has given up.
+    pub(super) fn note_progress(&mut self, now: Instant) {
+        if let Some(patience) = self.run().map(|run| run.patience).filter(|_| now < self.deadline) {
+            self.deadline = now + patience;
+        }
+    }
+
+    /// Moves a large commit on, after its `Open` or a `Stage` has succeeded.
+    pub(super) fn on_large_step(&mut self, now: Instant, is_stage: bool) -> Step {
+        if is_stage && self.run().is_some_and(|run| run.is_advancing(now)) {
+            self.note_progress(now);
+        }
+        // The decision is valid only in the history in which the home has its parts.
+        if self.work.needs_session()
+            && let Some(bound) = &mut self.bound
+        {
+            bound.history = self.history;
+        }
+        Step::Reroute
+    }
+
+    /// Makes the next attempt go to another daemon.
+    pub(super) const fn switch_daemon(&mut self) {
+        self.turns = self.turns.wrapping_add(1);
+    }
+
+    /// The error of an operation whose history has been superseded by `history`.
+    pub(super) fn forked(&self, history: HistoryId) -> Error {
+        // A `Resolve` asks about a write whose outcome is unknown, and the old history can no longer tell.
+        let maybe_applied = self.is_resolve() || self.may_be_appended();
+        Error::HistoryForked { history, ticket: self.ticket(), maybe_applied }
     }
 
     /// The ticket of this write, once it has a sequence number. For a `Resolve`, the ticket being resolved.
@@ -275,6 +306,40 @@ impl Op {
     }
 }
 
+/// A pending operation with its timer.
+pub(super) struct Entry<'a> {
+    pub(super) key: Key,
+    pub(super) op: &'a mut Op,
+    wheel: &'a mut Wheel,
+}
+
+impl Entry<'_> {
+    /// Sets the time of the next attempt. The timer fires at the deadline if that is earlier.
+    pub(super) fn wake_at(&mut self, wake: Instant) {
+        self.op.wake = wake;
+        self.arm(wake.min(self.op.deadline));
+    }
+
+    /// Enters a state in which only the deadline is timed.
+    pub(super) fn wait_in(&mut self, state: State) {
+        self.op.state = state;
+        self.wake_at(self.op.deadline);
+    }
+
+    pub(super) fn back_off_until(&mut self, wake: Instant) {
+        self.op.state = State::BackingOff;
+        self.wake_at(wake);
+    }
+
+    pub(super) fn arm(&mut self, at: Instant) {
+        self.wheel.arm(self.key.place, at);
+    }
+
+    pub(super) fn disarm(&mut self) {
+        self.wheel.disarm(self.key.place);
+    }
+}
+
 #[derive(Debug)]
 struct Place {
     generation: u64,
@@ -282,13 +347,27 @@ struct Place {
 }
 
 /// The table of pending operations.
-#[derive(Debug, Default)]
 pub(super) struct Ops {
     places: Vec<Place>,
     free: Vec<u32>,
+    /// One timer for each place.
+    wheel: Wheel,
+    /// Operations that wait for a daemon or a map.
+    pub(super) parked: VecDeque<Key>,
+    next_sweep: Option<Instant>,
 }
 
 impl Ops {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            places: Vec::new(),
+            free: Vec::new(),
+            wheel: Wheel::new(now),
+            parked: VecDeque::new(),
+            next_sweep: None,
+        }
+    }
+
     /// Adds an operation, reusing a free entry if there is one.
     ///
     /// # Panics
@@ -316,14 +395,39 @@ impl Ops {
         entry.op.as_mut().filter(|_| entry.generation == key.generation)
     }
 
-    /// The key of the operation at this table index.
-    pub(super) fn key_at(&self, place: u32) -> Option<Key> {
-        let entry = self.places.get(place as usize)?;
-        entry.op.as_ref().map(|_| Key { place, generation: entry.generation })
+    /// Like [`get_mut`](Self::get_mut), with the operation's timer.
+    pub(super) fn entry(&mut self, key: Key) -> Option<Entry<'_>> {
+        let place = self.places.get_mut(key.place as usize)?;
+        let op = place.op.as_mut().filter(|_| place.generation == key.generation)?;
+        Some(Entry { key, op, wheel: &mut self.wheel })
     }
 
-    /// Removes an operation, which invalidates its request IDs. Returns its group.
+    /// Takes the timer of an operation that is due.
+    pub(super) fn pop_due(&mut self, now: Instant) -> Option<Key> {
+        loop {
+            let place = self.wheel.pop(now)?;
+            if let Some(&Place { generation, op: Some(_) }) = self.places.get(place as usize) {
+                return Some(Key { place, generation });
+            }
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        earliest([self.wheel.next(), self.next_sweep])
+    }
+
+    pub(super) fn schedule_sweep(&mut self, now: Instant) {
+        self.next_sweep.get_or_insert(now + SWEEP_INTERVAL);
+    }
+
+    /// Takes the timer of the sweep, if it is due.
+    pub(super) fn take_sweep(&mut self, now: Instant) -> bool {
+        self.next_sweep.take_if(|due| *due <= now).is_some()
+    }
+
+    /// Removes an operation and its timer, which invalidates its request IDs. Returns its group.
     pub(super) fn remove(&mut self, key: Key) -> Option<GroupId> {
+        self.wheel.disarm(key.place);
         let group = self.get(key)?.group;
         let entry = &mut self.places[key.place as usize];
         entry.generation = (entry.generation + 1) & GENERATION_MASK;
@@ -335,16 +439,24 @@ impl Ops {
     /// Like [`remove`](Self::remove), but returns the whole operation.
     pub(super) fn take(&mut self, key: Key) -> Option<Op> {
         self.get(key)?;
+        self.wheel.disarm(key.place);
         let entry = &mut self.places[key.place as usize];
         entry.generation = (entry.generation + 1) & GENERATION_MASK;
         self.free.push(key.place);
         entry.op.take()
     }
 
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (Key, &mut Op)> {
-        self.places.iter_mut().enumerate().filter_map(|(place, entry)| {
-            entry.op.as_mut().map(|op| (Key { place: place as u32, generation: entry.generation }, op))
-        })
+    pub(super) fn for_each(&mut self, mut visit: impl FnMut(Entry<'_>)) {
+        for (place, Place { generation, op }) in (0..).zip(&mut self.places) {
+            if let Some(op) = op {
+                visit(Entry { key: Key { place, generation: *generation }, op, wheel: &mut self.wheel });
+            }
+        }
+    }
+
+    /// The keys of the operations that match.
+    pub(super) fn matching(&self, matches: impl Fn(&Op) -> bool) -> Vec<Key> {
+        self.iter().filter(|(_, op)| matches(op)).map(|(key, _)| key).collect()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (Key, &Op)> {
@@ -357,7 +469,6 @@ impl Ops {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operation::Operation;
     use haystack_wire::codec::VARINT_MAX;
 
     fn op() -> Op {
@@ -378,7 +489,7 @@ mod tests {
 
     #[test]
     fn a_reused_entry_does_not_match_an_old_request_id() {
-        let mut ops = Ops::default();
+        let mut ops = Ops::new(Instant::ZERO);
         let old = ops.insert(op());
         assert!(ops.remove(old).is_some());
         let new = ops.insert(op());

@@ -19,19 +19,21 @@ use haystack_wire::message::data::{
     UNCOMMITTED, Verdict, Wanted,
 };
 use haystack_wire::message::directory::PartitionMap;
-use haystack_wire::message::download::LONG_VALUE;
+use haystack_wire::message::download::{DOWNLOAD_LIMIT, LONG_VALUE};
 use haystack_wire::message::large::LARGE_ROW_LIMIT;
 use haystack_wire::message::rows::{EDITED_ROWS_MAX, ROW_BYTES_MAX};
 use haystack_wire::slot::slot_of;
 
-use super::calls::Data;
-use super::coordinator::{TOO_LARGE, distinct_keys};
-use super::data::{self, Answer, Completion, Invalid, LargeCommit};
-use super::large::Run;
-use super::operation::{Operation, Work};
-use super::ops::{Key, Op};
-use super::{Client, DOWNLOAD_LIMIT, Limits, OpId};
+use crate::calls::{TOO_LARGE, distinct_keys};
+use crate::config::Limits;
+use crate::data::{self, Answer, Completion, Invalid, LargeCommit};
 use crate::error::{Error, Usage};
+use crate::key::Key;
+use crate::large::{PartSize, Run};
+use crate::ledger::Ledger;
+use crate::operation::{self, OpId, Operation};
+use crate::ops::{Op, Ops};
+use crate::work::{Data, Work};
 
 /// The most conditions of a transaction, and likewise the most operations.
 const OPERATIONS_MAX: usize = 1_000_000;
@@ -45,8 +47,10 @@ const READS_MAX: usize = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct Oversized {
-    /// See [`Client::allow_large_writes`].
+    /// See [`Client::allow_large_writes`](crate::Client::allow_large_writes).
     pub(super) is_allowed: bool,
+    /// The size of the parts of large commits.
+    pub(super) part_size: PartSize,
     /// By the ID that the caller knows.
     jobs: BTreeMap<OpId, Job>,
     /// The requests in flight, each with its job and the positions of the keys that it reads.
@@ -55,13 +59,101 @@ pub(super) struct Oversized {
 }
 
 impl Oversized {
-    /// Takes the completion of a job's request, and returns any other.
+    /// Begins the job for an operation that is counted against the limits, with its size in `bytes`.
+    pub(super) fn start(
+        &mut self,
+        now: Instant,
+        id: OpId,
+        transaction: Transaction,
+        (is_plain, bytes): (bool, usize),
+        refusal: Result<Answer, Error>,
+        deadline: Instant,
+    ) {
+        // A plain PUT returns nothing of what it replaces.
+        let is_blind = is_plain && transaction.conditions.is_empty();
+        let mut keys = if is_blind { Vec::new() } else { distinct_keys(&transaction) };
+        keys.sort_by_cached_key(|wanted| slot_of(&wanted.key));
+        let patience = deadline.saturating_since(now);
+        self.jobs.insert(
+            id,
+            Job { transaction, is_plain, keys, bytes, patience, deadline, refusal, current: Try::default() },
+        );
+    }
+
+    /// The transaction that repeats a compare-and-swap after it has failed on a value that its reply could not hold.
+    pub(super) fn comparison_for(&self, op: &Op) -> Option<Transaction> {
+        let Work::User(Operation::Write(write @ Write::Cas { .. })) = &op.work else { return None };
+        // The job writes under other sequence numbers, so no attempt of the original may still apply.
+        (self.is_allowed && !op.may_be_appended())
+            .then(|| Transaction::of_write(write.clone(), Expiry::Never))
+    }
+
+    /// Delivers a completion to the job that has sent the request, or else to the caller.
     #[inline]
-    pub(super) fn intercept(&mut self, completion: Completion) -> Option<Completion> {
+    pub(super) fn hand_back(&mut self, completion: Completion, bytes: usize, ledger: &mut Ledger) {
         if self.requests.is_empty() || !self.requests.contains_key(&completion.op) {
-            return Some(completion);
+            ledger.complete_data(completion, bytes);
+        } else {
+            self.ended.push_back(completion);
         }
-        self.ended.push_back(completion);
+    }
+
+    /// Whether a completed request waits for [`Self::advance`].
+    pub(super) fn has_ended(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    /// Passes a completed request to its job, and returns the job if it goes on.
+    #[cold]
+    pub(super) fn advance(&mut self, ledger: &mut Ledger) -> Option<OpId> {
+        let completion = self.ended.pop_front()?;
+        let (id, range) = self.requests.remove(&completion.op)?;
+        match self.jobs.get_mut(&id)?.handle(completion, range) {
+            Some(answer) => self.end(id, Ok(answer), ledger),
+            None => Some(id),
+        }
+    }
+
+    /// Adds a job's next request to the table. Returns `None` if the job waits or has ended.
+    pub(super) fn next_request(
+        &mut self,
+        now: Instant,
+        id: OpId,
+        map: Option<&PartitionMap>,
+        ops: &mut Ops,
+        ledger: &mut Ledger,
+    ) -> Option<Key> {
+        let job = self.jobs.get_mut(&id)?;
+        let (data, range) = match job.next(now, map) {
+            Next::Wait => return None,
+            Next::End(outcome) => return self.end(id, outcome, ledger),
+            Next::Read(range) => {
+                (Data::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() }), range)
+            }
+            Next::Commit(commit) => match Run::new(commit, self.part_size, job.patience) {
+                Ok(run) => (Data::Large(Box::new(run)), 0..0),
+                Err(error) => return self.end(id, Err(error), ledger),
+            },
+        };
+        job.current.in_flight += 1;
+        let mut op = Op::of_data(data, now + job.patience, None);
+        // The job has been counted against the limits.
+        op.bytes = 0;
+        let key = ops.insert(op);
+        self.requests.insert(key.id(), (id, range));
+        Some(key)
+    }
+
+    /// Completes a job. Always returns `None`.
+    fn end<T>(&mut self, op: OpId, outcome: Result<Answer, Error>, ledger: &mut Ledger) -> Option<T> {
+        let Job { is_plain, bytes, current: Try { group, session, .. }, .. } = self.jobs.remove(&op)?;
+        let group = group.unwrap_or(GroupId::DIRECTORY);
+        if is_plain {
+            let outcome = outcome.and_then(plain_answer);
+            ledger.complete(operation::Completion { op, outcome, attempts: 1, group, session }, bytes);
+        } else {
+            ledger.complete_data(Completion { op, outcome, group, session }, bytes);
+        }
         None
     }
 
@@ -80,7 +172,7 @@ struct Job {
     is_plain: bool,
     /// The keys to read, in the order of their slots.
     keys: Vec<Wanted>,
-    /// The job's share of [`Client::held_bytes`].
+    /// The job's share of the client's limit on bytes.
     bytes: usize,
     /// The time for each request.
     patience: Duration,
@@ -157,6 +249,7 @@ impl Job {
         if then.is_empty() && *reads <= 1 {
             return Next::End(Ok(Answer::Executed { at: read_at.unwrap_or(UNCOMMITTED), verdict }));
         }
+        // The commit applies only if every key is as it was read, so the verdict holds at the time of the commit.
         let unchanged = |Wanted { key, .. }: &Wanted| Condition {
             key: key.clone(),
             test: items.get(key).map_or(Test::Absent, |item| Test::Version(item.version)),
@@ -176,6 +269,7 @@ impl Job {
             (Ok(Answer::Executed { at, verdict: Verdict::Then(_) }), Some((verdict, _))) => {
                 return Some(Answer::Executed { at, verdict });
             }
+            // A key has changed since its read, or a partition has split. Nothing was applied, so start again.
             (Ok(Answer::Executed { .. }), Some(_)) | (Err(Error::Usage(Usage::NoPartition { .. })), None) => {
                 current.must_repeat = true;
                 return None;
@@ -252,16 +346,16 @@ fn action(change: Change) -> Action {
 }
 
 /// The inverse of [`Transaction::of_write`], for answers.
-fn plain_answer(answer: Answer) -> Result<super::Answer, Error> {
+fn plain_answer(answer: Answer) -> Result<operation::Answer, Error> {
     match answer {
         Answer::Executed { at, verdict: Verdict::Then(_) } => {
-            Ok(super::Answer::Applied { at, effect: Effect::Written })
+            Ok(operation::Answer::Applied { at, effect: Effect::Written })
         }
         Answer::Executed { at, verdict: Verdict::Otherwise(ref results) }
             if let [wire::OpResult::Got(item)] = &results[..] =>
         {
             let actual = item.clone().map(|Item { value, version, .. }| Versioned { value, version });
-            Ok(super::Answer::Applied { at, effect: Effect::Mismatch { actual } })
+            Ok(operation::Answer::Applied { at, effect: Effect::Mismatch { actual } })
         }
         _ => Err(Error::Refused(LONG_VALUE)),
     }
@@ -302,148 +396,4 @@ pub fn check_large(transaction: &Transaction, limits: &Limits) -> Result<(), Inv
     };
     let bytes = transaction.ops().map(size).sum();
     if bytes > BYTES_MAX { Err(Invalid::TooLarge { bytes, limit: BYTES_MAX }) } else { Ok(()) }
-}
-
-impl Client {
-    /// Makes writes and [transactions](data::Request::Transaction) that exceed one log entry run as large commits, instead of
-    /// failing. The drivers of `haystack-client` do this.
-    pub const fn allow_large_writes(&mut self) {
-        self.oversized.is_allowed = true;
-    }
-
-    /// Begins an operation that has failed its check, if a large commit can run it.
-    #[cold]
-    pub(super) fn submit_long_write(
-        &mut self,
-        now: Instant,
-        operation: Operation,
-        usage: Usage,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
-            return Err(usage.into());
-        };
-        self.submit_oversized(now, Transaction::of_write(write, Expiry::Never), true, usage.into(), deadline)
-    }
-
-    /// Begins a transaction that one log entry cannot hold, for the given reason.
-    #[cold]
-    pub(super) fn submit_oversized(
-        &mut self,
-        now: Instant,
-        transaction: Transaction,
-        is_plain: bool,
-        reason: Invalid,
-        deadline: Instant,
-    ) -> Result<OpId, Error> {
-        check_large(&transaction, &self.config.limits).map_err(Invalid::into_error)?;
-        // A placeholder gives the job its ID, and counts it against the limits.
-        let mut placeholder = Op::new(
-            Work::Data(Box::new(Data::Query(Query::Observe { keys: Vec::new() }))),
-            deadline,
-            GroupId::DIRECTORY,
-        );
-        let bytes = transaction.encoded_len();
-        placeholder.bytes = bytes;
-        let key = self.register(placeholder)?;
-        self.take(key);
-        self.start_job(now, key.id(), transaction, (is_plain, bytes), Err(reason.into_error()), deadline);
-        self.advance_jobs(now);
-        Ok(key.id())
-    }
-
-    /// Runs a compare-and-swap again, after it has failed on a value that its reply could not hold. Returns false for
-    /// any other operation, and while an earlier attempt may still apply.
-    #[cold]
-    pub(super) fn compare_in_job(&mut self, now: Instant, key: Key) -> bool {
-        let Some(op) = self.ops.get(key).filter(|op| self.oversized.is_allowed && !op.may_be_appended())
-        else {
-            return false;
-        };
-        let Work::User(Operation::Write(write @ Write::Cas { .. })) = &op.work else { return false };
-        let transaction = Transaction::of_write(write.clone(), Expiry::Never);
-        let Op { session, bytes, deadline, .. } = *op;
-        self.take(key);
-        if let Some((session, seq)) = session {
-            self.settle(now, session, seq, false);
-        }
-        self.start_job(now, key.id(), transaction, (true, bytes), Err(Error::Refused(LONG_VALUE)), deadline);
-        true
-    }
-
-    /// Begins the job for an operation that is counted against the limits, with its size in `bytes`.
-    pub(super) fn start_job(
-        &mut self,
-        now: Instant,
-        id: OpId,
-        transaction: Transaction,
-        (is_plain, bytes): (bool, usize),
-        refusal: Result<Answer, Error>,
-        deadline: Instant,
-    ) {
-        // A plain PUT returns nothing of what it replaces.
-        let is_blind = is_plain && transaction.conditions.is_empty();
-        let mut keys = if is_blind { Vec::new() } else { distinct_keys(&transaction) };
-        keys.sort_by_cached_key(|wanted| slot_of(&wanted.key));
-        let (patience, current) = (deadline.saturating_since(now), Try::default());
-        self.oversized
-            .jobs
-            .insert(id, Job { transaction, is_plain, keys, bytes, patience, deadline, refusal, current });
-        self.drive_job(now, id);
-    }
-
-    /// Passes the completed requests to their jobs. This is not done on completion, which happens in the middle of
-    /// other work.
-    #[inline]
-    pub(super) fn advance_jobs(&mut self, now: Instant) {
-        while !self.oversized.ended.is_empty() {
-            self.advance_job(now);
-        }
-    }
-
-    #[cold]
-    fn advance_job(&mut self, now: Instant) {
-        let Some(completion) = self.oversized.ended.pop_front() else { return };
-        let Some((id, range)) = self.oversized.requests.remove(&completion.op) else { return };
-        match self.oversized.jobs.get_mut(&id).and_then(|job| job.handle(completion, range)) {
-            Some(answer) => self.end_job(id, Ok(answer)),
-            None => self.drive_job(now, id),
-        }
-    }
-
-    fn drive_job(&mut self, now: Instant, id: OpId) {
-        while let Some(job) = self.oversized.jobs.get_mut(&id) {
-            let (data, range) = match job.next(now, self.map.as_ref()) {
-                Next::Wait => return,
-                Next::End(outcome) => return self.end_job(id, outcome),
-                Next::Read(range) => {
-                    (Data::Query(Query::Observe { keys: job.keys[range.clone()].to_vec() }), range)
-                }
-                Next::Commit(commit) => match Run::new(commit, self.part_size, job.patience) {
-                    Ok(run) => (Data::Large(Box::new(run)), 0..0),
-                    Err(error) => return self.end_job(id, Err(error)),
-                },
-            };
-            let deadline = now + job.patience;
-            job.current.in_flight += 1;
-            let mut op = Op::new(Work::Data(Box::new(data)), deadline, GroupId::DIRECTORY);
-            // The job has been counted against the limits.
-            op.bytes = 0;
-            let key = self.ops.insert(op);
-            self.oversized.requests.insert(key.id(), (id, range));
-            if deadline <= now { self.expire(now, key) } else { self.route(now, key) }
-        }
-    }
-
-    fn end_job(&mut self, op: OpId, outcome: Result<Answer, Error>) {
-        let Some(Job { is_plain, bytes, current, .. }) = self.oversized.jobs.remove(&op) else { return };
-        let (group, session) = (current.group.unwrap_or(GroupId::DIRECTORY), current.session);
-        if is_plain {
-            self.held_bytes -= bytes;
-            let outcome = outcome.and_then(plain_answer);
-            self.completions.push_back(super::Completion { op, outcome, attempts: 1, group, session });
-        } else {
-            self.hand_back(Completion { op, outcome, group, session }, bytes);
-        }
-    }
 }

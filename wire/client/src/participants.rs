@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use haystack_wire::Instant;
 use haystack_wire::codec::Encode as _;
-use haystack_wire::ids::{ClusterId, GroupId, HistoryId, Slot};
+use haystack_wire::ids::{ClusterId, HistoryId, Slot};
 use haystack_wire::message::admin::SlotRange;
 use haystack_wire::message::data::{
     self, Action, Call, Locked, PATIENCE_MAX_MS, Remote, Transaction, TransactionId, Wanted,
@@ -16,12 +16,9 @@ use haystack_wire::message::rows::Base;
 use haystack_wire::message::turn::{CommitOptions, Guard};
 use haystack_wire::slot::slot_of;
 
-use super::calls::Data;
-use super::calls::work_time;
-use super::coordinator::{distinct_keys, guard};
-use super::data::Absences;
-use super::operation::Work;
-use super::ops::{Bound, Key, Op};
+use crate::calls::{distinct_keys, guard, work_time};
+use crate::data::Absences;
+use crate::key::Key;
 
 /// The base time for which a transaction's first try may hold its locks before the servers can abort it.
 /// [`PATIENCE_ROUND_TRIPS`] round trips are added for each partition involved, and more time for very many keys.
@@ -104,14 +101,6 @@ pub(super) struct Part {
     pub(super) guard: Option<Guard>,
 }
 
-impl Part {
-    pub(super) fn into_op(self, deadline: Instant, bound: Option<Bound>) -> Op {
-        let mut op = Op::new(Work::Data(Box::new(Data::Part(self))), deadline, GroupId::DIRECTORY);
-        op.bound = bound;
-        op
-    }
-}
-
 /// An upper estimate of the bytes by which an operation grows its partition.
 fn growth(data::Op { key, action }: &data::Op) -> usize {
     match action {
@@ -153,6 +142,7 @@ impl Participants {
                 keys[at].is_fetched |= op.action.returns_value();
             }
         }
+        // Slot order is the same for all clients and survives splits, unlike the order of groups.
         keys.sort_by_key(|planned| planned.slot);
         Self {
             id,
@@ -206,6 +196,7 @@ impl Participants {
     pub(super) fn resume_in_order(&mut self, map: &PartitionMap) -> bool {
         self.locking = Locking::Ordered;
         self.rewind();
+        // Locks in the next partition itself are harmless: a repeated `Prepare` finds them held by the same ID.
         let end = self.next_keys(map).map_or(self.next, |range| range.end);
         !self.keys[end..].iter().any(|planned| planned.may_be_locked)
     }
@@ -262,6 +253,7 @@ impl Participants {
         let requested = self.preparing.swap_remove(at);
         let range = requested.keys.clone();
         if is_unanswered {
+            // The leader may still append that attempt, so the keys must be treated as locked from now on.
             self.keys[range.clone()].iter_mut().for_each(|planned| planned.may_be_locked = true);
             self.unanswered.push(requested);
         }

@@ -9,9 +9,10 @@ use std::time::Duration;
 use haystack_wire::Instant;
 use haystack_wire::ids::GroupId;
 
-use super::Client;
-use super::operation::{Operation, Work};
-use super::ops::{Key, Op, State};
+use crate::key::Key;
+use crate::operation::Operation;
+use crate::ops::{Entry, Op, Ops, State};
+use crate::work::Work;
 
 /// The state of a group's probes.
 #[derive(Debug, Default)]
@@ -23,7 +24,7 @@ pub(super) struct Probing {
 
 /// Whether a timeout of this operation suggests that the leader is unresponsive. That is not so for stale reads, which
 /// any replica serves, or for long polls, which the leader holds on purpose.
-fn needs_leader(op: &Op) -> bool {
+pub(super) fn needs_leader(op: &Op) -> bool {
     match &op.work {
         Work::User(Operation::Get { stale, .. }) => !stale,
         Work::User(_) | Work::Data(_) => op.work.wait().is_none(),
@@ -31,42 +32,46 @@ fn needs_leader(op: &Op) -> bool {
     }
 }
 
-impl Op {
-    /// Whether this attempt was made as a probe.
-    pub(super) fn is_probe(&self, attempt: u32) -> bool {
-        self.silences > 0 && attempt > 0 && needs_leader(self)
-    }
+/// Whether this attempt was made as a probe.
+pub(super) fn is_probe(op: &Op, attempt: u32) -> bool {
+    op.silences > 0 && attempt > 0 && needs_leader(op)
 }
 
-impl Client {
-    /// Defers the retry of a timed-out operation while another operation probes its group. Returns false if this
+impl Probing {
+    /// Defers the retry of a timed-out operation while another operation probes the group. Returns false if this
     /// operation should be retried now.
-    pub(super) fn awaits_probe(&mut self, now: Instant, key: Key, retry: Duration) -> bool {
-        let Some(op) = self.ops.get_mut(key).filter(|op| needs_leader(op)) else { return false };
-        let probing = &mut self.groups.get_or_default(op.group).probing;
+    pub(super) fn defers(&mut self, now: Instant, entry: &mut Entry<'_>, retry: Duration) -> bool {
         // An operation that is already a probe keeps retrying, so that it tries every daemon.
-        if op.silences > 0 || probing.next_probe <= now {
-            probing.next_probe = now + retry;
+        if entry.op.silences > 0 || self.next_probe <= now {
+            self.next_probe = now + retry;
             return false;
         }
-        (probing.has_waiting, op.awaits_probe, op.wake) = (true, true, now + retry);
-        self.wheel.arm(key.place, op.wake.min(op.deadline));
+        self.has_waiting = true;
+        entry.op.awaits_probe = true;
+        entry.wake_at(now + retry);
         true
     }
 
-    /// Retries the operations that were waiting for a probe, at the daemon that `turns` selects. Skips `except`, the
-    /// operation whose reply is being handled.
-    pub(super) fn end_probing(&mut self, now: Instant, id: GroupId, except: Key, turns: u32) {
-        let Some(group) = self.groups.get_mut(&id) else { return };
-        if !core::mem::take(&mut group.probing).has_waiting {
-            return;
+    /// Retries the operations of group `id` that were waiting for a probe, at the daemon that `turns` selects. Skips
+    /// `except`, the operation whose reply is being handled. Returns the number of retries.
+    pub(super) fn end(&mut self, now: Instant, id: GroupId, except: Key, turns: u32, ops: &mut Ops) -> u64 {
+        let mut retries = 0;
+        if core::mem::take(self).has_waiting {
+            ops.for_each(|mut entry| {
+                let op = &mut *entry.op;
+                if op.awaits_probe
+                    && op.group == id
+                    && matches!(op.state, State::Sent(_))
+                    && entry.key != except
+                {
+                    op.state = State::BackingOff;
+                    op.wake = now;
+                    op.turns = turns;
+                    retries += 1;
+                    entry.arm(now);
+                }
+            });
         }
-        for (key, op) in self.ops.iter_mut() {
-            if op.awaits_probe && op.group == id && matches!(op.state, State::Sent(_)) && key != except {
-                (op.state, op.wake, op.turns) = (State::BackingOff, now, turns);
-                self.stats.retries += 1;
-                self.wheel.arm(key.place, now);
-            }
-        }
+        retries
     }
 }

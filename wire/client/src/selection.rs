@@ -11,15 +11,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use haystack_wire::Instant;
-use haystack_wire::ids::ClusterId;
-use haystack_wire::link::LinkId;
+use haystack_wire::message::directory::PartitionMap;
 
-use super::Client;
-use super::calls::Data;
-use super::operation::{AdminTarget, Work};
-use super::ops::Key;
-use super::servers::Server;
 use crate::conflict::ClusterConflict;
+use crate::operation::AdminTarget;
+use crate::ops::{Op, Ops};
+use crate::servers::Servers;
+use crate::work::{Data, Work};
 
 /// How long to wait for the remaining addresses after the first daemon has answered. This allows for one handshake
 /// retransmission.
@@ -35,7 +33,7 @@ pub(super) struct Selection {
     /// Configured addresses that have belonged to the selected cluster.
     own: BTreeSet<SocketAddr>,
     /// The reason why new operations fail.
-    conflict: Option<ClusterConflict>,
+    pub(super) conflict: Option<ClusterConflict>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -52,157 +50,91 @@ enum Phase {
     Done,
 }
 
-/// A daemon's membership in another cluster than the selected one.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Foreign {
-    cluster: ClusterId,
-    /// Whether this cluster and the selected cluster were seen running at the same time. If not, this cluster may have
-    /// replaced the selected one.
-    concurrent: bool,
-}
-
-impl Client {
-    /// The clusters that this client sees running under one name, if there are several.
-    pub fn cluster_conflict(&self) -> Option<ClusterConflict> {
-        let selected = self.map.as_ref()?.cluster;
-        ClusterConflict::among(self.attached().filter_map(|server| match server.foreign {
-            Some(foreign) => foreign.concurrent.then_some((foreign.cluster, server.addr)),
-            None => server.member.then_some((selected, server.addr)),
-        }))
-    }
-
+impl Selection {
     /// Whether the client still waits for its addresses to answer.
-    #[doc(hidden)]
-    pub fn is_selecting(&self) -> bool {
-        self.selection.phase != Phase::Done
+    pub(super) fn is_selecting(&self) -> bool {
+        self.phase != Phase::Done
     }
 
-    /// The conflict that makes new operations fail.
-    #[doc(hidden)]
-    pub const fn blocking_conflict(&self) -> Option<&ClusterConflict> {
-        self.selection.conflict.as_ref()
-    }
-
-    /// Parks an operation while the cluster is still being selected, or fails it if there is a conflict. Returns false
-    /// if the operation may proceed.
-    pub(super) fn hold_for_selection(&mut self, now: Instant, key: Key) -> bool {
-        if !self.is_selecting() && self.selection.conflict.is_none() {
+    /// Whether an operation must wait while the cluster is being selected, or fail if there is a conflict.
+    #[inline]
+    pub(super) fn holds(&self, op: &Op, map: Option<&PartitionMap>) -> bool {
+        if !self.is_selecting() && self.conflict.is_none() {
             return false;
         }
-        let Some(op) = self.ops.get(key) else { return false };
-        let needs_choice = match &op.work {
-            work if let Some(ticket) = work.resolves() => {
-                self.map.as_ref().is_none_or(|map| map.cluster != ticket.cluster)
-            }
+        match &op.work {
+            work if let Some(ticket) = work.resolves() => map.is_none_or(|map| map.cluster != ticket.cluster),
             Work::Data(data) if matches!(**data, Data::Part(_)) => false,
             // A write with a sequence number may have been applied, so it must finish in the cluster that it started
             // in.
             Work::User(_) | Work::Data(_) => op.session.is_none(),
             Work::Admin { target, .. } => matches!(target, AdminTarget::Any) && op.attempts == 0,
             Work::Open | Work::Close => false,
-        };
-        if needs_choice {
-            match self.selection.conflict.clone() {
-                Some(conflict) => self.complete(now, key, Err(conflict.into())),
-                None => self.park(now, key),
-            }
-        }
-        needs_choice
-    }
-
-    /// Starts the grace period if `link` is the first to come up.
-    pub(super) fn start_selection(&mut self, now: Instant, link: LinkId) {
-        if self.selection.phase == Phase::Connecting {
-            self.restart_selection(now, link);
         }
     }
 
-    /// Starts the grace period again, because `link` brought the first map of a cluster.
-    pub(super) fn restart_selection(&mut self, now: Instant, link: LinkId) {
-        let round_trip = self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt);
+    /// Starts the grace period if the link with this round trip time is the first to come up.
+    pub(super) fn start(&mut self, now: Instant, round_trip: Duration, ops: &Ops) {
+        if self.phase == Phase::Connecting {
+            self.restart(now, round_trip, ops);
+        }
+    }
+
+    /// Starts the grace period again, because a link has brought the first map of a cluster.
+    pub(super) fn restart(&mut self, now: Instant, round_trip: Duration, ops: &Ops) {
         // Wait at most half of any pending operation's remaining time, so that a dead address cannot make it time out.
-        let halves = self.ops.iter().map(|(_, op)| op.deadline.saturating_since(now) / 2);
+        let halves = ops.iter().map(|(_, op)| op.deadline.saturating_since(now) / 2);
         let limit = halves.fold(GRACE_MAX, Duration::min);
         let silent = now + limit.min(GRACE + GRACE_ROUND_TRIPS * round_trip);
-        self.selection =
-            Selection { phase: Phase::Comparing { silent, linked: now + limit }, ..Selection::default() };
+        *self = Self { phase: Phase::Comparing { silent, linked: now + limit }, ..Self::default() };
     }
 
     /// When the wait for the remaining addresses ends; `None` if none is awaited.
     #[inline]
-    pub(super) fn selection_deadline(&self) -> Option<Instant> {
-        let Phase::Comparing { silent, linked } = self.selection.phase else { return None };
-        self.comparison_deadline(silent, linked)
+    pub(super) fn deadline(&self, servers: &Servers) -> Option<Instant> {
+        let Phase::Comparing { silent, linked } = self.phase else { return None };
+        Self::comparison_deadline(servers, silent, linked)
     }
 
     #[cold]
-    fn comparison_deadline(&self, silent: Instant, linked: Instant) -> Option<Instant> {
+    fn comparison_deadline(servers: &Servers, silent: Instant, linked: Instant) -> Option<Instant> {
         let deadline = |addr: &SocketAddr| {
             // A name such as `localhost` has an address in each family, and often only one is served, so do not wait
             // for the other.
             let is_twin =
                 |other: SocketAddr| other.port() == addr.port() && other.is_ipv4() != addr.is_ipv4();
-            match self.attached().find(|server| server.addr == *addr) {
+            match servers.attached().map(|(_, server)| server).find(|server| server.addr == *addr) {
                 Some(server) => (!server.answered).then_some(linked),
-                None => (!self.attached().any(|server| is_twin(server.addr))).then_some(silent),
+                None => (!servers.attached().map(|(_, server)| server).any(|server| is_twin(server.addr)))
+                    .then_some(silent),
             }
         };
-        self.config.addresses.iter().filter_map(deadline).max()
+        servers.addresses.iter().filter_map(deadline).max()
     }
 
-    /// After the grace period, records whether the addresses lead to several clusters, and releases the waiting
-    /// operations.
-    pub(super) fn update_selection(&mut self, now: Instant) {
-        let is_awaiting = self.selection_deadline().is_some_and(|deadline| now < deadline);
-        if self.selection.phase == Phase::Connecting || is_awaiting {
-            return;
+    /// After the grace period, records whether the addresses lead to several clusters. Returns whether the selection
+    /// has just ended, which releases the waiting operations.
+    pub(super) fn update(&mut self, now: Instant, servers: &Servers) -> bool {
+        let is_awaiting = self.deadline(servers).is_some_and(|deadline| now < deadline);
+        if self.phase == Phase::Connecting || is_awaiting {
+            return false;
         }
-        let is_ambiguous = self.attached().any(|server| {
+        let is_ambiguous = servers.attached().map(|(_, server)| server).any(|server| {
             server.foreign.is_some_and(|foreign| foreign.concurrent)
-                && self.config.addresses.contains(&server.addr)
-                && !self.selection.own.contains(&server.addr)
+                && servers.addresses.contains(&server.addr)
+                && !self.own.contains(&server.addr)
         });
-        self.selection.conflict = if is_ambiguous { self.cluster_conflict() } else { None };
-        let is_own = |addr: &SocketAddr| match self.attached().find(|server| server.addr == *addr) {
-            _ if self.selection.own.contains(addr) => true,
+        self.conflict = if is_ambiguous { servers.cluster_conflict() } else { None };
+        let is_own = |addr: &SocketAddr| match servers
+            .attached()
+            .map(|(_, server)| server)
+            .find(|server| server.addr == *addr)
+        {
+            _ if self.own.contains(addr) => true,
             Some(server) => server.member,
-            None => self.map.iter().flat_map(|map| &map.nodes).any(|record| record.info.addr == *addr),
+            None => servers.map.iter().flat_map(|map| &map.nodes).any(|record| record.info.addr == *addr),
         };
-        self.selection.own = self.config.addresses.iter().copied().filter(is_own).collect();
-        if core::mem::replace(&mut self.selection.phase, Phase::Done) != Phase::Done {
-            self.unpark(now);
-        }
-    }
-
-    /// Records that `link` leads to another cluster, and checks whether the selected one still runs.
-    pub(super) fn note_foreign(&mut self, now: Instant, link: LinkId, cluster: ClusterId) {
-        let concurrent = self.is_selecting() || self.is_rival(cluster);
-        if let Some(server) = self.servers.get_mut(&link) {
-            server.foreign = Some(Foreign { cluster, concurrent });
-        }
-        let members = self.servers.iter().filter(|(_, server)| server.member && !server.detached);
-        for member in members.map(|(link, _)| *link).collect::<Vec<_>>() {
-            self.ask(now, member);
-        }
-    }
-
-    /// Called when a daemon of the selected cluster answers. Marks all other known clusters as running concurrently
-    /// with it.
-    pub(super) fn note_member_alive(&mut self) {
-        for foreign in self.servers.values_mut().filter_map(|server| server.foreign.as_mut()) {
-            foreign.concurrent = true;
-        }
-    }
-
-    /// Whether `cluster` was seen running alongside the selected cluster, to which a link still exists. If so, the
-    /// client must not switch to `cluster` just because the selected cluster is silent.
-    pub(super) fn is_rival(&self, cluster: ClusterId) -> bool {
-        let mut foreign = self.servers.values().filter_map(|server| server.foreign);
-        foreign.any(|foreign| foreign.cluster == cluster && foreign.concurrent)
-            && self.attached().any(|server| server.member)
-    }
-
-    fn attached(&self) -> impl Iterator<Item = &Server> {
-        self.servers.values().filter(|server| !server.detached)
+        self.own = servers.addresses.iter().copied().filter(is_own).collect();
+        core::mem::replace(&mut self.phase, Phase::Done) != Phase::Done
     }
 }

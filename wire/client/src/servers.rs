@@ -4,22 +4,18 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bytes::Bytes;
 use haystack_wire::Instant;
-use haystack_wire::batch;
 use haystack_wire::codec::encode_whole;
 use haystack_wire::frame::Class;
-use haystack_wire::ids::{Epoch, HistoryId, NodeId};
-use haystack_wire::keys::Role;
-use haystack_wire::link::LinkId;
+use haystack_wire::ids::{ClusterId, Epoch, NodeId};
+use haystack_wire::link::{Endpoint, LinkId};
+use haystack_wire::message::ClientMessage;
 use haystack_wire::message::directory::{NodeRecord, NodeState, PartitionMap};
-use haystack_wire::message::{ClientMessage, ServerMessage};
 
-use super::Client;
-use super::dispatch::ended;
-use super::ops::{Key, State};
-use super::selection::Foreign;
-use crate::error::{Error, Wait};
+use crate::conflict::ClusterConflict;
+use crate::error::Wait;
+use crate::key::Key;
+use crate::stats::Stats;
 
 /// The maximum number of connections to nodes learned from the map. Other nodes are reached by forwarding.
 const DIAL_LIMIT: usize = 16;
@@ -46,7 +42,7 @@ pub(super) struct Server {
     /// Whether the daemon has answered a map request, with or without a map.
     pub(super) answered: bool,
     /// Whether another process now answers at this daemon's address.
-    pub(super) detached: bool,
+    detached: bool,
     /// Whether the daemon has been removed from the map.
     left: bool,
     /// The send time of an attempt that timed out. Cleared by the daemon's next message.
@@ -54,6 +50,15 @@ pub(super) struct Server {
     asking: Asking,
     /// Operations that wait for space in the link's send window.
     pub(super) blocked: VecDeque<Key>,
+}
+
+/// A daemon's membership in another cluster than the selected one.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Foreign {
+    cluster: ClusterId,
+    /// Whether this cluster and the selected cluster were seen running at the same time. If not, this cluster may have
+    /// replaced the selected one.
+    pub(super) concurrent: bool,
 }
 
 /// The state of the map request to a daemon.
@@ -93,10 +98,96 @@ fn names(map: &PartitionMap, node: NodeId) -> bool {
     map.record(node).is_some_and(|record| record.state != NodeState::Gone)
 }
 
-impl Client {
+/// The route of an attempt. It is cached, so that consecutive writes to a group need only one lookup.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Route {
+    pub(super) link: LinkId,
+    /// How long a first attempt waits for its answer.
+    pub(super) retry: Duration,
+    /// Whether other operations are waiting for space on the link.
+    pub(super) is_blocked: bool,
+    /// The router's generation when the route was chosen.
+    pub(super) generation: u64,
+}
+
+/// How a daemon's map relates to the one that the client holds.
+pub(super) enum News {
+    /// It is of the selected cluster, and not newer.
+    Known,
+    Newer(PartitionMap),
+    First(PartitionMap),
+    /// It is of another cluster, which has replaced the selected one.
+    Replaced(PartitionMap),
+}
+
+/// The links, the daemons at their ends, and the latest map that those have sent.
+pub(super) struct Servers {
+    pub(super) endpoint: Endpoint,
+    pub(super) map: Option<PartitionMap>,
+    /// The configured addresses, and those that admin requests have named.
+    pub(super) addresses: Vec<SocketAddr>,
+    /// Addresses dialled because the map names them.
+    pub(super) dialled: BTreeSet<SocketAddr>,
+    all: BTreeMap<LinkId, Server>,
+    /// False if no map request is pending or planned. Polling for the next timeout then skips `all`.
+    may_ask: bool,
+}
+
+impl Servers {
+    /// Starts connecting to `addresses`.
+    pub(super) fn new(now: Instant, endpoint: Endpoint, addresses: Vec<SocketAddr>) -> Self {
+        let mut servers = Self {
+            endpoint,
+            map: None,
+            addresses,
+            dialled: BTreeSet::new(),
+            all: BTreeMap::new(),
+            may_ask: false,
+        };
+        servers.connect(now);
+        servers
+    }
+
+    fn connect(&mut self, now: Instant) {
+        for addr in &self.addresses {
+            self.endpoint.connect(now, *addr);
+        }
+    }
+
+    pub(super) fn close(&mut self, now: Instant) {
+        for link in self.all.keys() {
+            self.endpoint.close(now, *link);
+        }
+        for addr in self.addresses.iter().chain(&self.dialled) {
+            self.endpoint.disconnect(*addr);
+        }
+    }
+
+    pub(super) fn get(&self, link: LinkId) -> Option<&Server> {
+        self.all.get(&link)
+    }
+
+    pub(super) fn links(&self) -> impl Iterator<Item = LinkId> {
+        self.all.keys().copied()
+    }
+
+    /// The daemons that still answer at their addresses.
+    pub(super) fn attached(&self) -> impl DoubleEndedIterator<Item = (LinkId, &Server)> + Clone {
+        self.all.iter().filter(|(_, server)| !server.detached).map(|(link, server)| (*link, server))
+    }
+
+    /// The operations that wait for space on a link.
+    pub(super) fn blocked(&mut self, link: LinkId) -> Option<&mut VecDeque<Key>> {
+        self.all.get_mut(&link).map(|server| &mut server.blocked)
+    }
+
+    pub(super) fn round_trip(&self, link: LinkId) -> Duration {
+        self.endpoint.remote(link).map_or(Duration::ZERO, |remote| remote.srtt)
+    }
+
     /// How suitable the daemon on `link` is for requests.
     pub(super) fn suitability(&self, link: LinkId) -> Suitability {
-        let Some(server) = self.servers.get(&link) else { return Suitability::No };
+        let Some(server) = self.all.get(&link) else { return Suitability::No };
         match server {
             server if !server.member || server.detached => Suitability::No,
             server if server.left || self.is_silent(link, server) => Suitability::Poor,
@@ -111,36 +202,28 @@ impl Client {
     }
 
     /// Whether no daemon answers, as far as is known.
-    pub fn is_lost(&self) -> bool {
-        !self.servers.iter().any(|(link, server)| !server.detached && !self.is_silent(*link, server))
+    pub(super) fn is_lost(&self) -> bool {
+        !self.all.iter().any(|(link, server)| !server.detached && !self.is_silent(*link, server))
     }
 
     /// Replaces the addresses `before` with `after`, as when a host name resolves differently.
-    pub fn move_addresses(&mut self, now: Instant, before: &[SocketAddr], after: &[SocketAddr]) {
+    pub(super) fn move_addresses(&mut self, now: Instant, before: &[SocketAddr], after: &[SocketAddr]) {
         for addr in before.iter().filter(|addr| !after.contains(addr)) {
-            self.config.addresses.retain(|known| known != addr);
+            self.addresses.retain(|known| known != addr);
             if !self.dialled.contains(addr) {
                 self.endpoint.disconnect(*addr);
             }
         }
         for addr in after.iter().filter(|addr| !before.contains(addr)) {
-            self.config.addresses.push(*addr);
+            self.addresses.push(*addr);
             self.endpoint.connect(now, *addr);
         }
-        self.update_selection(now);
     }
 
-    pub(super) fn on_up(&mut self, now: Instant, link: LinkId, node: NodeId, role: Role, addr: SocketAddr) {
-        if role != Role::Peer {
-            self.stats.malformed += 1;
-            return self.endpoint.close(now, link);
-        }
-        let replaced: Vec<LinkId> = self
-            .servers
-            .iter()
-            .filter(|(_, other)| other.addr == addr && !other.detached)
-            .map(|(link, _)| *link)
-            .collect();
+    /// Adds a daemon, and asks for its map. Returns the links of earlier processes at its address.
+    pub(super) fn add(&mut self, now: Instant, link: LinkId, node: NodeId, addr: SocketAddr) -> Vec<LinkId> {
+        let replaced =
+            self.attached().filter(|(_, other)| other.addr == addr).map(|(link, _)| link).collect();
         let server = Server {
             node,
             addr,
@@ -153,70 +236,44 @@ impl Client {
             asking: Asking::No,
             blocked: VecDeque::new(),
         };
-        self.servers.insert(link, server);
+        self.all.insert(link, server);
         self.ask(now, link);
-        for old in replaced {
-            self.stats.replaced += 1;
-            if let Some(server) = self.servers.get_mut(&old) {
-                server.detached = true;
-            }
-            self.leave(now, old);
-        }
-        self.drop_detached();
-        self.start_selection(now, link);
-        self.update_selection(now);
-        self.unpark(now);
+        replaced
     }
 
-    pub(super) fn on_down(&mut self, now: Instant, link: LinkId) {
-        if let Some(server) = self.servers.get_mut(&link) {
+    pub(super) fn detach(&mut self, link: LinkId) {
+        if let Some(server) = self.all.get_mut(&link) {
             server.detached = true;
         }
-        self.leave(now, link);
-        self.update_selection(now);
-        let Some(server) = self.servers.remove(&link) else { return };
-        if self.config.addresses.contains(&server.addr) || self.dialled.contains(&server.addr) {
+    }
+
+    /// Forgets the daemon of a closed link, and dials its address again if that is still wanted.
+    pub(super) fn remove(&mut self, now: Instant, link: LinkId) {
+        let Some(server) = self.all.remove(&link) else { return };
+        if self.addresses.contains(&server.addr) || self.dialled.contains(&server.addr) {
             self.endpoint.connect(now, server.addr);
         }
     }
 
-    pub(super) fn on_writable(&mut self, now: Instant, link: LinkId) {
-        let waiting = self.servers.get_mut(&link).map(|server| core::mem::take(&mut server.blocked));
-        self.route_taken(now, waiting.into_iter().flatten());
-    }
-
-    pub(super) fn on_message(&mut self, now: Instant, link: LinkId, message: &Bytes) {
-        let Some(server) = self.servers.get_mut(&link) else { return };
+    /// Notes that a daemon has sent a message, and returns its ID.
+    pub(super) fn note_heard(&mut self, link: LinkId) -> Option<NodeId> {
+        let server = self.all.get_mut(&link)?;
         server.suspect = None;
         server.detached = false;
-        let node = server.node;
-        let read = batch::read(message, |message| {
-            match message {
-                ServerMessage::Reply(reply) => self.on_reply(now, link, node, reply),
-                ServerMessage::Map { map, .. } => {
-                    self.on_map(now, link, map.take());
-                    self.may_ask = self.servers.values().any(|server| server.asking != Asking::No);
-                    self.update_selection(now);
-                }
-                ServerMessage::Admin { id, reply } => self.on_admin(now, *id, reply.clone()),
-                ServerMessage::Inspected { id, findings } => self.on_inspected(*id, (**findings).clone()),
-            }
-            Ok(())
-        });
-        self.stats.malformed += u64::from(read.is_err());
+        Some(server.node)
     }
 
     /// Notes that an attempt on a link, sent at `since`, has no answer.
     pub(super) fn suspect(&mut self, link: LinkId, since: Instant) {
         let silent = self.endpoint.remote(link).is_none_or(|remote| remote.last_heard <= since);
-        if let Some(server) = self.servers.get_mut(&link).filter(|_| silent) {
+        if let Some(server) = self.all.get_mut(&link).filter(|_| silent) {
             server.suspect = Some(since);
         }
     }
 
     /// Requests a daemon's map: any map while its cluster is unconfirmed, and afterwards only a newer one.
     pub(super) fn ask(&mut self, now: Instant, link: LinkId) {
-        let is_member = self.servers.get(&link).is_some_and(|server| server.member);
+        let is_member = self.all.get(&link).is_some_and(|server| server.member);
         let held = self.map.as_ref().filter(|_| is_member).map_or(Epoch(0), |map| map.epoch);
         self.ask_above(now, link, held);
     }
@@ -224,7 +281,7 @@ impl Client {
     /// Requests a map with an epoch above `held`. Pass epoch 0 after a change of history, because the new history's
     /// epochs may be lower.
     pub(super) fn ask_above(&mut self, now: Instant, link: LinkId, held: Epoch) {
-        let Some(server) = self.servers.get_mut(&link) else { return };
+        let Some(server) = self.all.get_mut(&link) else { return };
         if matches!(server.asking, Asking::Asked(again) if again > now) {
             return;
         }
@@ -236,19 +293,27 @@ impl Client {
         };
     }
 
+    /// Asks the connected daemons for a newer partition map.
+    pub(super) fn refresh_map(&mut self, now: Instant) {
+        let links: Vec<_> =
+            self.all.iter().filter(|(_, server)| server.member).map(|(link, _)| *link).collect();
+        links.into_iter().for_each(|link| self.ask(now, link));
+    }
+
     /// When the next map request to any daemon is due.
-    #[cold]
     pub(super) fn next_map_request(&self) -> Option<Instant> {
-        self.servers.values().filter_map(Server::asks_at).min()
+        if self.may_ask { self.all.values().filter_map(Server::asks_at).min() } else { None }
+    }
+
+    /// Notes whether any map request is left, after one has been answered.
+    pub(super) fn review_requests(&mut self) {
+        self.may_ask = self.all.values().any(|server| server.asking != Asking::No);
     }
 
     pub(super) fn ask_what_is_due(&mut self, now: Instant) {
         let is_due = |at: Instant| at <= now;
-        while let Some(link) = self
-            .servers
-            .iter()
-            .find(|(_, server)| server.asks_at().is_some_and(is_due))
-            .map(|(link, _)| *link)
+        while let Some(link) =
+            self.all.iter().find(|(_, server)| server.asks_at().is_some_and(is_due)).map(|(link, _)| *link)
         {
             self.ask(now, link);
         }
@@ -261,79 +326,70 @@ impl Client {
         }
     }
 
-    fn on_map(&mut self, now: Instant, link: LinkId, map: Option<PartitionMap>) {
-        let Some(server) = self.servers.get_mut(&link) else { return };
-        (server.asking, server.answered) = (Asking::No, true);
+    /// Handles the answer to a map request. Returns `None` unless it makes the daemon a member of the selected cluster.
+    pub(super) fn on_map(
+        &mut self,
+        now: Instant,
+        link: LinkId,
+        map: Option<PartitionMap>,
+        is_selecting: bool,
+        stats: &mut Stats,
+    ) -> Option<News> {
+        let server = self.all.get_mut(&link)?;
+        server.asking = Asking::No;
+        server.answered = true;
         let Some(map) = map else {
             if server.member {
                 self.note_member_alive();
             } else {
                 server.asking = Asking::At(now + ASK_AGAIN);
             }
-            return;
+            return None;
         };
         let ask_stranger_again = Asking::At(now + ASK_FOREIGN_AGAIN);
         if map.validate().is_err() {
-            self.stats.malformed += 1;
+            stats.malformed += 1;
             server.asking = ask_stranger_again;
-            return;
+            return None;
         }
         let held = self.map.as_ref().map(|held| (held.cluster, held.history, held.epoch));
         match held {
             Some((cluster, ..)) if cluster != map.cluster => {
                 if self.has_members() || self.is_rival(map.cluster) {
-                    self.stats.foreign_maps += 1;
-                    if let Some(server) = self.servers.get_mut(&link) {
-                        (server.member, server.asking) = (false, ask_stranger_again);
+                    stats.foreign_maps += 1;
+                    if let Some(server) = self.all.get_mut(&link) {
+                        server.member = false;
+                        server.asking = ask_stranger_again;
                     }
-                    return self.note_foreign(now, link, map.cluster);
+                    self.note_foreign(now, link, map.cluster, is_selecting);
+                    return None;
                 }
-                self.restart_selection(now, link);
-                self.servers.values_mut().for_each(|server| server.foreign = None);
-                self.adopt(now, map);
-                self.question_others(now, link);
+                self.all.values_mut().for_each(|server| server.foreign = None);
+                Some(News::Replaced(map))
             }
-            Some((_, history, epoch)) if (map.history, map.epoch) <= (history, epoch) => {}
-            Some(_) => self.adopt(now, map),
-            None => {
-                self.restart_selection(now, link);
-                self.adopt(now, map);
-            }
-        }
-        self.note_member_alive();
-        let is_new = self.servers.get_mut(&link).is_some_and(|server| {
-            server.foreign = None;
-            !core::mem::replace(&mut server.member, true)
-        });
-        self.unpark(now);
-        if is_new {
-            self.try_with_news(now);
+            Some((_, history, epoch)) if (map.history, map.epoch) <= (history, epoch) => Some(News::Known),
+            Some(_) => Some(News::Newer(map)),
+            None => Some(News::First(map)),
         }
     }
 
-    /// Retries at once the operations that are backing off from a reconfiguration, as a new map or link may unblock
-    /// them.
-    fn try_with_news(&mut self, now: Instant) {
-        let resting: Vec<Key> =
-            self.ops.iter().filter(|(_, op)| op.awaits_news()).map(|(key, _)| key).collect();
-        for key in resting {
-            if let Some(op) = self.ops.get_mut(key) {
-                op.turns = 0;
-                self.route_again(now, key);
-            }
-        }
+    /// Records that a daemon has sent the selected cluster's map. Returns whether it is new as a member.
+    pub(super) fn confirm(&mut self, link: LinkId) -> bool {
+        self.note_member_alive();
+        self.all.get_mut(&link).is_some_and(|server| {
+            server.foreign = None;
+            !core::mem::replace(&mut server.member, true)
+        })
     }
 
     /// Whether any daemon of the selected cluster is still usable.
     fn has_members(&self) -> bool {
-        self.servers
-            .iter()
-            .any(|(link, server)| server.member && !server.detached && !self.is_silent(*link, server))
+        self.attached().any(|(link, server)| server.member && !self.is_silent(link, server))
     }
 
     /// After a switch of clusters, asks every other daemon again which cluster it belongs to.
-    fn question_others(&mut self, now: Instant, link: LinkId) {
-        for (other, server) in &mut self.servers {
+    pub(super) fn question_others(&mut self, now: Instant, link: LinkId) {
+        for (other, server) in &mut self.all {
             if *other != link {
                 server.member = false;
                 server.asking = Asking::At(now);
@@ -342,55 +398,14 @@ impl Client {
         self.ask_what_is_due(now);
     }
 
-    /// Installs a newer map or another cluster's map. Drops the sessions of partitions that have started a new history.
-    fn adopt(&mut self, now: Instant, map: PartitionMap) {
+    /// Installs a newer map or another cluster's map, and returns the old one.
+    pub(super) fn install(&mut self, now: Instant, map: PartitionMap) -> Option<PartitionMap> {
         self.dial_nodes(now, &map);
-        let old = self.map.replace(map);
-        let Some(map) = &self.map else { return };
-        let is_other = old.as_ref().is_some_and(|old| old.cluster != map.cluster);
-        for server in self.servers.values_mut() {
-            let was_named = old.as_ref().is_some_and(|old| names(old, server.node));
-            server.left = !names(map, server.node) && (was_named || server.left);
+        for server in self.all.values_mut() {
+            let was_named = self.map.as_ref().is_some_and(|old| names(old, server.node));
+            server.left = !names(&map, server.node) && (was_named || server.left);
         }
-        // Slots may have moved, so queued writes are routed again, but only after all ended sessions are dropped.
-        // Otherwise a write could use an old session ID that now belongs to another client.
-        let mut waiting = VecDeque::new();
-        let mut opening = Vec::new();
-        self.groups.retain(|id, group| {
-            waiting.append(&mut group.queue);
-            let before = old.as_ref().and_then(|old| old.partition(*id));
-            let after = map
-                .partition(*id)
-                .filter(|after| !is_other && before.is_none_or(|before| before.history >= after.history));
-            if let (Some(before), Some(after), Some(leader)) = (before, after, group.leader)
-                && before.replicas.contains(&leader)
-                && !after.replicas.contains(&leader)
-            {
-                group.leader = None;
-            }
-            if after.is_none()
-                && let Some(open) = group.opening
-            {
-                opening.push(open);
-            }
-            after.is_some()
-        });
-        for open in opening {
-            self.discard(open);
-        }
-        self.fail_bound(now);
-        self.route_taken(now, waiting);
-        self.try_with_news(now);
-    }
-
-    /// Fails all operations that are bound to a history that has ended.
-    fn fail_bound(&mut self, now: Instant) {
-        let Some(map) = &self.map else { return };
-        let bound: Vec<(Key, HistoryId)> =
-            self.ops.iter().filter_map(|(key, op)| Some((key, ended(map, op)?))).collect();
-        for (key, history) in bound {
-            self.fail_forked(now, key, history);
-        }
+        self.map.replace(map)
     }
 
     /// Connects to nodes of the map, so that the cluster stays reachable when the configured addresses are gone: to all
@@ -412,7 +427,7 @@ impl Client {
         let is_named = |addr: &SocketAddr| there.values().any(|other| other == addr);
         let (kept, gone): (BTreeSet<_>, BTreeSet<_>) = self.dialled.iter().copied().partition(is_named);
         for addr in gone {
-            if !self.config.addresses.contains(&addr) {
+            if !self.addresses.contains(&addr) {
                 self.endpoint.disconnect(addr);
             }
         }
@@ -427,6 +442,15 @@ impl Client {
         }
     }
 
+    /// Connects to a leader that the daemon on `link` has named.
+    pub(super) fn reach(&mut self, now: Instant, link: LinkId, leader: NodeId) {
+        if self.map.as_ref().is_some_and(|map| map.record(leader).is_none()) {
+            // Request a newer map, which has the leader's address.
+            self.ask(now, link);
+        }
+        self.dial(now, leader);
+    }
+
     /// Connects to a node of the map, unless [`DIAL_LIMIT`] is reached.
     pub(super) fn dial(&mut self, now: Instant, node: NodeId) {
         let Some(map) = &self.map else { return };
@@ -438,49 +462,58 @@ impl Client {
         }
     }
 
-    /// Reroutes the attempts on a closed or detached link at once, as they are unlikely to be answered.
-    fn leave(&mut self, now: Instant, link: LinkId) {
-        self.on_writable(now, link);
-        let left: Vec<Key> = self
-            .ops
-            .iter()
-            .filter(|(_, op)| op.link == Some(link) && matches!(op.state, State::Sent(_)))
-            .map(|(key, _)| key)
-            .collect();
-        for key in left {
-            if let Some(op) = self.ops.get_mut(key).filter(|op| op.work.may_repeat()) {
-                op.turns += 1;
-                self.stats.retries += 1;
-                self.route_again(now, key);
-            }
-        }
-    }
-
-    fn drop_detached(&mut self) {
-        while self.servers.values().filter(|server| server.detached).count() > DETACHED_LIMIT {
-            let oldest = self.servers.iter().find(|(_, server)| server.detached).map(|(link, _)| *link);
+    pub(super) fn drop_detached(&mut self) {
+        while self.all.values().filter(|server| server.detached).count() > DETACHED_LIMIT {
+            let oldest = self.all.iter().find(|(_, server)| server.detached).map(|(link, _)| *link);
             let Some(link) = oldest else { return };
-            self.servers.remove(&link);
+            self.all.remove(&link);
             self.endpoint.gone(link);
         }
     }
 
-    /// Routes all parked operations again.
-    pub(super) fn unpark(&mut self, now: Instant) {
-        let waiting = core::mem::take(&mut self.parked);
-        self.route_taken(now, waiting);
+    /// What an operation that cannot be routed waits for. If that is a connection, dials the addresses again.
+    pub(super) fn seek(&mut self, now: Instant) -> Wait {
+        if self.attached().next().is_some() {
+            return Wait::Map;
+        }
+        self.connect(now);
+        Wait::Connection
     }
 
-    /// What an operation that cannot be routed is waiting for: a connection or the partition map.
-    pub(super) fn missing(&self) -> Wait {
-        if self.servers.values().any(|server| !server.detached) { Wait::Map } else { Wait::Connection }
+    /// The clusters that this client sees running under one name, if there are several.
+    pub(super) fn cluster_conflict(&self) -> Option<ClusterConflict> {
+        let selected = self.map.as_ref()?.cluster;
+        ClusterConflict::among(self.attached().filter_map(|(_, server)| match server.foreign {
+            Some(foreign) => foreign.concurrent.then_some((foreign.cluster, server.addr)),
+            None => server.member.then_some((selected, server.addr)),
+        }))
     }
 
-    /// Fails an operation whose history has been superseded.
-    pub(super) fn fail_forked(&mut self, now: Instant, key: Key, history: HistoryId) {
-        let Some(op) = self.ops.get(key) else { return };
-        let maybe_applied = op.is_resolve() || op.may_be_appended();
-        let ticket = op.ticket();
-        self.complete(now, key, Err(Error::HistoryForked { history, ticket, maybe_applied }));
+    /// Records that `link` leads to another cluster, and checks whether the selected one still runs.
+    fn note_foreign(&mut self, now: Instant, link: LinkId, cluster: ClusterId, is_selecting: bool) {
+        let concurrent = is_selecting || self.is_rival(cluster);
+        if let Some(server) = self.all.get_mut(&link) {
+            server.foreign = Some(Foreign { cluster, concurrent });
+        }
+        let members = self.all.iter().filter(|(_, server)| server.member && !server.detached);
+        for member in members.map(|(link, _)| *link).collect::<Vec<_>>() {
+            self.ask(now, member);
+        }
+    }
+
+    /// Called when a daemon of the selected cluster answers. Marks all other known clusters as running concurrently
+    /// with it.
+    fn note_member_alive(&mut self) {
+        for foreign in self.all.values_mut().filter_map(|server| server.foreign.as_mut()) {
+            foreign.concurrent = true;
+        }
+    }
+
+    /// Whether `cluster` was seen running alongside the selected cluster, to which a link still exists. If so, the
+    /// client must not switch to `cluster` just because the selected cluster is silent.
+    fn is_rival(&self, cluster: ClusterId) -> bool {
+        let mut foreign = self.all.values().filter_map(|server| server.foreign);
+        foreign.any(|foreign| foreign.cluster == cluster && foreign.concurrent)
+            && self.attached().any(|(_, server)| server.member)
     }
 }

@@ -19,8 +19,8 @@ use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::slot::slot_of;
 use thiserror::Error;
 
+use super::request::{Answer, Request};
 use super::task::{RETRY_PAUSE, Tag, contains, is_transient};
-use super::{Answer, Request};
 use crate::error::{Error, Usage};
 use collection::Collection;
 

@@ -12,8 +12,9 @@ use haystack_wire::message::data::{
 use haystack_wire::message::directory::PartitionMap;
 use haystack_wire::time::earliest;
 
+use super::request::{Answer, Invalid, Request};
 use super::task::{RETRY_PAUSE, Tag, TaskError, is_transient};
-use super::{Answer, Invalid, Request, Watcher};
+use super::watcher::Watcher;
 use crate::error::{Error, Ticket};
 
 /// The minimum time to live of a lock. To survive a failover, a lock needs a time to live of a few seconds.

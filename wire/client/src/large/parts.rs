@@ -23,10 +23,14 @@ pub(crate) struct PartSize {
     pub(crate) bytes: usize,
 }
 
-impl PartSize {
+impl Default for PartSize {
     /// About two milliseconds of a replica's time.
-    pub(crate) const DEFAULT: Self = Self { work: 2048, bytes: 256 << 10 };
+    fn default() -> Self {
+        Self { work: 2048, bytes: 256 << 10 }
+    }
+}
 
+impl PartSize {
     pub(super) const fn holds(self, other: Self) -> bool {
         other.work <= self.work && other.bytes <= self.bytes
     }

@@ -127,6 +127,6 @@ fn connections_to_a_large_cluster_are_limited_and_prefer_live_nodes() {
     assert!(!now.contains(&4) && !now.contains(&5), "{now:?}");
     // A removed node is not dialled even if a hint names it, as its address may be invalid.
     let gone = sim.client.map().unwrap().nodes[5].info.clone();
-    sim.client.dial(sim.now, gone.node);
-    assert!(!sim.client.dialled.contains(&gone.addr));
+    sim.client.servers.dial(sim.now, gone.node);
+    assert!(!sim.client.servers.dialled.contains(&gone.addr));
 }

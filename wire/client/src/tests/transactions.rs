@@ -17,9 +17,11 @@ use haystack_wire::message::turn::{CommitOptions, Envelope, TurnRequest};
 use haystack_wire::slot::slot_of;
 
 use super::fake::{Act, ClientSim, key_of, lossy, ms, value};
-use crate::coordinator::PARTICIPANTS_MAX;
 use crate::data::{Answer, LargeCommit, Request};
 use crate::error::Error;
+use crate::key::Key;
+use crate::step::Step;
+use crate::transactions::PARTICIPANTS_MAX;
 use crate::{OpId, Operation};
 
 /// A key whose slot is in the given eighth (0 to 7) of the slot range.
@@ -582,7 +584,7 @@ fn a_transaction_that_starts_over_releases_its_turns() {
     assert!(!has_envelope(sim.daemons[0].seen.last().unwrap()));
     sim.heal();
     assert_eq!(verdict(sim.end(op)), numbers(1, 4));
-    assert_eq!((sim.client.closing(), sim.client.participating, sim.data_done.len()), (0, 0, 0));
+    assert_eq!((sim.client.closing(), sim.client.transactions.participating, sim.data_done.len()), (0, 0, 0));
 }
 
 #[test]
@@ -607,7 +609,7 @@ fn a_read_only_commit_in_one_partition_releases_its_turn() {
 #[test]
 fn transactions_across_partitions_wait_while_too_many_participants_are_in_flight() {
     let mut sim = ClientSim::ready(2);
-    sim.client.participating = PARTICIPANTS_MAX - 1;
+    sim.client.transactions.participating = PARTICIPANTS_MAX - 1;
     sim.on("prepare", Act::Keep);
     let ops = [[0, 4], [1, 5], [2, 6]].map(|eighths| sim.begin(increment(&eighths), 5000));
     assert!(sim.request(increment(&[3, 7]), 30).unwrap_err().is_definite());
@@ -618,7 +620,7 @@ fn transactions_across_partitions_wait_while_too_many_participants_are_in_flight
     for op in ops {
         assert_eq!(verdict(sim.end(op)), numbers(1, 2));
     }
-    assert_eq!((sim.locks(), sim.client.participating), (0, PARTICIPANTS_MAX - 1));
+    assert_eq!((sim.locks(), sim.client.transactions.participating), (0, PARTICIPANTS_MAX - 1));
 }
 
 #[test]
@@ -629,10 +631,10 @@ fn give_up_ends_a_transaction_whether_or_not_it_has_restarted() {
         let op = sim.begin(increment(&[0]), 5000);
         sim.run(50);
         if restarts {
-            sim.client.try_again(sim.now, crate::Key::of_id(op));
+            sim.client.follow(sim.now, Key::of_id(op), Step::TryAgain);
         }
         sim.client.give_up(sim.now, op);
         sim.run(10);
-        assert!(sim.data_done[&op].outcome.is_err() && sim.client.restarted.is_empty());
+        assert!(sim.data_done[&op].outcome.is_err() && sim.client.transactions.restarted.is_empty());
     }
 }

@@ -1,0 +1,550 @@
+//! The public interface of the client, and the wiring of its components.
+//!
+//! The components own the state and make the decisions. This module and its children only call them in order, and follow
+//! the [steps](crate::step) that they return.
+
+mod commits;
+mod receiving;
+mod sending;
+
+use std::net::SocketAddr;
+
+use haystack_wire::Instant;
+use haystack_wire::codec::Encode as _;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{Boot, GroupId, LinkEnd, NodeId};
+use haystack_wire::keys::KeyRing;
+use haystack_wire::link::{Endpoint, EndpointConfig, LinkStats, Transmit};
+use haystack_wire::message::admin::AdminRequest;
+use haystack_wire::message::client::COMMAND_LIMIT;
+use haystack_wire::message::data::{Expiry, Query, Transaction, UNCOMMITTED};
+use haystack_wire::message::directory::PartitionMap;
+use haystack_wire::message::inspection::Question;
+use haystack_wire::message::maintenance::Maintenance;
+use haystack_wire::message::splitting::SplitSetting;
+use haystack_wire::rng::Rng;
+use haystack_wire::seal::SealError;
+use haystack_wire::time::{earliest, nap};
+
+use crate::calls;
+use crate::config::Config;
+use crate::conflict::ClusterConflict;
+use crate::data::{self, Invalid, Request};
+use crate::download::Downloads;
+use crate::error::{Error, Usage};
+use crate::finish::Finishes;
+use crate::groups::{CLOSE_TIMEOUT, Groups};
+use crate::large::PartSize;
+use crate::ledger::Ledger;
+use crate::operation::{AdminTarget, Completion, Inspected, OpId, Operation};
+use crate::ops::{Bound, Op, Ops};
+use crate::oversized::{Oversized, check_edits};
+use crate::retry::Retries;
+use crate::routing::Router;
+use crate::selection::Selection;
+use crate::servers::Servers;
+use crate::stats::{AnswerTime, Stats};
+use crate::transactions::Transactions;
+use crate::work::{Control, Data, Work};
+
+/// A client of the store, without I/O.
+///
+/// # Driving it
+///
+/// There are four kinds of methods:
+/// - *getters*, which change nothing;
+/// - *commands*: [`submit`](Self::submit), [`submit_data`](Self::submit_data), [`submit_admin`](Self::submit_admin),
+///   [`submit_maintenance`](Self::submit_maintenance), [`close_sessions`](Self::close_sessions), [`close`](Self::close);
+/// - *inputs*: [`handle_datagram`](Self::handle_datagram) for each datagram received, and
+///   [`handle_timeout`](Self::handle_timeout) at the time that [`poll_timeout`](Self::poll_timeout) returns (extra
+///   calls are harmless);
+/// - *outputs*: call [`poll_transmit`](Self::poll_transmit), [`poll_completion`](Self::poll_completion) and
+///   [`poll_data_completion`](Self::poll_data_completion) until each returns `None`, then sleep until the time that
+///   [`poll_wakeup`](Self::poll_wakeup) returns.
+///
+/// The driver may issue any number of commands and inputs before it drains the outputs. Operations submitted together
+/// are then sent in [batches](haystack_wire::batch). The `now` arguments must never decrease.
+///
+/// # What it promises
+///
+/// Each submitted operation produces exactly one [`Completion`], no later than its deadline plus a few milliseconds of
+/// timer granularity. Only progress with a long value or a large commit extends the deadline. A write keeps its session
+/// and sequence number across retries and redirects, so that it is applied at most once. If an operation gets no reply,
+/// its [`Error`] says whether it may have been applied.
+///
+/// Concurrent operations may be applied in any order, regardless of the order of submission.
+pub struct Client {
+    id: NodeId,
+    /// The maximum message size that links and logs accept.
+    message_bytes: usize,
+    ledger: Ledger,
+    ops: Ops,
+    pub(crate) servers: Servers,
+    selection: Selection,
+    router: Router,
+    groups: Groups,
+    retries: Retries,
+    pub(crate) transactions: Transactions,
+    finishes: Finishes,
+    downloads: Downloads,
+    oversized: Oversized,
+    stats: Stats,
+    /// The mutation `PayloadResent`, which only the simulator can enable.
+    resends_payloads: bool,
+}
+
+impl Client {
+    /// Creates a client that starts connecting to its addresses. `rng` must be seeded by the system or a simulator.
+    ///
+    /// # Errors
+    /// If there is no address.
+    pub fn new(config: Config, now: Instant, rng: Rng) -> Result<Self, Error> {
+        Self::with_id(NodeId, config, now, rng)
+    }
+
+    /// Like [`Self::new`], with `id` making the client's ID from random bytes.
+    #[doc(hidden)]
+    pub fn with_id(
+        id: fn([u8; 16]) -> NodeId,
+        config: Config,
+        now: Instant,
+        mut rng: Rng,
+    ) -> Result<Self, Error> {
+        if config.addresses.is_empty() {
+            return Err(Usage::NoAddress.into());
+        }
+        let node = id(rng.bytes());
+        let limits = haystack_wire::link::Limits::default();
+        let message_bytes = limits.classes[Class::Client.index()].message_bytes.min(COMMAND_LIMIT);
+        let endpoint = EndpointConfig {
+            local: LinkEnd { node, boot: Boot(0) },
+            role: config.keys.client_role(),
+            network: config.network,
+            keys: config.keys,
+            accepts: false,
+            limits,
+        };
+        let endpoint = Endpoint::new(endpoint, now, rng.fork());
+        Ok(Self {
+            id: node,
+            message_bytes,
+            ledger: Ledger::new(config.limits),
+            ops: Ops::new(now),
+            servers: Servers::new(now, endpoint, config.addresses),
+            selection: Selection::default(),
+            router: Router::default(),
+            groups: Groups::new(config.timeouts.session_idle),
+            retries: Retries::new(config.timeouts, rng),
+            transactions: Transactions::default(),
+            finishes: Finishes::default(),
+            downloads: Downloads::new(),
+            oversized: Oversized::default(),
+            stats: Stats::default(),
+            resends_payloads: false,
+        })
+    }
+
+    /// Begins an operation.
+    ///
+    /// # Errors
+    /// [`Error::Usage`] if the operation is invalid. [`Error::Busy`] if the limits are reached: collect completions
+    /// first.
+    pub fn submit(&mut self, now: Instant, operation: Operation, deadline: Instant) -> Result<OpId, Error> {
+        self.submit_via(now, operation, 0, deadline)
+    }
+
+    /// Like [`submit`](Self::submit), but the first attempt goes to the node at position `via`: 0 is the leader,
+    /// followed by the other replicas and then the other connected nodes. Positions past the last node wrap around.
+    ///
+    /// # Errors
+    /// As [`submit`](Self::submit).
+    pub fn submit_via(
+        &mut self,
+        now: Instant,
+        operation: Operation,
+        via: u16,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        if let Err(usage) = operation.check(&self.ledger.limits, self.message_bytes) {
+            let (Operation::Write(write), true) = (operation, self.oversized.is_allowed) else {
+                return Err(usage.into());
+            };
+            return self.submit_oversized(
+                now,
+                Transaction::of_write(write, Expiry::Never),
+                true,
+                usage.into(),
+                deadline,
+            );
+        }
+        let mut op = Op::new(Work::User(operation), deadline, GroupId::DIRECTORY);
+        op.turns = via.into();
+        self.admit(now, op)
+    }
+
+    /// Begins a [`Request`], which needs feature level 3. [`poll_data_completion`](Self::poll_data_completion) returns
+    /// its result. It counts towards the same limits as operations begun by [`submit`](Self::submit).
+    ///
+    /// # Errors
+    /// As for [`submit`](Self::submit); the request is then not sent. Errors from [`data::check`] other than [`Usage`]
+    /// errors are reported as [`Error::Io`] of kind `InvalidInput`.
+    pub fn submit_data(
+        &mut self,
+        now: Instant,
+        mut request: Request,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let checked = calls::check(&request, &self.ledger.limits);
+        if let Request::Transaction(transaction) = &mut request
+            && self.oversized.is_allowed
+            && let Err(reason) = checked.and_then(|()| check_edits(transaction))
+        {
+            return self.submit_oversized(now, core::mem::take(transaction), false, reason, deadline);
+        }
+        checked.map_err(Invalid::into_error)?;
+        let is_query = matches!(request, Request::Query(_));
+        self.retries.has_watched |=
+            matches!(request, Request::Query(Query::Watch { .. } | Query::Wait { .. }));
+        let data = Data::new(
+            request,
+            self.oversized.part_size,
+            deadline.saturating_since(now),
+            self.resends_payloads,
+        )?;
+        // Bind a query to the current cluster, since it may contain a log position that is meaningless in any other.
+        let bound = self.map().filter(|_| is_query).map(|map| Bound::any_history(map.cluster));
+        let mut op = Op::of_data(data, deadline, bound);
+        if let Some(verdict) = op.coordinator().and_then(|coordinator| coordinator.verdict_without_keys()) {
+            // Receipts that are never sent do not count against the limits.
+            op.bytes = op.coordinator().map_or(0, |coordinator| coordinator.transaction.encoded_len());
+            let key = self.ledger.register(op, &mut self.ops, &mut self.stats)?;
+            self.complete_data(now, key, Ok(data::Answer::Executed { at: UNCOMMITTED, verdict }));
+            return Ok(key.id());
+        }
+        self.admit(now, op)
+    }
+
+    /// Begins an admin request. If the daemon does not answer, a read-only request is retried on another one that
+    /// `target` allows.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_admin(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        request: AdminRequest,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::Admin(request);
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`]. A daemon whose release
+    /// predates feature levels ignores the request, which then fails with [`Error::Timeout`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_maintenance(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        request: Maintenance,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::Maintain(request);
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a change of the setting for automatic splits, which is answered with [`Answer::Admin`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_set_splitting(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        setting: SplitSetting,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::SetSplitting(setting);
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`].
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_read_quarantine(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::ReadQuarantine;
+        self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Asks `node` a question, by way of the daemon `via`. It is sent once. Ask only daemons that support
+    /// [`LEVEL_INSPECTION`](haystack_wire::message::inspection::LEVEL_INSPECTION), since others never answer.
+    ///
+    /// # Errors
+    /// [`Error::Busy`] as in [`submit`](Self::submit).
+    pub fn submit_inspection(
+        &mut self,
+        now: Instant,
+        via: AdminTarget,
+        node: NodeId,
+        question: Question,
+        deadline: Instant,
+    ) -> Result<OpId, Error> {
+        let request = Control::Inspect(node, Box::new(question));
+        self.admit(now, Op::new(Work::Admin { target: via, request }, deadline, GroupId::DIRECTORY))
+    }
+
+    /// Moves an operation's deadline to `now`. A transaction across partitions keeps its deadline.
+    pub fn give_up(&mut self, now: Instant, id: OpId) {
+        for request in self.oversized.give_up(now, id) {
+            self.give_up(now, request);
+        }
+        self.transactions.give_up(now, id, &mut self.ops);
+    }
+
+    /// Returns the next completed operation.
+    pub fn poll_completion(&mut self) -> Option<Completion> {
+        self.ledger.poll()
+    }
+
+    /// Returns the next result of a request begun by [`submit_data`](Self::submit_data).
+    pub fn poll_data_completion(&mut self) -> Option<data::Completion> {
+        self.ledger.poll_data()
+    }
+
+    /// Returns the next [`Request::CommitFor`] across partitions that has committed with the verdict `Then`. Its
+    /// completion follows when its keys are unlocked. An operation is not returned after its completion was collected.
+    pub fn poll_decided(&mut self) -> Option<OpId> {
+        self.ledger.decided.pop_front()
+    }
+
+    /// Returns the next result of [`submit_inspection`](Self::submit_inspection).
+    pub fn poll_inspection(&mut self) -> Option<Inspected> {
+        self.ledger.inspected.pop_front()
+    }
+
+    /// Processes a received datagram, decrypting it in place.
+    pub fn handle_datagram(&mut self, now: Instant, from: SocketAddr, datagram: &mut [u8]) {
+        self.servers.endpoint.handle_datagram(now, from, datagram);
+        self.handle_events(now);
+        self.advance_jobs(now);
+        self.start_deferred(now);
+    }
+
+    /// Handles all timers that are due.
+    pub fn handle_timeout(&mut self, now: Instant) {
+        self.servers.endpoint.handle_timeout(now);
+        self.handle_events(now);
+        self.servers.ask_what_is_due(now);
+        if self.is_selecting() {
+            self.update_selection(now);
+        }
+        if self.ops.take_sweep(now) {
+            let has_saved = self.finishes.sweep(now);
+            let idle = self.groups.take_idle_spares(now);
+            self.end_sessions(now, &idle, now + CLOSE_TIMEOUT);
+            if has_saved || self.groups.has_spares() {
+                self.ops.schedule_sweep(now);
+            }
+        }
+        while let Some(key) = self.ops.pop_due(now) {
+            self.wake(now, key);
+        }
+        self.advance_jobs(now);
+        let (downloads, mut io) = self.downloads();
+        downloads.request_pieces(&mut io);
+        self.start_deferred(now);
+    }
+
+    /// Writes the next outgoing datagram into `buf`, replacing its contents.
+    pub fn poll_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        self.servers.endpoint.poll_transmit(now, buf)
+    }
+
+    /// Like [`poll_transmit`](Self::poll_transmit), but appends to `buf`.
+    pub fn append_transmit(&mut self, now: Instant, buf: &mut Vec<u8>) -> Option<Transmit> {
+        self.servers.endpoint.append_transmit(now, buf)
+    }
+
+    /// The next time at which to call [`handle_timeout`](Self::handle_timeout). Any command or input may change it.
+    pub fn poll_timeout(&self) -> Option<Instant> {
+        earliest([self.servers.endpoint.poll_timeout(), self.own_timeout()])
+    }
+
+    /// The time until which a driver may sleep if no datagram arrives. Link timers may be deferred by a few
+    /// milliseconds, because short sleeps are expensive: see [`nap`].
+    pub fn poll_wakeup(&self, now: Instant) -> Option<Instant> {
+        let links = self.servers.endpoint.poll_timeout();
+        let links = if self.servers.endpoint.is_pacing(now) { links } else { links.map(|due| nap(now, due)) };
+        earliest([links, self.own_timeout()])
+    }
+
+    /// Counters of the links: traffic, losses, drops by reason.
+    pub fn link_stats(&self) -> &LinkStats {
+        self.servers.endpoint.stats()
+    }
+
+    /// The client's earliest timer, not counting those of the links.
+    fn own_timeout(&self) -> Option<Instant> {
+        earliest([
+            self.servers.next_map_request(),
+            self.ops.poll_timeout(),
+            self.selection.deadline(&self.servers),
+        ])
+    }
+
+    /// The number of pending requests that close a session or unlock a transaction's keys. A process should wait for
+    /// this to reach zero before it exits. The client stops trying to unlock keys 2 s after their transaction has
+    /// ended. If the outcome is unknown, it first tries to find that out, for 2 s or until the locks time out.
+    pub const fn closing(&self) -> usize {
+        self.groups.closing + self.finishes.in_flight
+    }
+
+    /// Closes unused sessions, trying until `deadline`, so that their groups can free the cached replies before the
+    /// sessions expire. Later writes open new ones. A session stays open if it has a write in flight, or one whose
+    /// unknown outcome may still be resolved.
+    pub fn close_sessions(&mut self, now: Instant, deadline: Instant) {
+        let unused = self.groups.take_unused();
+        self.end_sessions(now, &unused, deadline);
+    }
+
+    /// Closes all links gracefully; the driver must still send the final datagrams. Pending operations get no answer.
+    pub fn close(&mut self, now: Instant) {
+        self.router.invalidate_routes();
+        self.servers.close(now);
+    }
+
+    /// Replaces the keys, as in a key rotation.
+    ///
+    /// # Errors
+    /// If the new keys would switch encryption on or off. The old keys then stay in use.
+    pub fn set_keys(&mut self, now: Instant, keys: KeyRing) -> Result<(), SealError> {
+        self.servers.endpoint.set_keys(now, keys)?;
+        self.handle_events(now);
+        self.advance_jobs(now);
+        Ok(())
+    }
+
+    /// Asks the connected daemons for a newer partition map.
+    pub fn refresh_map(&mut self, now: Instant) {
+        self.servers.refresh_map(now);
+    }
+
+    /// Replaces the addresses `before` with `after`, as when a host name resolves differently.
+    pub fn move_addresses(&mut self, now: Instant, before: &[SocketAddr], after: &[SocketAddr]) {
+        self.servers.move_addresses(now, before, after);
+        self.update_selection(now);
+    }
+
+    /// Makes writes and [transactions](data::Request::Transaction) that exceed one log entry run as large commits, instead of
+    /// failing. The drivers of `haystack-client` do this.
+    pub const fn allow_large_writes(&mut self) {
+        self.oversized.is_allowed = true;
+    }
+
+    /// Sets the most bytes of long values that one read of keys may download, up to the default of [`DOWNLOAD_LIMIT`].
+    /// A larger read is answered as too large, like one in a cluster below feature level 5. Watches, listings and
+    /// backups always download.
+    pub const fn set_download_limit(&mut self, bytes: usize) {
+        self.downloads.limit = bytes;
+    }
+
+    /// Sets the most pieces and rows, and the most bytes, in a part of a large commit. Tests use tiny parts.
+    #[doc(hidden)]
+    pub fn set_part_size(&mut self, work: usize, bytes: usize) {
+        self.oversized.part_size = PartSize { work, bytes: bytes.max(1) };
+    }
+
+    /// Enables the mutation `PayloadResent` (docs/internals/testing.md#mutations).
+    #[cfg(feature = "mutations")]
+    #[doc(hidden)]
+    pub const fn mutate_to_resend_payloads(&mut self) {
+        self.resends_payloads = true;
+    }
+
+    /// The ID by which the daemons know this client.
+    pub const fn id(&self) -> NodeId {
+        self.id
+    }
+
+    /// The partition map, once a daemon has sent it.
+    pub const fn map(&self) -> Option<&PartitionMap> {
+        self.servers.map.as_ref()
+    }
+
+    /// A group's presumed leader, from the latest reply or hint.
+    pub fn leader(&self, group: GroupId) -> Option<NodeId> {
+        self.groups.leader(group)
+    }
+
+    /// Whether the limits allow an operation now, in addition to those under way.
+    pub fn has_room(&self, operation: &Operation) -> bool {
+        self.has_room_for(operation.bytes())
+    }
+
+    /// Like [`has_room`](Self::has_room), for an operation of this size.
+    #[doc(hidden)]
+    pub const fn has_room_for(&self, bytes: usize) -> bool {
+        self.ledger.has_room_for(bytes)
+    }
+
+    /// The number of submitted operations whose completion has not been collected.
+    pub const fn outstanding(&self) -> usize {
+        self.ledger.outstanding()
+    }
+
+    /// Whether any operation is still in flight.
+    pub fn is_awaiting(&self) -> bool {
+        self.ledger.is_awaiting()
+    }
+
+    /// The IDs and addresses of the daemons that completed a handshake.
+    pub fn connected(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
+        self.servers.attached().map(|(_, server)| (server.node, server.addr))
+    }
+
+    /// The addresses that the client connects to, besides the nodes in the map.
+    pub fn addresses(&self) -> &[SocketAddr] {
+        &self.servers.addresses
+    }
+
+    /// Whether no daemon answers, as far as is known.
+    pub fn is_lost(&self) -> bool {
+        self.servers.is_lost()
+    }
+
+    /// The clusters that this client sees running under one name, if there are several.
+    pub fn cluster_conflict(&self) -> Option<ClusterConflict> {
+        self.servers.cluster_conflict()
+    }
+
+    /// Whether the client still waits for its addresses to answer.
+    #[doc(hidden)]
+    pub fn is_selecting(&self) -> bool {
+        self.selection.is_selecting()
+    }
+
+    /// The conflict that makes new operations fail.
+    #[doc(hidden)]
+    pub const fn blocking_conflict(&self) -> Option<&ClusterConflict> {
+        self.selection.conflict.as_ref()
+    }
+
+    /// The client's counters.
+    pub const fn stats(&self) -> &Stats {
+        &self.stats
+    }
+
+    /// The estimate of response time.
+    pub const fn answer_time(&self) -> &AnswerTime {
+        &self.retries.answer_time
+    }
+}

@@ -1,0 +1,319 @@
+//! Chooses the group and the daemon of an operation, and sends its attempts.
+
+use bytes::Bytes;
+use haystack_wire::Instant;
+use haystack_wire::codec::encode_whole;
+use haystack_wire::frame::Class;
+use haystack_wire::ids::{GroupId, HistoryId, NodeId};
+use haystack_wire::link::{Endpoint, LinkId, SendError};
+use haystack_wire::message::ClientMessage;
+use haystack_wire::message::admin::SlotRange;
+use haystack_wire::message::client::{Command, Request, RequestBody, WriteRequest};
+use haystack_wire::message::directory::{Partition, PartitionMap};
+use haystack_wire::message::download::DownloadRequest;
+use haystack_wire::message::turn::Envelope;
+
+use crate::calls::fence;
+use crate::error::{Error, Usage, Wait};
+use crate::groups::Groups;
+use crate::key::Key;
+use crate::operation::{AdminTarget, Operation};
+use crate::ops::{Bound, Entry, Op, Ops, State, Wrapping};
+use crate::retry::Retries;
+use crate::servers::{Route, Servers, Suitability};
+use crate::stats::Stats;
+use crate::work::{Control, Data, Work};
+
+/// The partition that an operation is for.
+pub(super) fn partition_for<'m>(map: &'m PartitionMap, op: &Op) -> Option<&'m Partition> {
+    if let Some(slots) = op.scanned() {
+        return map.partition_of(slots.first).filter(|part| part.slots() == slots);
+    }
+    // A sole partition has all slots, so no key needs to be hashed.
+    if map.partitions.len() == 1 && op.work.has_slot() {
+        return map.partitions.first();
+    }
+    match op.work.slot() {
+        Some(slot) => map.partition_of(slot),
+        None => map.partition(op.group),
+    }
+}
+
+/// Returns the current history if the operation is bound to a superseded one, or to another cluster.
+pub(super) fn ended(map: &PartitionMap, op: &Op) -> Option<HistoryId> {
+    let cluster = match op.work.resolves() {
+        Some(ticket) => Some(ticket.cluster),
+        None => op.bound.map(|bound| bound.cluster),
+    };
+    if cluster.is_some_and(|cluster| cluster != map.cluster) {
+        return Some(map.history);
+    }
+    let bound = op.bound?.history;
+    partition_for(map, op).map(|partition| partition.history).filter(|history| bound < *history)
+}
+
+/// Binds an operation that has a sequence number to the current history. This happens even before the operation is
+/// sent, because its sequence number is invalid in any other history.
+pub(super) const fn bind(map: &PartitionMap, op: &mut Op) {
+    if op.bound.is_none() && (op.session.is_some() || op.is_resolve()) {
+        op.bound = Some(Bound { cluster: map.cluster, history: op.history });
+    }
+}
+
+/// Sets an operation's group from the map, and returns the slots of that partition.
+#[inline]
+pub(super) fn locate(map: &PartitionMap, op: &mut Op) -> Result<Option<SlotRange>, Error> {
+    let partition = partition_for(map, op);
+    match partition {
+        Some(partition) => {
+            op.group = partition.group;
+            op.history = partition.history;
+        }
+        None if matches!(op.work, Work::User(_) | Work::Data(_)) => {
+            // A valid map covers all slots, so only a scan can name a partition that does not exist.
+            let gone = |SlotRange { first, last }| Usage::NoPartition { first, last }.into();
+            return Err(op.scanned().map_or(Error::Unreachable(Wait::Map), gone));
+        }
+        None => {}
+    }
+    // In a new history the session's ID may belong to another client, so the write must not be retried there.
+    match ended(map, op) {
+        Some(history) => Err(op.forked(history)),
+        None => Ok(partition.map(Partition::slots)),
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Router {
+    /// A reusable buffer of candidate links.
+    candidates: Vec<LinkId>,
+    /// Incremented whenever routes or retry timeouts may change, which invalidates each cached [`Route`].
+    generation: u64,
+    /// Whether the client is inside a call that submits an operation.
+    pub(super) is_submitting: bool,
+}
+
+impl Router {
+    pub(super) const fn invalidate_routes(&mut self) {
+        self.generation += 1;
+    }
+
+    pub(super) const fn is_current(&self, route: &Route) -> bool {
+        route.generation == self.generation
+    }
+
+    /// The route to the most suitable daemon.
+    pub(super) fn find(
+        &mut self,
+        now: Instant,
+        key: Key,
+        ops: &Ops,
+        groups: &Groups,
+        servers: &mut Servers,
+        retries: &Retries,
+    ) -> Option<Route> {
+        let op = ops.get(key)?;
+        let link = match op.work {
+            Work::Admin { target, .. } => self.choose_for_admin(now, target, op.turns as usize, servers),
+            _ => self.choose(now, key, op, groups.leader(op.group), servers),
+        }?;
+        let is_blocked = servers.get(link).is_some_and(|server| !server.blocked.is_empty());
+        let retry = retries.first_timeout(servers.round_trip(link));
+        Some(Route { link, retry, is_blocked, generation: self.generation })
+    }
+
+    /// Sends an attempt, or queues the operation on a full link.
+    #[inline]
+    pub(super) fn attempt(
+        &mut self,
+        now: Instant,
+        mut entry: Entry<'_>,
+        route: Route,
+        servers: &mut Servers,
+        stats: &mut Stats,
+    ) -> Result<(), SendError> {
+        let Route { link, retry: usual, is_blocked, .. } = route;
+        let op = &mut *entry.op;
+        let usual = op.work.data().map_or(usual, |data| usual + data.work_time());
+        // Keep a timeout that earlier unanswered attempts have increased.
+        op.retry = if op.attempts > 0 { op.retry.max(usual) } else { usual };
+        let timeout = op.work.wait().map_or(op.retry, |wait| wait + op.retry);
+        entry.wake_at(now + timeout);
+        let Entry { key, op, .. } = entry;
+        let sent = if is_blocked {
+            Err(SendError::WouldBlock)
+        } else {
+            send(&mut servers.endpoint, now, link, key, op)
+        };
+        match sent {
+            Ok(()) => {
+                // From here on the attempt may be appended, until a reply to it shows otherwise.
+                op.begin_attempt();
+                op.first_sent.get_or_insert(now);
+                op.state = State::Sent(now);
+                op.awaits_probe = false;
+                op.link = Some(link);
+                stats.attempts += 1;
+            }
+            Err(SendError::WouldBlock) => {
+                op.state = State::Blocked(link);
+                stats.blocked += 1;
+                self.invalidate_routes();
+                if let Some(blocked) = servers.blocked(link) {
+                    blocked.push_back(key);
+                }
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn choose(
+        &mut self,
+        now: Instant,
+        key: Key,
+        op: &Op,
+        leader: Option<NodeId>,
+        servers: &mut Servers,
+    ) -> Option<LinkId> {
+        let turns = op.turns as usize;
+        let is_stale = matches!(op.work, Work::User(Operation::Get { stale: true, .. }));
+        if turns == 0
+            && !is_stale
+            && let Some(link) = leader.and_then(|leader| servers.endpoint.link_to(leader))
+            && servers.suitability(link) == Suitability::Good
+        {
+            return Some(link);
+        }
+        if let Some(leader) = leader {
+            servers.dial(now, leader);
+        }
+        self.list_candidates(op.group, leader, servers);
+        let first = if is_stale { turns + key.place as usize } else { turns };
+        let well = self.pick(Suitability::Good, first, servers);
+        well.or_else(|| self.pick(Suitability::Poor, first, servers))
+    }
+
+    /// Lists the links that could serve a group, best first: the leader, the replicas, the others.
+    fn list_candidates(&mut self, id: GroupId, leader: Option<NodeId>, servers: &Servers) {
+        self.candidates.clear();
+        let partitions =
+            servers.map.iter().flat_map(|map| &map.partitions).filter(|partition| partition.group == id);
+        let nodes =
+            leader.into_iter().chain(partitions.flat_map(|partition| partition.replicas.iter().copied()));
+        for link in nodes.filter_map(|node| servers.endpoint.link_to(node)).chain(servers.links()) {
+            if !self.candidates.contains(&link) {
+                self.candidates.push(link);
+            }
+        }
+    }
+
+    /// Picks candidate number `turn`, wrapping around, among those of the given suitability.
+    fn pick(&self, suitability: Suitability, turn: usize, servers: &Servers) -> Option<LinkId> {
+        let fitting =
+            || self.candidates.iter().copied().filter(|link| servers.suitability(*link) == suitability);
+        let count = fitting().count();
+        fitting().nth(turn.checked_rem(count)?)
+    }
+
+    fn choose_for_admin(
+        &mut self,
+        now: Instant,
+        target: AdminTarget,
+        turns: usize,
+        servers: &mut Servers,
+    ) -> Option<LinkId> {
+        match target {
+            AdminTarget::Any => {
+                self.list_candidates(GroupId::DIRECTORY, None, servers);
+                self.pick(Suitability::Good, turns, servers).or_else(|| {
+                    let mut usable = servers.attached().filter(|(_, server)| server.foreign.is_none());
+                    let count = usable.clone().count();
+                    usable.nth(turns.checked_rem(count)?).map(|(link, _)| link)
+                })
+            }
+            AdminTarget::Node(node) => {
+                let found = servers.attached().rfind(|(_, server)| server.node == node).map(|(link, _)| link);
+                if found.is_none() {
+                    servers.dial(now, node);
+                }
+                found
+            }
+            AdminTarget::Address(addr) => {
+                let found = servers.attached().rfind(|(_, server)| server.addr == addr).map(|(link, _)| link);
+                if found.is_none() && !servers.addresses.contains(&addr) {
+                    servers.move_addresses(now, &[], &[addr]);
+                }
+                found
+            }
+        }
+    }
+}
+
+/// Sends an operation's next attempt. A write must already have its sequence number, or nothing is sent.
+fn send(endpoint: &mut Endpoint, now: Instant, link: LinkId, key: Key, op: &mut Op) -> Result<(), SendError> {
+    let (id, group, history) = (key.request_id(op.attempts), op.group, op.history);
+    let body = match &mut op.work {
+        Work::User(Operation::Write(write)) if op.is_fencing => {
+            // The reply is the result of an earlier attempt, or else a fence that keeps all of them from applying.
+            let Some((session, seq)) = op.session else { return Ok(()) };
+            RequestBody::Command(RequestBody::command(&Command::Resolve {
+                session,
+                seq,
+                key: write.key().clone(),
+            }))
+        }
+        Work::User(Operation::Write(write)) => {
+            let Some((session, seq)) = op.session else { return Ok(()) };
+            let request = WriteRequest { id, group, history, session, seq, ack_below: op.ack_below, write };
+            return endpoint.send_batched(link, &request);
+        }
+        Work::User(Operation::Get { key, stale }) => RequestBody::Get { key: key.clone(), stale: *stale },
+        Work::User(Operation::Scan { slots, after, limit }) => {
+            RequestBody::Scan { slots: *slots, after: after.clone(), limit: *limit }
+        }
+        Work::User(Operation::Resolve(ticket)) => {
+            let (session, seq, key) = (ticket.session, ticket.seq, ticket.key.clone());
+            RequestBody::Command(RequestBody::command(&Command::Resolve { session, seq, key }))
+        }
+        Work::Data(_) => {
+            let Some(command) = encode_data(op) else { return Ok(()) };
+            RequestBody::Command(command)
+        }
+        Work::Open => RequestBody::Command(RequestBody::command(&Command::OpenSession)),
+        Work::Close => {
+            let Some((session, ack_below)) = op.session else { return Ok(()) };
+            RequestBody::Command(RequestBody::command(&Command::CloseSession { session, ack_below }))
+        }
+        Work::Admin { request, .. } => {
+            let message = match request {
+                Control::Admin(request) => ClientMessage::Admin { id, request: request.clone() },
+                Control::Maintain(request) => ClientMessage::Maintain { id, request: *request },
+                Control::ReadQuarantine => ClientMessage::ReadQuarantine { id },
+                Control::SetSplitting(setting) => ClientMessage::SetSplitting { id, setting: *setting },
+                Control::Inspect(node, question) => {
+                    ClientMessage::Inspect { id, node: *node, question: question.clone() }
+                }
+            };
+            return endpoint.send(now, link, Class::Client, encode_whole(&message));
+        }
+    };
+    let body = if op.wrapping == Wrapping::Plain { body } else { DownloadRequest::Wrapped(body).to_body() };
+    endpoint.send_batched(link, &ClientMessage::Request(Request { id, group, history, body }))
+}
+
+/// Encodes the command for the next attempt of a call or query.
+fn encode_data(op: &mut Op) -> Option<Bytes> {
+    let may_be_held = op.may_be_appended();
+    Some(match op.work.data_mut()? {
+        Data::Transaction(coordinator) => coordinator.encode(op.session, op.ack_below, op.is_fencing),
+        Data::Forward(forward) => forward.encode(op.session?, op.ack_below, may_be_held),
+        Data::Resolve(ticket) | Data::Fence(ticket, _) => fence(ticket.session, ticket.seq, &ticket.key),
+        Data::Large(run) => run.encode_decision(op.session?, op.ack_below)?,
+        Data::LargeStep(step) => step.command.clone(),
+        Data::Query(query) => encode_whole(query),
+        Data::Turn(request) | Data::Release(request) => encode_whole(request),
+        Data::Backup(request) => encode_whole(&**request),
+        Data::Part(part) => Envelope::encode_guarded(part.guard.as_ref(), part.options, &part.call),
+    })
+}
