@@ -12,12 +12,14 @@ from surface import Surface
 
 
 def breaks(old: Surface, new: Surface) -> Iterator[str]:
+    # rustdoc lists `impl From<A> for B` under A too, but only while both are in one crate.
+    implemented = {part: fact for facts in new.facts.values() for part, fact in facts.items() if part.startswith("impl")}
     for name, facts in old.facts.items():
         if name not in new.facts:
             yield f"{name}: removed, or no longer reachable"
             continue
         for part, before in facts.items():
-            after = new.facts[name].get(part)
+            after = new.facts[name].get(part, implemented.get(part))
             if after is None:
                 yield f"{part}: removed"
             elif after != before:

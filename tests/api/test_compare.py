@@ -28,6 +28,7 @@ pub enum Unreached { A, «|B» }
 «|pub struct NewButUnreached { pub x: u8 }»
 «pub struct Moved(());|pub mod m { pub struct Moved(()); } pub use m::Moved;»
 #[non_exhaustive] pub enum Open { A, «|B» }
+«|pub struct Extracted(()); pub mod extracted { pub enum Grows { A, B } }»
 """
 CLIENT = """
 pub use wire::{Exported, Hidden, Open};
@@ -57,6 +58,8 @@ pub trait Hook { fn a(&self); «|fn required(&self); fn provided(&self) {}» }
 «|#[derive(Clone)]» pub struct Grown { pub x: u8, «|pub y: u8,» z: u8 }
 «|#[non_exhaustive] pub enum NewOpen { A } pub struct NewOpaque { pub x: u8, y: u8 }»
 «|pub use wire::Moved;»
+«pub struct Extracted(()); pub mod extracted { pub enum Grows { A } }|pub use wire::{Extracted, extracted};»
+impl From<Extracted> for Grown { fn from(_: Extracted) -> Self { todo!() } }
 """
 ADDED = "added to an exhaustive type, or required by a trait"
 NEW = "a new public type must be #[non_exhaustive]"
@@ -70,6 +73,7 @@ EXPECTED = {
         "wire::Nested::B",
         "wire::Yielded::B",
         "client::Hook::required",
+        "client::extracted::Grows::B",
         "wire::Hidden::(hidden variant)",
     ],
     NEW: ["client::NewEnum", "client::NewStruct", "wire::NewlyReached"],
