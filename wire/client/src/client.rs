@@ -240,7 +240,7 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`]. A daemon whose release
+    /// Begins a maintenance request. It is sent once, and answered with [`Answer::Admin`](crate::Answer::Admin). A daemon whose release
     /// predates feature levels ignores the request, which then fails with [`Error::Timeout`].
     ///
     /// # Errors
@@ -256,7 +256,7 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Begins a change of the setting for automatic splits, which is answered with [`Answer::Admin`].
+    /// Begins a change of the setting for automatic splits, which is answered with [`Answer::Admin`](crate::Answer::Admin).
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -271,7 +271,7 @@ impl Client {
         self.admit(now, Op::new(Work::Admin { target, request }, deadline, GroupId::DIRECTORY))
     }
 
-    /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`].
+    /// Begins a request for a daemon's quarantine, which is answered with [`Answer::Admin`](crate::Answer::Admin).
     ///
     /// # Errors
     /// [`Error::Busy`] as in [`submit`](Self::submit).
@@ -450,7 +450,7 @@ impl Client {
         self.oversized.is_allowed = true;
     }
 
-    /// Sets the most bytes of long values that one read of keys may download, up to the default of [`DOWNLOAD_LIMIT`].
+    /// Sets the most bytes of long values that one read of keys may download, up to the default of [`DOWNLOAD_LIMIT`](crate::DOWNLOAD_LIMIT).
     /// A larger read is answered as too large, like one in a cluster below feature level 5. Watches, listings and
     /// backups always download.
     pub const fn set_download_limit(&mut self, bytes: usize) {

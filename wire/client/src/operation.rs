@@ -31,7 +31,7 @@ pub enum Operation {
     /// Writes a key at most once, however often the request is retried.
     Write(Write),
     /// Reads a page of a partition's keys in order. If the partition has split, this fails with
-    /// [`Usage::NoPartition`](crate::Usage::NoPartition): continue both halves from the same key.
+    /// [`Usage::NoPartition`]: continue both halves from the same key.
     Scan {
         /// The partition's slots, from the map.
         slots: SlotRange,
