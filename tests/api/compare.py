@@ -13,7 +13,7 @@ from surface import Surface
 
 def breaks(old: Surface, new: Surface) -> Iterator[str]:
     # rustdoc lists `impl From<A> for B` under A too, but only while both are in one crate.
-    implemented = {part: fact for facts in new.facts.values() for part, fact in facts.items() if part.startswith("impl")}
+    implemented = new.all_implementations()
     for name, facts in old.facts.items():
         if name not in new.facts:
             yield f"{name}: removed, or no longer reachable"

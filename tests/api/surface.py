@@ -35,6 +35,18 @@ class Surface:
                 self.crate = item.crate
                 self.facts[self.name(item)] = self.describe(item)
 
+    def all_implementations(self) -> dict[str, str]:
+        """The trait implementations of all public types in the workspace, whether or not the package leads to them."""
+        facts = {}
+        for item in self.docs.paths:
+            ((kind, body),) = self.docs[item]["inner"].items()
+            if kind in ("enum", "struct", "union"):
+                self.crate = item.crate
+                for block in self.members(body["impls"]):
+                    if block["inner"]["impl"]["trait"]:
+                        facts |= self.implementation(self.name(item), block["inner"]["impl"])
+        return facts
+
     def is_own(self, path: str) -> bool:
         return path.startswith(f"{self.docs.root}::")
 
