@@ -8,9 +8,9 @@
 mod actor;
 mod admin;
 pub mod check;
+pub mod cli;
 mod clock;
 mod cluster;
-pub mod cost;
 mod coverage;
 mod directed;
 mod disk;
@@ -18,7 +18,6 @@ mod faults;
 mod harness;
 mod history;
 mod lab;
-pub mod loss;
 pub mod membership;
 mod monitor;
 mod operations;
@@ -30,6 +29,8 @@ mod run;
 mod scenario;
 mod shrink;
 mod soak;
+#[cfg(test)]
+mod tests;
 mod transcript;
 mod value;
 mod verdict;

@@ -1,6 +1,6 @@
 //! Initial members that lost their state directories rejoin the surviving cluster.
 
-use haystack_sim::{Survivors, Wipe};
+use crate::{Survivors, Wipe};
 
 fn rejoin(survivors: Survivors) {
     for (seed, (founders, clean_stop)) in (1..).zip([(1, false), (1, true), (3, false), (3, true)]) {

@@ -8,8 +8,8 @@ use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use crate::{Schedule, redis_workloads, workloads};
 use haystack_core::mutation::Mutation;
-use haystack_sim::{Schedule, redis_workloads, workloads};
 
 /// The default number of whole-cluster seeds per mutation. Half as many consensus storms run in addition.
 const SEEDS: u64 = 20;

@@ -1,6 +1,6 @@
 //! Whole clusters under faults: the first few seeds of `haystack-sim --seeds N`.
 
-use haystack_sim::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
+use crate::{Coverage, Options, Profile, Schedule, first_seeds, run, views_soak};
 
 #[test]
 fn safety_and_liveness_hold_under_random_faults() {
@@ -91,7 +91,7 @@ fn redis_gateway_workloads_pass_their_checks_under_faults() {
 
 #[test]
 fn consumer_groups_lose_no_job_under_faults() {
-    let others = haystack_sim::redis_workloads().filter(|name| *name != "groups");
+    let others = crate::redis_workloads().filter(|name| *name != "groups");
     let (redis, without) = (true, others.map(Into::into).collect());
     let soak = first_seeds(3, &Options { redis, durable: true, without, ..Options::default() });
     assert!(soak.violations.is_empty(), "{:?}", soak.violations);
@@ -134,8 +134,8 @@ fn directed_schedules_pass_without_mutations() {
 /// Random seeds rarely or never catch these mutations.
 #[test]
 fn directed_schedules_catch_their_mutations() {
+    use crate::check::Property;
     use haystack_core::mutation::Mutations;
-    use haystack_sim::check::Property;
     for schedule in Schedule::ALL {
         let violation = schedule.play(Mutations::only(schedule.shows));
         let property = violation.as_ref().map(|violation| violation.property);

@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
+use crate::check::Violation;
+use crate::{Coverage, Options, run, views};
 use haystack_core::mutation::Mutations;
-use haystack_sim::check::Violation;
-use haystack_sim::{Coverage, Options, run, views};
 use signal_hook::consts::SIGINT;
 use structopt::StructOpt;
 
-use crate::combination::Combination;
+use super::combination::Combination;
 
 /// Of this many seeds of a combination, the last one runs with `--twice`.
 const TWICE_EVERY: u64 = 20;

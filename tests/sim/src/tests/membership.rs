@@ -1,12 +1,12 @@
 //! Checks the detection times, false positives and traffic of the failure detector and SWIM in short simulations.
 
-use haystack_sim::membership::{Condition, Outcome, Plan, gossip, watch};
+use crate::membership::{Condition, Outcome, Plan, gossip, watch};
 
 fn plan(nodes: usize, network: Condition, crashes: bool, minutes: f64) -> Plan {
     Plan { seed: 1, nodes, network, crashes, seconds: minutes * 60.0 }
 }
 
-fn p95(samples: &haystack_sim::membership::Samples) -> f64 {
+fn p95(samples: &crate::membership::Samples) -> f64 {
     assert!(samples.len() > 10, "{} samples are too few", samples.len());
     samples.percentile(95).expect("there are some")
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use haystack_sim::play_transcript;
+use crate::play_transcript;
 
 #[test]
 fn replayed_transcripts_match_the_recorded_ones() {

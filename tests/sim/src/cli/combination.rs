@@ -1,6 +1,6 @@
 //! The flags that select the kind of run. `soak` runs every combination of them that the parser accepts.
 
-use haystack_sim::{Options, Profile};
+use crate::{Options, Profile};
 use structopt::StructOpt;
 
 // A doc comment would replace the description of each command that includes these flags.

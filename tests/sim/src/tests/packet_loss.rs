@@ -14,16 +14,19 @@ use crate::verdict::{self, SearchCounts};
 const CLIENTS: usize = 64;
 const LOSSY_FOR: u64 = 10 * SECONDS;
 
-/// The p50, p99 and maximum latency when every host drops `percent` of its incoming and outgoing datagrams.
-///
-/// # Errors
-/// If a check of the simulation fails, or an operation is never answered.
-pub fn latencies(seed: u64, partitions: u32, percent: u32) -> Result<[Duration; 3], Violation> {
-    let mut scenario = calm(3, partitions, false);
+#[test]
+fn p99_latency_of_small_requests_stays_below_500_ms_at_20_percent_loss() {
+    let p99 = p99_latency(20).unwrap();
+    assert!(p99 < Duration::from_millis(500), "{p99:?}");
+}
+
+/// The 99th percentile of the latency when every host drops `percent` of its incoming and outgoing datagrams.
+fn p99_latency(percent: u32) -> Result<Duration, Violation> {
+    let mut scenario = calm(3, 4, false);
     let load = &mut scenario.load;
     (load.clients, load.depth, load.think, load.mix) = (CLIENTS, (1, 1), 400 * MILLIS, [1, 1, 0, 0, 0, 0]);
     (load.keys, load.patience) = (4 * CLIENTS, (LOSSY_FOR, LOSSY_FOR));
-    let mut sim = Cluster::new(seed, scenario, Mutations::none());
+    let mut sim = Cluster::new(1, scenario, Mutations::none());
     sim.run(8 * SECONDS)?;
     let first = sim.world.record.history.ops.len();
     sim.world.net.faults.loss = 1.0 - (1.0 - f64::from(percent) / 100.0).powi(2);
@@ -37,16 +40,5 @@ pub fn latencies(seed: u64, partitions: u32, percent: u32) -> Result<[Duration; 
     let mut all: Vec<u64> =
         sim.world.record.history.ops[begun].iter().filter_map(|op| Some(op.end? - op.start)).collect();
     all.sort_unstable();
-    Ok([50, 99, 100].map(|percentile| Duration::from_nanos(all[(all.len() - 1) * percentile / 100])))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn p99_latency_of_small_requests_stays_below_500_ms_at_20_percent_loss() {
-        let [_, p99, _] = latencies(1, 4, 20).unwrap();
-        assert!(p99 < Duration::from_millis(500), "{p99:?}");
-    }
+    Ok(Duration::from_nanos(all[(all.len() - 1) * 99 / 100]))
 }
